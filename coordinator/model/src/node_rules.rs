@@ -206,6 +206,9 @@ impl fmt::Display for Obstacle {
             Self::Unreachable => f.write_str("unreachable"),
             Self::Cordoned => f.write_str("cordoned"),
             Self::Taint(taint) => write!(f, "with taint {taint} not tolerated"),
+            Self::Label { key, .. } if key == crate::ISOLATION_LABEL => {
+                f.write_str("without the required isolation of users")
+            }
             Self::Label { key, value } => write!(f, "without label {key}={value}"),
             Self::Affinity => f.write_str("not matched by the required node affinity"),
         }

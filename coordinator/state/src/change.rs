@@ -9,6 +9,7 @@ use muster_model::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::NamespaceAccount;
 use crate::codec::{self, CodecError, KeyCodec};
 use crate::quorum::Quorum;
 use crate::record::{
@@ -132,6 +133,8 @@ tables! {
     24 daily_usage: DailyUsage(SummaryKey => UsageSummary);
     /// The usage of older days, by month.
     25 monthly_usage: MonthlyUsage(SummaryKey => UsageSummary);
+    /// The Unix id that is reserved for each namespace, by its name.
+    25 namespace_accounts: NamespaceAccount(String => NamespaceAccount);
 }
 
 /// The id of the table that stores the outcomes of requests.

@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_model::{
-    Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, Namespace, NodeId,
-    ObjectKey, Rank, Reason, ReplicaId, RequestId, Severity, StepOutputs, Timestamp, TokenId, Uid,
-    UserName,
+    Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, NAMESPACE_IDS,
+    Namespace, NodeId, ObjectKey, Rank, Reason, ReplicaId, RequestId, Severity, StepOutputs,
+    Timestamp, TokenId, Uid, UserName,
 };
 
+use crate::accounts::NamespaceAccount;
 use crate::change::{Change, Changes};
 use crate::command::Notice;
 use crate::level::{Feature, Level};
@@ -96,6 +97,7 @@ pub(crate) struct Draft<'a> {
     trainings: Overlay<'a, JobId, Training>,
     timelines: Overlay<'a, JobId, Timeline>,
     quorums: Overlay<'a, String, Quorum>,
+    namespace_accounts: Overlay<'a, String, NamespaceAccount>,
 }
 
 impl<'a> Draft<'a> {
@@ -127,6 +129,7 @@ impl<'a> Draft<'a> {
             trainings: Overlay::new(&tables.trainings),
             timelines: Overlay::new(&tables.timelines),
             quorums: Overlay::new(&tables.quorums),
+            namespace_accounts: Overlay::new(&tables.namespace_accounts),
         }
     }
 
@@ -154,7 +157,8 @@ impl<'a> Draft<'a> {
             timers => Timer, requests => Request, events => Event, members => Member,
             tokens => Token, revocations => Revocation, objects => Object, contents => Contents,
             object_events => ObjectEvent, metrics => Metrics, trainings => Training,
-            timelines => Timeline, quorums => Quorum, outputs => Outputs
+            timelines => Timeline, quorums => Quorum,
+            namespace_accounts => NamespaceAccount, outputs => Outputs
         );
         deletes.reverse();
         puts.append(&mut deletes);
@@ -185,6 +189,19 @@ impl<'a> Draft<'a> {
     /// Ensures that a member's existing id is never allocated again.
     pub(crate) fn reserve_member_id(&mut self, id: MemberId) {
         self.meta.last_member = self.meta.last_member.max(id);
+    }
+
+    /// Gives a namespace an id that no other has ever had, unless it has one or a member could not store it.
+    pub(crate) fn reserve_namespace_account(&mut self, namespace: &Namespace) {
+        let id = NAMESPACE_IDS.start + self.meta.namespace_accounts;
+        let can_store = self.supports(Feature::Accounts) || !self.has_members();
+        if self.namespace_accounts.get(namespace.to_string()).is_none()
+            && can_store
+            && NAMESPACE_IDS.contains(&id)
+        {
+            self.meta.namespace_accounts += 1;
+            self.namespace_accounts.set(namespace.to_string(), Some(NamespaceAccount { id }));
+        }
     }
 
     pub(crate) fn member(&self, id: MemberId) -> Option<&Member> {
@@ -253,6 +270,9 @@ impl<'a> Draft<'a> {
     /// Writes an object, or deletes it with its events and metrics.
     pub(crate) fn set_object(&mut self, key: ObjectKey, object: Option<Object>) {
         if object.is_none() {
+            if key.resource == "namespaces" {
+                self.namespace_accounts.set(key.name.clone(), None);
+            }
             if let Some(uid) = self.objects.get(key.clone()).map(|old| old.uid.clone()) {
                 self.set_metrics(uid, None);
             }

@@ -109,6 +109,8 @@ impl fmt::Display for Level {
 /// A capability that stores something that older members cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
+    /// The Unix ids of namespaces, and the objects that map users to accounts or require isolation.
+    Accounts,
     /// Jobs whose replicas are placed one by one.
     Arrays,
     /// Checkpoints, and the timeline of a job that reports its steps.
@@ -186,6 +188,7 @@ impl Feature {
             | Self::SharedGpus
             | Self::StepOutputs
             | Self::TypedCauses
+            | Self::Accounts
             | Self::Usage
             | Self::Watchers => Level::V0_3,
         }
@@ -217,6 +220,7 @@ impl fmt::Display for Feature {
         f.write_str(match self {
             Self::Arrays => "arrays",
             Self::Checkpoints => "checkpoints",
+            Self::Accounts => "separate accounts for users",
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
             Self::ElasticScaling => "elastic scaling",
             Self::ExtendedCheckpoints => "pinned checkpoints",

@@ -13,6 +13,7 @@
 //! The time and all random values arrive inside the command. See
 //! `docs/architecture.md` for the whole picture.
 
+mod accounts;
 mod change;
 mod codec;
 mod command;
@@ -38,6 +39,7 @@ mod training;
 mod usage;
 mod view;
 
+pub use accounts::NamespaceAccount;
 pub use change::{Change, Changes, REQUESTS_TABLE, Write};
 pub use codec::CodecError;
 pub use command::{

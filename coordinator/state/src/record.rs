@@ -29,6 +29,9 @@ pub struct Meta {
     /// The greatest id that a member ever had.
     #[serde(default)]
     pub last_member: MemberId,
+    /// How many ids have ever been reserved for namespaces.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub namespace_accounts: u32,
     /// The feature level that every member supports.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
@@ -69,6 +72,10 @@ pub struct Job {
     /// were stored before every member had version 0.3 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<UserName>,
+    /// Whether the owner had a Unix account when they became the owner. Otherwise the job keeps the
+    /// account of its namespace, to which its files belong.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_as_owner: bool,
 }
 
 impl Job {

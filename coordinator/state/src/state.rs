@@ -148,6 +148,9 @@ impl State {
             Change::Timeline(key, new) => {
                 replace!(timelines, key, new);
             }
+            Change::NamespaceAccount(key, new) => {
+                replace!(namespace_accounts, key, new);
+            }
             Change::Quorum(key, new) => {
                 replace!(quorums, key, new);
             }

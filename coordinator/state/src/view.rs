@@ -7,6 +7,7 @@ use muster_model::{
     RoleIndex, RoleSpec, RoleView, Saving, Timestamp, Wait,
 };
 
+use crate::accounts::isolation_policy_key;
 use crate::contents::{KeyCache, missing_refs};
 use crate::draft::Draft;
 use crate::lifecycle;
@@ -17,7 +18,7 @@ use crate::state::State;
 /// Something other than a job's own records on which its view depends.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ViewInput {
-    /// An object that the job's pods refer to.
+    /// An object that the job's pods refer to, or that restricts its nodes.
     Object(ObjectKey),
     /// Any node.
     Nodes,
@@ -74,6 +75,7 @@ impl State {
         let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return BTreeSet::new() };
         let references = job.gang.roles.iter().flat_map(|role| role.pod.references());
         let objects = references.map(|found| found.source.key(&job.key.namespace));
+        let objects = objects.chain([isolation_policy_key()]);
         let depends_on_nodes = gang.is_under_repair() || self.tables().trainings.get(&id).is_some();
         objects.map(ViewInput::Object).chain(depends_on_nodes.then_some(ViewInput::Nodes)).collect()
     }

@@ -7,6 +7,7 @@ mod config_map;
 mod entries;
 mod event;
 mod experiment;
+mod isolation_policy;
 mod lease;
 mod namespace;
 mod node;
@@ -16,6 +17,7 @@ mod pipeline_experiment;
 mod pipeline_run;
 mod pipeline_version;
 mod priority_class;
+mod profile;
 mod recurring_run;
 mod resource_quota;
 mod reviews;
@@ -29,6 +31,7 @@ mod suggestion;
 mod tests;
 mod training_runtime;
 mod trial;
+mod unix_account;
 
 use crate::resource::Definition;
 
@@ -67,6 +70,10 @@ pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &role_binding::RoleBinding,
     &cluster_role::ClusterRole,
     &cluster_role_binding::ClusterRoleBinding,
+    &profile::Profile { version: "v1" },
+    &profile::Profile { version: "v1beta1" },
+    &unix_account::UnixAccount,
+    &isolation_policy::IsolationPolicy,
     &lease::Lease,
     &node::Node,
     &event::Event,

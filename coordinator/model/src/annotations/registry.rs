@@ -15,6 +15,8 @@ pub enum Scope {
     PyTorchJob,
     /// An annotation of an `Experiment`.
     Experiment,
+    /// An annotation of a `Namespace`.
+    Namespace,
     /// An annotation that Muster sets on the pod of a replica.
     Replica,
     /// A label that Muster sets on a `Trial`.
@@ -32,6 +34,7 @@ impl fmt::Display for Scope {
             Self::Job => "an annotation of a job",
             Self::PyTorchJob => "an annotation of a PyTorchJob",
             Self::Experiment => "an annotation of an Experiment",
+            Self::Namespace => "an annotation of a Namespace",
             Self::Replica => "an annotation that Muster sets on a pod",
             Self::TrialLabel => "a label that Muster sets on a Trial",
             Self::NodeLabel => "a label of a node",
@@ -303,6 +306,19 @@ keys! {
         default: "",
         description: "The agent sets it to `true` if the node has GPUs. Only such nodes get \
             [fractions of a GPU](placement.md#shared-gpus).",
+    }
+    RUN_AS = "muster.dev/run-as" {
+        scopes: &[Scope::Namespace],
+        value_type: ValueType::Choice(&["own-account", "manifest-user", "root"]),
+        default: "`own-account`",
+        description: "Which [accounts](teams.md#other-accounts) the namespace's jobs may ask for on nodes that isolate \
+            users. `muster account allow` sets it.",
+    }
+    ISOLATES_USERS = "muster.dev/isolates-users" {
+        scopes: &[Scope::NodeLabel],
+        value_type: ValueType::Text,
+        default: "",
+        description: "The agent sets it to `true` if it runs each job as [its own account](security.md).",
     }
     SPARE = "muster.dev/spare" {
         scopes: &[Scope::NodeTaint],

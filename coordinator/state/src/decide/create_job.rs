@@ -2,6 +2,7 @@
 
 use muster_model::{Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, Reason, Severity};
 
+use crate::accounts;
 use crate::command::CreateJob;
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -38,6 +39,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
         (JobPhase::Queued, GangPhase::Waiting)
     };
     let now = draft.now;
+    let owner = draft.storable_owner(create.owner.as_ref());
+    let runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
+    draft.reserve_namespace_account(&create.key.namespace);
     draft.set_job(
         id,
         Some(Job {
@@ -53,7 +57,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             external: create.external,
             deleting: None,
             held: create.held,
-            owner: draft.storable_owner(create.owner.as_ref()),
+            owner,
+            runs_as_owner,
         }),
     );
     draft.set_status(

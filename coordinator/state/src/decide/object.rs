@@ -3,6 +3,7 @@
 use muster_model::{ObjectKey, Reason};
 
 use super::delete_job::check_unchanged;
+use crate::accounts;
 use crate::command::{Accepted, DeleteObject, PutObject, PutStatus};
 use crate::draft::Draft;
 use crate::level::Feature;

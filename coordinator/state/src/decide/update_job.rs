@@ -3,6 +3,7 @@
 
 use muster_model::{GangPhase, GangSpec, JobId, Reason, RunPolicy};
 
+use crate::accounts;
 use crate::command::UpdateJob;
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -72,7 +73,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     job.spec_generation += u64::from(update.spec_changed || reopens);
     job.held = update.held;
-    job.owner = draft.storable_owner(update.owner.as_ref()).or(job.owner);
+    let owner = draft.storable_owner(update.owner.as_ref());
+    if owner.is_some() && owner != job.owner {
+        job.runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
+        job.owner = owner;
+    }
     // The job's size or priority may have changed.
     let is_rescheduled = job.gang != draft.expect_job(id).gang;
     let (external, is_deleting) = (job.external, job.deleting.is_some());

@@ -29,6 +29,9 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     if !contents.is_empty() {
         draft.set_contents(job, Some(Contents { objects: contents }));
     }
+    // A job that an older version created has reserved no id.
+    let namespace = draft.expect_job(job).key.namespace.clone();
+    draft.reserve_namespace_account(&namespace);
     let spec = draft.expect_job(job).gang.clone();
     let mut gang = draft.expect_gang(job).clone();
     gang.generation = gang.generation.next();

@@ -35,7 +35,10 @@ impl State {
     /// Returns the rules for placing a role. They admit only the nodes with the job's checkpoints, as long as the whole
     /// gang can run there. The gang then waits for these nodes, because it could not resume on others.
     pub(crate) fn placement_rules(&self, job: JobId, role: &RoleSpec) -> NodeRules {
-        let rules = role.pod.node_rules();
+        let mut rules = role.pod.node_rules();
+        if self.job(job).is_some_and(|job| self.requires_isolation(&job.key.namespace)) {
+            rules.selector.insert(muster_model::ISOLATION_LABEL.into(), "true".into());
+        }
         match self.usable_holders(job) {
             None => rules,
             Some(names) => {

@@ -2,6 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo, Verb};
 use muster_model::Namespace as Name;
+use muster_model::annotations::Scope;
 use serde_json::{Value, json};
 
 use crate::object::ObjectView;
@@ -33,6 +34,10 @@ impl Definition for Namespace {
 
     fn source(&self) -> Source {
         Source::Namespaces
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::Namespace]
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -8,13 +8,13 @@ use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
 use crate::registry::Resource;
-use crate::resource::{Definition, QuotaResource, Source};
+use crate::resource::{Access, Definition, QuotaResource, Source};
 use crate::schema::Type::{Any, Map as MapOf, Quantity as Amount};
 use crate::schema::{self, Object, unsupported};
 
 const NO_SCOPES_ADVICE: &str = "a quota applies to everything in its namespace";
 
-static SPEC: Object = Object {
+pub(super) static SPEC: Object = Object {
     name: "ResourceQuotaSpec",
     fields: &[
         schema::used("hard", MapOf(&Amount)),
@@ -37,6 +37,10 @@ impl Definition for ResourceQuota {
         }
     }
 
+    fn access(&self) -> Access {
+        Access::Limiting
+    }
+
     fn columns(&self) -> &'static [Column] {
         const {
             &[
@@ -55,22 +59,7 @@ impl Definition for ResourceQuota {
     }
 
     fn check(&self, quota: &Node<'_>, findings: &mut Findings) {
-        for (name, value) in quota.field("spec").field("hard").entries() {
-            let Some(limited) = limited(name) else {
-                let known = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, pods and count/KINDS of jobs can be limited";
-                findings.invalid(value.path(), name, known);
-                continue;
-            };
-            if let Some(given) = value.value()
-                && amount(&limited, given).is_none()
-            {
-                findings.invalid(
-                    value.path(),
-                    given.clone(),
-                    format!("must be a quantity of {name}"),
-                );
-            }
-        }
+        check_limits(&quota.field("spec"), findings);
     }
 
     fn limits(&self, quota: &Value) -> Option<Vec<(QuotaResource, u64)>> {
@@ -98,6 +87,22 @@ impl Definition for ResourceQuota {
         });
         let used: Map<String, Value> = used.collect();
         quota["status"] = json!({"hard": hard, "used": used});
+    }
+}
+
+/// Validates a `ResourceQuotaSpec`.
+pub(super) fn check_limits(spec: &Node<'_>, findings: &mut Findings) {
+    for (name, value) in spec.field("hard").entries() {
+        let Some(limited) = limited(name) else {
+            let known = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, pods and count/KINDS of jobs can be limited";
+            findings.invalid(value.path(), name, known);
+            continue;
+        };
+        if let Some(given) = value.value()
+            && amount(&limited, given).is_none()
+        {
+            findings.invalid(value.path(), given.clone(), format!("must be a quantity of {name}"));
+        }
     }
 }
 

@@ -15,7 +15,7 @@ static ROLE_REF: Object = Object {
     name: "RoleRef",
     fields: &[used("apiGroup", Text), used("kind", Text), used("name", Text)],
 };
-static SUBJECT: Object = Object {
+pub(super) static SUBJECT: Object = Object {
     name: "Subject",
     fields: &[
         used("apiGroup", Text),
@@ -125,7 +125,7 @@ pub(super) fn check(binding: &Node<'_>, roles: &[&str], findings: &mut Findings)
 }
 
 /// Warns about groups other than Kubernetes' `system:` groups, because users belong to no others.
-fn check_group(name: &Node<'_>, findings: &mut Findings) {
+pub(super) fn check_group(name: &Node<'_>, findings: &mut Findings) {
     if name.text().is_some_and(|group| !group.starts_with("system:")) {
         findings.note(
             name.path(),

@@ -1,0 +1,94 @@
+//! Chooses the Unix account of a job: the one that an admin has mapped to its owner, or that of its namespace.
+
+use muster_model::annotations::RUN_AS;
+use muster_model::{Identity, JobAccount, Namespace, ObjectKey, RunAs, UserName};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::draft::Draft;
+use crate::record::{Job, Object};
+use crate::state::State;
+
+const MAPPINGS: &str = "unixaccounts.muster.dev";
+const ISOLATION_POLICIES: &str = "isolationpolicies.muster.dev";
+
+/// The uid and gid that are reserved for a namespace from its first job until it is deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamespaceAccount {
+    pub id: u32,
+}
+
+/// The spec of a `UnixAccount`.
+#[derive(Debug, Deserialize)]
+struct Mapping {
+    account: String,
+    uid: u32,
+}
+
+/// The spec of the `IsolationPolicy`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct IsolationPolicy {
+    all_namespaces: Option<bool>,
+    namespaces: Option<Vec<String>>,
+}
+
+fn cluster_key(resource: &str, name: &str) -> ObjectKey {
+    ObjectKey { resource: resource.into(), namespace: String::new(), name: name.into() }
+}
+
+fn mapping_key(user: &UserName) -> ObjectKey {
+    cluster_key(MAPPINGS, &user.0)
+}
+
+pub(crate) fn isolation_policy_key() -> ObjectKey {
+    cluster_key(ISOLATION_POLICIES, "cluster")
+}
+
+/// Whether an object maps a user or requires isolation.
+pub(crate) fn is_setting(key: &ObjectKey) -> bool {
+    key.resource == MAPPINGS || key.resource == ISOLATION_POLICIES
+}
+
+/// Whether a job that this user submits now runs as the user's own account.
+pub(crate) fn is_mapped(draft: &Draft<'_>, user: Option<&UserName>) -> bool {
+    user.is_some_and(|user| draft.object(&mapping_key(user)).is_some())
+}
+
+impl State {
+    /// Returns the account of a job's next replicas, or `None` if its namespace has no id yet.
+    pub(crate) fn job_account(&self, job: &Job) -> Option<JobAccount> {
+        let namespace = &job.key.namespace;
+        Some(JobAccount {
+            namespace_id: self.tables().namespace_accounts.get(&namespace.to_string())?.id,
+            identity: self.identity(job),
+            run_as: self.run_as(namespace).unwrap_or_default(),
+            requires_isolation: self.requires_isolation(namespace),
+        })
+    }
+
+    fn identity(&self, job: &Job) -> Identity {
+        let Some(user) = job.owner.clone().filter(|_| job.runs_as_owner) else {
+            return Identity::Namespace;
+        };
+        match self.tables().objects.get(&mapping_key(&user)).and_then(Object::spec) {
+            Some(Mapping { account, uid }) => Identity::User { user, account, uid },
+            None => Identity::Unmapped { user },
+        }
+    }
+
+    fn run_as(&self, namespace: &Namespace) -> Option<RunAs> {
+        let object = self.tables().objects.get(&cluster_key("namespaces", namespace.as_str()))?;
+        let manifest: Value = serde_json::from_str(&object.json).ok()?;
+        RunAs::named(muster_model::annotations::of_manifest(&manifest).get(RUN_AS)?)
+    }
+
+    /// Whether the jobs of a namespace may run only on nodes that isolate users.
+    pub(crate) fn requires_isolation(&self, namespace: &Namespace) -> bool {
+        let policy = self.tables().objects.get(&isolation_policy_key()).and_then(Object::spec);
+        policy.is_some_and(|IsolationPolicy { all_namespaces, namespaces }| {
+            all_namespaces == Some(true)
+                || namespaces.iter().flatten().any(|name| name == namespace.as_str())
+        })
+    }
+}
