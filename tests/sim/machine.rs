@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use muster_consensus::{Index, Message, Position, Snapshot, SnapshotMeta, Write};
 use muster_coordinator_core::{Host, NoRoom, Outcome, Refused, RoleView, UnreachableNode};
-use muster_model::{JobKey, NodeId, ReplicaId, View, seeded_bug};
+use muster_model::{JobKey, NodeId, ReplicaId, seeded_bug};
 use muster_state::{Changes, Digest, Effect, Order, ReplicaOrder, State};
 
 use crate::disk::Disk;
@@ -63,7 +63,7 @@ pub(crate) enum QueryResult {
     /// All orders for a session's node, and whether the node is usable.
     AllOrders(SessionId, Vec<AgentOrder>, bool),
     Orders(SessionId, Vec<AgentOrder>),
-    View(Option<View>, BTreeSet<NodeId>),
+    Plan(Box<State>, BTreeSet<NodeId>),
     /// All nodes, and whether each is ready.
     Nodes(Vec<(NodeId, bool)>),
     Members(Vec<String>),
@@ -249,9 +249,7 @@ fn find(query: Query, state: &State) -> QueryResult {
             };
             QueryResult::Orders(session, replicas.into_iter().map(order).collect())
         }
-        Query::Plan(connected) => {
-            QueryResult::View(state.has_waiting().then(|| state.view()), connected)
-        }
+        Query::Plan(connected) => QueryResult::Plan(Box::new(state.clone()), connected),
         Query::Nodes => {
             let nodes = state.tables().nodes.iter();
             QueryResult::Nodes(nodes.map(|(id, node)| (*id, node.phase.is_ready())).collect())

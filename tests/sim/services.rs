@@ -6,12 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use muster_coordinator_core::{Heartbeat, LeaderServices, Outcome, Refused, Task};
-use muster_model::{Millis, NodeId, ReplicaId, Timestamp, View};
-use muster_scheduler::{Policy, plan};
+use muster_coordinator_core::{Heartbeat, LeaderServices, Outcome, Planner, Refused, Task};
+use muster_model::{Millis, NodeId, ReplicaId, Timestamp};
 use muster_state::{
-    Accepted, BindGang, Body, Effect, NodeMembers, NodeUnreachable, RegisterNode, ReplicaReport,
-    ReportReplicas,
+    Accepted, Body, Effect, NodeMembers, NodeUnreachable, RegisterNode, ReplicaReport,
+    ReportReplicas, State,
 };
 
 use crate::controlling::Controllers;
@@ -76,8 +75,9 @@ pub(crate) struct Services {
     /// The newest session of each node.
     current: BTreeMap<NodeId, SessionId>,
     leader_services: LeaderServices<Link>,
+    planner: Planner,
     submissions: u64,
-    /// The number of placements in flight, and whether one of them has failed.
+    /// The number of the scheduler's actions in flight, and whether one of them has failed.
     binding: usize,
     bind_failed: bool,
     /// When to announce this member's address again.
@@ -96,6 +96,7 @@ impl Services {
             sessions: BTreeMap::new(),
             current: BTreeMap::new(),
             leader_services: LeaderServices::new(Millis(lease.0 / 1000)),
+            planner: Planner::default(),
             submissions: 0,
             binding: 0,
             bind_failed: false,
@@ -236,6 +237,7 @@ impl Services {
         let ends = sessions.into_iter().flat_map(|id| self.end(id, now)).collect();
         // The state about agents belongs to the leadership that just ended.
         self.leader_services.stop_leading();
+        self.planner = Planner::default();
         (self.binding, self.bind_failed) = (0, false);
         self.controlling.end();
         ends
@@ -370,7 +372,7 @@ impl Services {
                 actions
             }
             QueryResult::Orders(id, orders) => self.send(id, false, orders),
-            QueryResult::View(view, connected) => self.plan(view, &connected, clock, now),
+            QueryResult::Plan(state, connected) => self.plan(&state, &connected, clock, now),
             QueryResult::Nodes(nodes) => {
                 self.leader_services.start_leading(
                     nodes,
@@ -495,17 +497,14 @@ impl Services {
 
     fn plan(
         &mut self,
-        view: Option<View>,
+        state: &State,
         connected: &BTreeSet<NodeId>,
         clock: Timestamp,
         now: SimTime,
     ) -> Vec<ServiceAction> {
-        let placements = view.map(|mut view| {
-            view.retain_usable(connected);
-            plan(&view, &Policy::default(), clock).placements
-        });
-        let bodies = placements.unwrap_or_default().into_iter();
-        let bodies = bodies.map(|placement| Body::BindGang(BindGang { placement }));
+        let plan = self.planner.plan(state, connected, clock);
+        self.leader_services.plan_after(plan.wake.map(|wake| wake.since(clock)), millis(now));
+        let bodies = plan.actions.into_iter().map(|action| Body::Schedule(Box::new(action)));
         let binds: Vec<ServiceAction> = bodies
             .map(|body| ServiceAction::input(Input::Command(None, body, Reply::Bind)))
             .collect();

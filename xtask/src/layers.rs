@@ -43,8 +43,8 @@ const PURE_DEPENDENCIES: &[&str] = &[
 /// The crates that may depend on other crates of their own layer. Each may depend on the crates
 /// listed before it, and on crates that are not listed.
 const SAME_LAYER_ORDER: &[&str] = &[
-    "muster-coordinator-core",
     "muster-kinds",
+    "muster-coordinator-core",
     "muster-controllers",
     "muster-trust",
     "muster-environments",
@@ -69,7 +69,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
 /// The only external crates that muster-shim may depend on. It starts once per replica, and must
 /// stay small.
 const SHIM_DEPENDENCIES: &[&str] =
-    &["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json", "thiserror"];
+    &["jiff", "nix", "prost", "regex", "rustix", "serde", "serde_json", "sha2", "thiserror"];
 
 /// The clippy configuration that bans clocks, files and hash table order. Every pure crate has
 /// a copy.

@@ -25,6 +25,10 @@ pub use silences::SilentReplica;
 const HEARTBEAT_WINDOW: Millis = Millis(50);
 /// Delay before planning is retried after a transient failure, such as a full disk.
 const PLAN_RETRY_INTERVAL: Millis = Millis(500);
+/// Limits for the time until a round that the scheduler asks for. It measures by the wall clock,
+/// which may be set in the meantime.
+const MIN_WAKE_DELAY: Millis = Millis(10);
+const MAX_WAKE_DELAY: Millis = Millis(60_000);
 /// How many times per lease duration the leader checks leases and the jobs on unreachable nodes.
 const CHECKS_PER_LEASE: u64 = 8;
 
@@ -96,6 +100,8 @@ pub struct LeaderServices<A> {
     confirming: Option<BTreeMap<NodeId, PendingHeartbeat<A>>>,
     pace: PlanPacer,
     plan_at: Option<Millis>,
+    /// When the last round asked for the next one, if nothing changes before.
+    wake_at: Option<Millis>,
     planning: bool,
 }
 
@@ -117,6 +123,7 @@ impl<A> LeaderServices<A> {
             confirming: None,
             pace: PlanPacer::default(),
             plan_at: None,
+            wake_at: None,
             planning: false,
         }
     }
@@ -238,6 +245,9 @@ impl<A> LeaderServices<A> {
             self.confirming = Some(std::mem::take(&mut self.heartbeats));
             tasks.push(Task::ConfirmLeadership);
         }
+        if self.wake_at.take_if(is_due).is_some() {
+            self.request_plan(now);
+        }
         if !self.planning && self.plan_at.take_if(is_due).is_some() {
             match self.pace.plan_now(now, submissions) {
                 Ok(()) => {
@@ -255,7 +265,11 @@ impl<A> LeaderServices<A> {
     pub fn next_deadline(&self) -> Option<Millis> {
         let confirm = self.confirm_at.filter(|_| self.confirming.is_none());
         let plan = self.plan_at.filter(|_| !self.planning);
-        [self.check_at, confirm, plan].into_iter().flatten().min().filter(|_| self.leads)
+        [self.check_at, confirm, plan, self.wake_at]
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|_| self.leads)
     }
 
     /// Records whether a majority has confirmed this member's leadership. If so, acknowledges the
@@ -314,6 +328,12 @@ impl<A> LeaderServices<A> {
         let jobs = jobs.into_iter().filter(|(job, witnesses)| killed(job) || stopped(witnesses));
         let jobs: Vec<_> = jobs.map(|(job, _)| job).collect();
         (!jobs.is_empty()).then_some(CutOff { node, since, jobs })
+    }
+
+    /// Records after how long the scheduler wants its next round, even if nothing changes.
+    pub fn plan_after(&mut self, delay: Option<Millis>, now: Millis) {
+        let at = |delay: Millis| Millis(now.0.saturating_add(delay.max(MIN_WAKE_DELAY).0));
+        self.wake_at = delay.map(|delay| at(delay.min(MAX_WAKE_DELAY)));
     }
 
     /// Records the end of a planning round. `is_done` means that all placements were committed or

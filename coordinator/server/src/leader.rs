@@ -7,20 +7,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_apiserver::PendingReasons;
-use muster_coordinator_core::{Heartbeat, LeaderServices, SilentReplica, Task, UnreachableNode};
+use muster_coordinator_core::{
+    Heartbeat, LeaderServices, Planner, SilentReplica, Task, UnreachableNode,
+};
 use muster_driver::{Clock, Driver, DriverError};
-use muster_model::{JobId, Millis, NodeId, Placement};
+use muster_model::{Action, Millis, NodeId};
 use muster_proto::v1 as wire;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
-use muster_scheduler::{Plan, Policy, plan};
 use muster_sessions::Hub;
-use muster_state::{BindGang, Body, CutOff, NodeUnreachable, State};
+use muster_state::{Body, CutOff, NodeUnreachable, State};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
 use tracing::{debug, info, warn};
+
+/// The shortest pause between two outlooks.
+const MIN_OUTLOOK_PAUSE: Duration = Duration::from_millis(20);
+/// The pause after an outlook is this many times as long as the outlook took.
+const OUTLOOK_PAUSE_FACTOR: u32 = 9;
+
+/// A planner that is used on the threads for blocking work. It belongs to one term of leadership.
+type SharedPlanner = Arc<Mutex<Planner>>;
 
 /// The sending side of an agent's session.
 pub(crate) type Outbound = mpsc::Sender<Result<wire::CoordinatorMessage, Status>>;
@@ -36,6 +45,7 @@ pub(crate) struct Leader {
     epoch: Instant,
     services: Mutex<LeaderServices<Outbound>>,
     changed: Notify,
+    round_ended: Notify,
 }
 
 // === impl Leader: session events ===
@@ -50,8 +60,8 @@ impl Leader {
         lease: Duration,
     ) -> Self {
         let services = Mutex::new(LeaderServices::new(lease.into()));
-        let (epoch, changed) = (Instant::now(), Notify::new());
-        Self { driver, hub, pending_reasons, lease, epoch, services, changed }
+        let (epoch, changed, round_ended) = (Instant::now(), Notify::new(), Notify::new());
+        Self { driver, hub, pending_reasons, lease, epoch, services, changed, round_ended }
     }
 
     /// Returns the duration of agent leases.
@@ -140,13 +150,15 @@ impl Leader {
         }
         // These tasks are dropped when leadership is lost. The next leader derives them again.
         let mut running = JoinSet::new();
+        running.spawn(Arc::clone(self).publish_outlooks());
+        let planner = SharedPlanner::default();
         loop {
             let (due, wakes_at) = {
                 let mut services = self.lock();
                 (services.due(self.now(), self.hub.submissions()), services.next_deadline())
             };
             for task in due {
-                running.spawn(Arc::clone(self).perform_all(task));
+                running.spawn(Arc::clone(self).perform_all(task, Arc::clone(&planner)));
             }
             tokio::select! {
                 () = self.changed.notified() => {}
@@ -165,16 +177,24 @@ impl Leader {
     }
 
     /// Performs a task and all of its follow-up tasks.
-    async fn perform_all(self: Arc<Self>, task: Task<Outbound>) -> Result<(), DriverError> {
+    async fn perform_all(
+        self: Arc<Self>,
+        task: Task<Outbound>,
+        planner: SharedPlanner,
+    ) -> Result<(), DriverError> {
         let mut tasks = vec![task];
         while let Some(task) = tasks.pop() {
-            tasks.extend(self.perform(task).await?);
+            tasks.extend(self.perform(task, &planner).await?);
         }
         Ok(())
     }
 
     /// Performs one task, and returns its follow-up tasks.
-    async fn perform(&self, task: Task<Outbound>) -> Result<Vec<Task<Outbound>>, DriverError> {
+    async fn perform(
+        &self,
+        task: Task<Outbound>,
+        planner: &SharedPlanner,
+    ) -> Result<Vec<Task<Outbound>>, DriverError> {
         match task {
             Task::ConfirmLeadership => {
                 let leads = ok_or_retry(self.driver.read_linearizable(|_| ()).await)?.is_some();
@@ -209,11 +229,12 @@ impl Leader {
                 ok_or_retry(self.driver.submit(None, body).await)?;
             }
             Task::Plan(connected) => {
-                let is_done = match ok_or_retry(self.plan_placements(connected).await)? {
-                    Some(placements) => self.bind(placements).await?,
+                let is_done = match ok_or_retry(self.plan(planner, connected).await)? {
+                    Some(actions) => self.commit(actions).await?,
                     None => false,
                 };
                 self.lock().planned(is_done, self.now());
+                self.round_ended.notify_one();
             }
         }
         Ok(Vec::new())
@@ -223,40 +244,56 @@ impl Leader {
 // === impl Leader: planning ===
 
 impl Leader {
-    /// Plans placements on a snapshot, off the async runtime, and publishes why the remaining
-    /// gangs wait.
-    async fn plan_placements(
+    /// Runs a round of the scheduler on a snapshot, off the async runtime.
+    async fn plan(
         &self,
+        planner: &SharedPlanner,
         connected: BTreeSet<NodeId>,
-    ) -> Result<Vec<Placement>, DriverError> {
-        let planned = self.driver.render(move |state| {
-            let mut view = state.has_waiting().then(|| state.view())?;
-            view.retain_usable(&connected);
-            Some(plan(&view, &Policy::default(), Clock.now()))
-        });
-        let Plan { placements, waits } = planned.await?.unwrap_or_default();
-        for job in self.pending_reasons.replace(waits) {
-            self.hub.job_detail_changed(job);
-        }
-        Ok(placements)
+    ) -> Result<Vec<Action>, DriverError> {
+        let planner = Arc::clone(planner);
+        let round = move |state: &State| planner.lock().plan(state, &connected, Clock.now());
+        let plan = self.driver.render(round).await?;
+        self.lock().plan_after(plan.wake.map(|wake| wake.since(Clock.now())), self.now());
+        Ok(plan.actions)
     }
 
-    /// Commits placements in a batch; `decide` validates each one again. Returns `false` if
-    /// planning must be retried because a commit failed, for example on a full disk. A rejected
-    /// placement needs no retry: the change that invalidated it has already requested a new plan.
-    async fn bind(&self, placements: Vec<Placement>) -> Result<bool, DriverError> {
+    /// Commits actions in a batch; `decide` validates each one again. Returns `false` if planning
+    /// must be retried because a commit failed, for example on a full disk. A rejected action needs
+    /// no retry: the change that invalidated it has already requested a new plan.
+    async fn commit(&self, actions: Vec<Action>) -> Result<bool, DriverError> {
         let mut is_done = true;
-        let jobs: Vec<JobId> = placements.iter().map(|placement| placement.job).collect();
-        let bodies = placements.into_iter().map(|placement| Body::BindGang(BindGang { placement }));
-        for (job, outcome) in jobs.into_iter().zip(self.driver.submit_all(bodies).await) {
+        let bodies = actions.into_iter().map(|action| Body::Schedule(Box::new(action)));
+        for outcome in self.driver.submit_all(bodies).await {
             match outcome {
                 Err(DriverError::Rejected(reason)) => {
-                    debug!(muster.job.id = %job, %reason, "the placement is out of date");
+                    debug!(%reason, "an action of the scheduler is out of date");
                 }
                 outcome => is_done &= ok_or_retry(outcome)?.is_some(),
             }
         }
         Ok(is_done)
+    }
+
+    /// Publishes why jobs wait, after each round. This takes time in proportion to the waiting jobs,
+    /// so it is paced, and has a planner of its own for which no placement has to wait.
+    async fn publish_outlooks(self: Arc<Self>) -> Result<(), DriverError> {
+        let shared = SharedPlanner::default();
+        loop {
+            self.round_ended.notified().await;
+            let (planner, reasons) = (Arc::clone(&shared), Arc::clone(&self.pending_reasons));
+            let connected = self.hub.connected();
+            let publish = move |state: &State| {
+                let started = std::time::Instant::now();
+                let outlook = planner.lock().outlook(state, &connected, Clock.now());
+                (reasons.replace(outlook), started.elapsed())
+            };
+            let (changed, cost) =
+                ok_or_retry(self.driver.render(publish).await)?.unwrap_or_default();
+            for job in changed {
+                self.hub.job_detail_changed(job);
+            }
+            tokio::time::sleep(MIN_OUTLOOK_PAUSE.max(cost * OUTLOOK_PAUSE_FACTOR)).await;
+        }
     }
 }
 

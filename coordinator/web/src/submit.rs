@@ -7,11 +7,11 @@ use muster_apiserver::{
     AccessRequest, Caller, Change, MUSTER_MANAGER, Reader, Refusal, RestContext, UnknownFields,
     Write, WriteError, WriteOptions, WriteSummary, audit, name_suffix, wait_text,
 };
+use muster_coordinator_core::Planner;
 use muster_driver::{Clock, DriverError};
 use muster_kinds::{Document, Rejection, Resource, parse_documents};
-use muster_model::Namespace;
 use muster_model::annotations::{ORIGIN, RUN};
-use muster_scheduler::{Policy, plan};
+use muster_model::{Action, Namespace};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -161,18 +161,25 @@ fn problems_of(document: &Document, refusal: &Refusal) -> Vec<Problem> {
 /// Describes the written objects, with what the scheduler would do with the jobs among them.
 fn preview(caller: &Caller, summary: &WriteSummary) -> Value {
     let state = &summary.state;
-    let plan = plan(&state.view(), &Policy::default(), Clock.now());
+    let (mut planner, now) = (Planner::default(), Clock.now());
+    let nodes = state.tables().nodes.iter().map(|(id, _)| *id).collect();
+    let actions = planner.plan(state, &nodes, now).actions;
+    let outlook = planner.outlook(state, &nodes, now);
     let objects = summary.written.iter().map(|object| {
         let job = state.job_by_uid(&object.uid);
-        let wait = job.and_then(|job| plan.waits.get(&job));
+        let starts = actions.iter().any(|action| match action {
+            Action::Bind(placement) | Action::Extend(placement) => Some(placement.job) == job,
+            _ => false,
+        });
+        let wait = job.and_then(|job| outlook.get(&job)).filter(|_| !starts);
         json!({
             "kind": object.resource.info().kind,
             "namespace": object.namespace,
             "name": object.name,
             "hasPage": has_page(object.resource),
             "warnings": object.warnings,
-            "starts": plan.placements.iter().any(|placement| Some(placement.job) == job),
-            "waits": wait.map(|wait| wait_text(state, wait, Reader::Caller(caller))),
+            "starts": starts,
+            "waits": wait.map(|pending| wait_text(state, &pending.cause, Reader::Caller(caller))),
         })
     });
     json!({"objects": objects.collect::<Vec<_>>()})

@@ -1,10 +1,11 @@
 //! A node whose programs are played by the test.
 
 use muster_model::{
-    Exit, ExitStatus, Metric, NodeId, NodeName, Placement, ReplicaPhase, Resources,
+    Action, Admission, Exit, ExitStatus, Metric, NodeId, NodeName, Placement, ReplicaPhase,
+    Resources,
 };
 use muster_state::{
-    Accepted, BindGang, Body, Job, Order, RegisterNode, ReplicaReport, ReportReplicas, Reported,
+    Accepted, Body, Job, Order, RegisterNode, ReplicaReport, ReportReplicas, Reported,
 };
 
 use crate::member::Member;
@@ -52,10 +53,11 @@ impl Node {
     ) -> bool {
         let state = &member.state;
         let mut bodies: Vec<Body> = Vec::new();
-        for gang in state.view().waiting {
-            let placement =
-                Placement { job: gang.job, attempt: gang.attempt, nodes: vec![self.id] };
-            bodies.push(Body::BindGang(BindGang { placement }));
+        let waiting = state.tables().gangs.iter().filter(|(job, _)| state.is_pending(**job));
+        for (job, gang) in waiting {
+            let (slots, admission) = (vec![self.id.into()], Admission::default());
+            let placement = Placement { job: *job, attempt: gang.attempt, slots, admission };
+            bodies.push(Body::Schedule(Box::new(Action::Bind(placement))));
         }
         let mut reports = Vec::new();
         for ordered in state.orders_for(self.id) {

@@ -73,3 +73,14 @@ fn planning_that_failed_is_done_again_and_a_second_one_waits_for_the_first() {
     assert_eq!(leader.next_deadline(), None);
     assert!(leader.due(Millis(5000), 2).is_empty());
 }
+
+#[test]
+fn the_scheduler_gets_the_round_that_it_asks_for_and_changes_do_not_wait_for_it() {
+    let mut leader = leader();
+    leader.plan_after(Some(Millis(5000)), Millis(0));
+    leader.request_plan(Millis(100));
+    assert!(matches!(leader.due(Millis(100), 0)[..], [Task::Plan(_)]));
+    leader.planned(true, Millis(100));
+    let (at, due) = next(&mut leader);
+    assert!(at == Millis(5000) && matches!(due[..], [Task::Plan(_)]), "{at}: {due:?}");
+}

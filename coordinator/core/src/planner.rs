@@ -1,0 +1,212 @@
+//! Keeps the scheduler's [`Cluster`] up to date with the replicated state.
+//!
+//! Each call compares the state with that of the previous call, at a cost that is proportional to
+//! the difference. Changed jobs are only noted until some job needs the scheduler.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_kinds::queues::update_config;
+use muster_model::queues::{SchedulerConfig, StopPolicy};
+use muster_model::{
+    Action, Demand, GangPhase, JobId, Millis, NodeId, Pending, Timestamp, seeded_bug,
+};
+use muster_scheduler::{Cluster, Plan};
+use muster_state::{Feature, ISOLATION_POLICIES, State, TimerKey, TimerKind, ViewInput};
+
+/// How long a new leader gives agents to reconnect before it stops any gang for lack of room.
+const WARM_UP: Millis = Millis(3000);
+
+/// The scheduler, fed from successive states.
+#[derive(Debug, Default)]
+pub struct Planner {
+    cluster: Cluster,
+    /// The state and the nodes with a session, as of the previous call.
+    seen: State,
+    connected: BTreeSet<NodeId>,
+    config: SchedulerConfig,
+    stale: Stale,
+    /// The jobs that wait for slots, with what their views depend on.
+    pending: BTreeMap<JobId, BTreeSet<ViewInput>>,
+    /// The inverse of `pending`.
+    dependents: BTreeMap<ViewInput, BTreeSet<JobId>>,
+    warm_up_end: Option<Timestamp>,
+}
+
+/// What has changed since it was passed to the cluster.
+#[derive(Debug, Default)]
+struct Stale {
+    config: bool,
+    nodes: BTreeSet<NodeId>,
+    jobs: BTreeSet<JobId>,
+}
+
+// === impl Planner: results ===
+
+impl Planner {
+    /// Runs one round of the scheduler. Only nodes in `connected` get new replicas.
+    pub fn plan(&mut self, state: &State, connected: &BTreeSet<NodeId>, now: Timestamp) -> Plan {
+        let warm_up_end = *self.warm_up_end.get_or_insert(now.plus(WARM_UP));
+        let growing = self.growth_candidates(state);
+        self.observe(state, connected);
+        if self.pending.is_empty() && growing.is_empty() && !self.is_draining() {
+            return Plan::default();
+        }
+        self.update_cluster(&growing);
+        let is_warming_up = now < warm_up_end && self.awaits_sessions();
+        let supports_preemption = state.meta().level.supports(Feature::Scheduling);
+        self.cluster.set_preemption(supports_preemption && !is_warming_up);
+        let mut plan = self.cluster.plan(now);
+        if is_warming_up {
+            plan.actions.retain(|action| !matches!(action, Action::Requeue { .. }));
+            plan.wake = Some(plan.wake.map_or(warm_up_end, |wake| wake.min(warm_up_end)));
+        }
+        // Their offer ends with this round.
+        self.stale.jobs.extend(growing);
+        plan
+    }
+
+    /// Returns why each pending job waits, and until when.
+    pub fn outlook(
+        &mut self,
+        state: &State,
+        connected: &BTreeSet<NodeId>,
+        now: Timestamp,
+    ) -> BTreeMap<JobId, Pending> {
+        self.observe(state, connected);
+        if self.pending.is_empty() {
+            return BTreeMap::new();
+        }
+        self.update_cluster(&BTreeSet::new());
+        self.cluster.set_preemption(state.meta().level.supports(Feature::Scheduling));
+        self.cluster.outlook(now)
+    }
+
+    /// Whether a queue evicts its jobs, which needs a round although no job waits.
+    fn is_draining(&self) -> bool {
+        let local_queues = self.config.local_queues.values().flat_map(BTreeMap::values);
+        let policies = self.config.queues.values().map(|queue| queue.stop);
+        policies
+            .chain(local_queues.map(|queue| queue.stop))
+            .any(|stop| stop == StopPolicy::HoldAndDrain)
+    }
+
+    /// Whether a node counts as ready, but its agent has no session.
+    fn awaits_sessions(&self) -> bool {
+        let mut nodes = self.seen.tables().nodes.iter();
+        nodes.any(|(id, node)| node.phase.is_ready() && !self.connected.contains(id))
+    }
+
+    /// Returns the running gangs that may grow in this round: those that were scaled or whose timer
+    /// has fired. Nodes that join within one interval of that timer then cause a single restart.
+    fn growth_candidates(&self, state: &State) -> BTreeSet<JobId> {
+        let (old, new) = (self.seen.tables(), state.tables());
+        // The timer is also set when a generation opens, which is too early to restart again.
+        let has_kept_running = |job: &JobId| {
+            old.gangs.get(job).zip(new.gangs.get(job)).is_some_and(|(old, new)| {
+                old.phase == GangPhase::Running && old.generation == new.generation
+            })
+        };
+        let is_rearmed =
+            |key: &&TimerKey| key.kind == TimerKind::Resize && new.timers.get(key).is_some();
+        let timers = new.timers.changed_since(&old.timers).filter(is_rearmed);
+        timers.map(|key| key.job).filter(has_kept_running).collect()
+    }
+}
+
+// === impl Planner: the feed ===
+
+impl Planner {
+    /// Notes what has changed since the previous call.
+    fn observe(&mut self, state: &State, connected: &BTreeSet<NodeId>) {
+        let previous = std::mem::replace(&mut self.seen, state.clone());
+        let (old, new) = (previous.tables(), state.tables());
+        let mut jobs: BTreeSet<JobId> = new.jobs.changed_since(&old.jobs).copied().collect();
+        jobs.extend(new.statuses.changed_since(&old.statuses));
+        jobs.extend(new.gangs.changed_since(&old.gangs));
+        jobs.extend(new.trainings.changed_since(&old.trainings));
+        jobs.extend(new.timelines.changed_since(&old.timelines));
+        jobs.extend(new.replicas.changed_since(&old.replicas).map(|id| id.job));
+
+        let changed_nodes: Vec<NodeId> = new.nodes.changed_since(&old.nodes).copied().collect();
+        if !changed_nodes.is_empty() {
+            jobs.extend(self.dependents.get(&ViewInput::Nodes).into_iter().flatten());
+        }
+        self.stale.nodes.extend(changed_nodes);
+        if self.connected != *connected {
+            self.stale.nodes.extend(self.connected.symmetric_difference(connected));
+            self.connected.clone_from(connected);
+        }
+
+        let mut affects_all = previous.meta().level != state.meta().level;
+        for key in new.objects.changed_since(&old.objects) {
+            let json = new.objects.get(key).map(|object| object.json.as_str());
+            self.stale.config |= update_config(&mut self.config, key, json);
+            affects_all |= key.resource == ISOLATION_POLICIES;
+            jobs.extend(self.dependents.get(&ViewInput::Object(key.clone())).into_iter().flatten());
+        }
+        if affects_all {
+            let active = new.gangs.iter().filter(|(_, gang)| gang.phase != GangPhase::Released);
+            jobs.extend(active.map(|(id, _)| id));
+        }
+
+        for user in state.recent_usage().changed_since(previous.recent_usage()) {
+            let usage = state.recent_usage().get(user).copied().unwrap_or_default();
+            self.cluster.set_recent_usage(user.clone(), usage);
+        }
+        for job in jobs {
+            self.observe_job(state, job);
+        }
+    }
+
+    fn observe_job(&mut self, state: &State, job: JobId) {
+        for input in self.pending.remove(&job).into_iter().flatten() {
+            if let Some(jobs) = self.dependents.get_mut(&input) {
+                jobs.remove(&job);
+                if jobs.is_empty() {
+                    self.dependents.remove(&input);
+                }
+            }
+        }
+        if state.is_pending(job) {
+            let inputs = state.view_inputs(job);
+            for input in &inputs {
+                self.dependents.entry(input.clone()).or_default().insert(job);
+            }
+            self.pending.insert(job, inputs);
+        }
+        if state.gang(job).is_some_and(|gang| gang.phase != GangPhase::Released) {
+            self.stale.jobs.insert(job);
+        } else {
+            self.stale.jobs.remove(&job);
+            self.cluster.remove_job(job);
+        }
+    }
+
+    /// Passes the noted changes to the cluster. Of the gangs that could grow, only those in `growing` ask to.
+    fn update_cluster(&mut self, growing: &BTreeSet<JobId>) {
+        let Stale { config, nodes, mut jobs } = std::mem::take(&mut self.stale);
+        if config {
+            self.cluster.set_config(self.config.clone());
+        }
+        for id in nodes {
+            match self.seen.node_view(id) {
+                Some(mut node) => {
+                    node.usable &= self.connected.contains(&id);
+                    self.cluster.set_node(node);
+                }
+                None => self.cluster.remove_node(id),
+            }
+        }
+        jobs.extend(growing);
+        let mut views = self.seen.job_views();
+        for mut job in jobs.into_iter().filter_map(|id| views.get(id)) {
+            if job.demand == Demand::Growth && !growing.contains(&job.id) {
+                job.demand = Demand::Satisfied;
+            }
+            if seeded_bug("forget_running_jobs") && job.demand == Demand::Satisfied {
+                job.placed.clear();
+            }
+            self.cluster.set_job(job);
+        }
+    }
+}
