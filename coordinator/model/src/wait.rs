@@ -255,14 +255,14 @@ impl fmt::Display for Wait {
                 resource.show(*per_gpu),
             ),
             Self::NoFreeDomain { label, replicas, would_fit, domain } => {
-                write!(f, "needs room for {replicas} replicas within one {label}; ")?;
+                write_domain_need(f, *replicas, label)?;
                 match domain {
                     Some(domain) => write!(f, "{domain} has the most, for {would_fit}"),
                     None => f.write_str("no node with this label has room now"),
                 }
             }
             Self::ImpossibleTopology { label, replicas, would_fit, domain } => {
-                write!(f, "needs room for {replicas} replicas within one {label}; ")?;
+                write_domain_need(f, *replicas, label)?;
                 match domain {
                     Some(domain) => write!(
                         f,
@@ -280,6 +280,11 @@ impl fmt::Display for Wait {
 
 fn write_excluded(f: &mut fmt::Formatter<'_>, excluded: &[Excluded]) -> fmt::Result {
     if excluded.is_empty() { Ok(()) } else { write!(f, "; not used: {}", list(excluded)) }
+}
+
+fn write_domain_need(f: &mut fmt::Formatter<'_>, replicas: u32, label: &str) -> fmt::Result {
+    let plural = if replicas == 1 { "" } else { "s" };
+    write!(f, "needs room for {replicas} replica{plural} within one {label}; ")
 }
 
 fn on_node(node: Option<&NodeName>) -> String {
