@@ -252,6 +252,14 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
             let gib = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 30));
             format!("{}/{}Gi", gib(bytes(&free[name])), gib(bytes(total)))
         }
+        total if name == "nvidia.com/gpu" => {
+            let shares = node["status"]["freeGpuShares"].as_array().into_iter().flatten();
+            let shares = shares.filter_map(|share| muster_model::parse_gpu_share(share.as_str()?));
+            let whole = free[name].as_str().and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+            let millis = whole.saturating_mul(muster_model::WHOLE_GPU.into());
+            let millis = shares.map(u64::from).fold(millis, u64::saturating_add);
+            format!("{}/{}", muster_model::show_gpu_millis(millis), text(total))
+        }
         total => {
             let available = if free[name].is_null() { "0".into() } else { text(&free[name]) };
             format!("{available}/{}", text(total))

@@ -16,6 +16,7 @@ use crate::quota::Usage;
 use crate::record::{
     Gang, Job, JobStatus, Node, Object, Replica, RequestRecord, RequestTime, Timer, TimerKey,
 };
+use crate::shared_gpus::SharedGpus;
 use crate::table::Index;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -26,6 +27,8 @@ pub(crate) struct Indexes {
     pub(crate) replicas_by_node: OrdMap<NodeId, OrdSet<ReplicaId>>,
     /// The ledger: the resources that are reserved on each node.
     pub(crate) reserved: OrdMap<NodeId, Resources>,
+    /// The fractions of GPUs that are reserved besides `reserved`.
+    pub(crate) shared_gpus: OrdMap<NodeId, SharedGpus>,
     pub(crate) waiting: OrdSet<JobId>,
     pub(crate) due: OrdSet<(Timestamp, TimerKey)>,
     pub(crate) request_times: OrdSet<RequestTime>,
@@ -122,6 +125,7 @@ impl Indexes {
             if old.holds_resources {
                 let rest = self.reserved.remove(&old.node).unwrap_or_default();
                 self.reserve(old.node, rest.saturating_sub(&request(old)));
+                self.change_shares(old, job, SharedGpus::remove);
             }
         }
         if let Some(new) = new {
@@ -130,7 +134,22 @@ impl Indexes {
                 let mut sum = self.reserved.remove(&new.node).unwrap_or_default();
                 sum.add(&request(new));
                 self.reserve(new.node, sum);
+                self.change_shares(new, job, SharedGpus::add);
             }
+        }
+    }
+
+    fn change_shares(
+        &mut self,
+        replica: &Replica,
+        job: Option<&Job>,
+        change: fn(&mut SharedGpus, Option<u16>, u16),
+    ) {
+        let Some(job) = job.filter(|_| replica.shared_gpu.is_some()) else { return };
+        let mut gpus = self.shared_gpus.remove(&replica.node).unwrap_or_default();
+        change(&mut gpus, replica.shared_gpu, job.gang.role(replica.role).gpu_share());
+        if !gpus.is_empty() {
+            self.shared_gpus.insert(replica.node, gpus);
         }
     }
 

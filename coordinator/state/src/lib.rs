@@ -33,6 +33,7 @@ mod policy;
 mod quorum;
 mod quota;
 mod record;
+mod shared_gpus;
 mod state;
 mod table;
 mod training;
@@ -64,6 +65,7 @@ pub use record::{
     NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Preemption, Replica, RequestRecord,
     Revocation, RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
 };
+pub use shared_gpus::SharedGpus;
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};
 pub use training::{End, Ending, FirstFault, Goodput, SaveOutcome, Span, Timeline, Training};

@@ -14,6 +14,7 @@ use crate::index::Indexes;
 use crate::owners::{Owned, OwnedIndex};
 use crate::quota::{Quota, Usage};
 use crate::record::{Gang, Job, JobStatus, Member, Meta, Node, Object, Replica, TimerKey};
+use crate::shared_gpus::SharedGpus;
 use crate::table::{Index, Row, Table};
 
 pub use crate::change::Tables;
@@ -384,10 +385,20 @@ impl State {
         self.indexes.replicas_by_node.get(&node).into_iter().flatten().copied()
     }
 
-    /// Returns the sum of the reservations on a node.
+    /// Returns the sum of the reservations on a node. A shared GPU counts as a whole one.
     #[must_use]
     pub fn reserved(&self, node: NodeId) -> Resources {
-        self.indexes.reserved.get(&node).cloned().unwrap_or_default()
+        let mut reserved = self.indexes.reserved.get(&node).cloned().unwrap_or_default();
+        if let Some(shared) = self.indexes.shared_gpus.get(&node) {
+            reserved.add(&shared.devices());
+        }
+        reserved
+    }
+
+    /// Returns the GPUs of a node that replicas share.
+    #[must_use]
+    pub fn shared_gpus(&self, node: NodeId) -> SharedGpus {
+        self.indexes.shared_gpus.get(&node).cloned().unwrap_or_default()
     }
 
     /// When the next timer is due.

@@ -1,7 +1,7 @@
 //! Renders a node as a Kubernetes `Node` object.
 
 use muster_kinds::rfc3339;
-use muster_model::{NodeId, Resources, TaintEffect};
+use muster_model::{NodeId, Resources, TaintEffect, show_gpu_millis};
 use muster_proto::v1 as wire;
 use muster_state::{Node, NodePhase, State};
 use serde_json::{Value, json};
@@ -54,6 +54,10 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
             "nodeInfo": node_info(node),
         },
     });
+    let shared: Vec<String> = state.shared_gpus(id).free().map(show_gpu_millis).collect();
+    if !shared.is_empty() {
+        object["status"]["freeGpuShares"] = json!(shared);
+    }
     if let Some(topology) = &node.topology {
         object["status"]["topology"] = json!(topology);
     }

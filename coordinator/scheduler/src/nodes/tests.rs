@@ -157,7 +157,8 @@ fn the_explanation_names_what_fits_and_the_largest_free_block() {
 
 #[test]
 fn a_gang_that_can_never_fit_is_told_so() {
-    let reason = |mut nodes: Nodes, replicas, cores| nodes.wait(&[role("W", replicas, cpu(cores))]).name();
+    let reason =
+        |mut nodes: Nodes, replicas, cores| nodes.wait(&[role("W", replicas, cpu(cores))]).name();
     assert_eq!(reason(sized([]), 1, 1), "NoUsableNode");
     assert_eq!(reason(sized([cpu(4)]), 1, 5), "NeverFits");
     assert_eq!(reason(sized([cpu(4)]), 5, 1), "ClusterTooSmall");

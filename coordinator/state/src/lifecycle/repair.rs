@@ -67,7 +67,10 @@ pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slo
 /// Whether a node has more reserved than its capacity of a resource that the role needs, as after
 /// the loss of a GPU.
 fn is_overcommitted(draft: &Draft<'_>, id: NodeId, role: &RoleSpec) -> bool {
-    let (reserved, request) = (draft.base.reserved(id), role.pod.request());
+    let (reserved, mut request) = (draft.base.reserved(id), role.pod.request());
+    if role.gpu_share() > 0 {
+        request.set(muster_model::ResourceName::nvidia_gpu(), 1);
+    }
     let capacity = |name| draft.node(id).map_or(0, |node| node.capacity.get(name));
     request.iter().any(|(name, _)| capacity(name) < reserved.get(name))
 }

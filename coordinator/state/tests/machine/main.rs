@@ -11,6 +11,7 @@ mod peers;
 mod quorums;
 mod random;
 mod scenarios;
+mod shared_gpus;
 mod stored_schema;
 mod updates;
 mod upgrades;

@@ -49,7 +49,8 @@ fn avoided_nodes_are_used_only_when_nothing_else_fits_and_then_as_little_as_poss
 #[test]
 fn a_role_leaves_another_role_the_only_node_that_it_can_use() {
     let mut nodes = cluster([labelled(node(0, cpu(2)), "zone", "a"), node(1, cpu(2))]);
-    let roles = [role("Large", 1, cpu(2)), RoleView { rules: zone("a"), ..role("Small", 1, cpu(1)) }];
+    let roles =
+        [role("Large", 1, cpu(2)), RoleView { rules: zone("a"), ..role("Small", 1, cpu(1)) }];
     assert_eq!(nodes.start(&roles), [1, 0]);
 }
 
@@ -66,7 +67,8 @@ fn a_changed_label_takes_effect_at_once() {
 #[test]
 fn a_flavor_adds_its_selector_and_tolerations() {
     let in_zone = |id, value| labelled(node(id, cpu(2)), "zone", value);
-    let mut nodes = cluster([in_zone(0, "a"), tainted(in_zone(1, "b"), "gpu", TaintEffect::NoSchedule)]);
+    let mut nodes =
+        cluster([in_zone(0, "a"), tainted(in_zone(1, "b"), "gpu", TaintEffect::NoSchedule)]);
     let flavor = NodeRules { tolerations: tolerant().tolerations, ..zone("b") };
     for (rules, expected) in [(zone("a"), &[][..]), (NodeRules::default(), &[1])] {
         let shape = nodes.shape(&workers(1, rules), None);

@@ -17,7 +17,13 @@ fn repair(
     let shape = nodes.shape(&[role], None);
     let replica = |(rank, node): (u32, &Option<u32>)| {
         let (rank, role, since) = (Rank(rank), RoleIndex(0), Timestamp(0));
-        Some(PlacedReplica { rank, role, slot: NodeId((*node)?).into(), since, is_releasing: false })
+        Some(PlacedReplica {
+            rank,
+            role,
+            slot: NodeId((*node)?).into(),
+            since,
+            is_releasing: false,
+        })
     };
     let kept: Vec<PlacedReplica> = (0..).zip(before).filter_map(replica).collect();
     kept.iter().for_each(|replica| nodes.take(&shape, replica.role, replica.slot));

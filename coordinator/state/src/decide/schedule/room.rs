@@ -11,6 +11,7 @@ use super::stale;
 use crate::draft::Draft;
 use crate::lifecycle;
 use crate::record::{Replica, admitted_rules};
+use crate::shared_gpus::SharedGpus;
 
 /// The reserved resources that a placement may count on, besides the free ones.
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,6 +45,14 @@ impl Reusable<'_> {
     }
 }
 
+/// What a placement needs on one node.
+#[derive(Default)]
+struct Requested {
+    roles: BTreeSet<RoleIndex>,
+    resources: Resources,
+    shares: SharedGpus,
+}
+
 /// Checks that every node is usable and has room for all the ranks assigned to it.
 pub(in crate::decide) fn check_room(
     draft: &Draft<'_>,
@@ -58,16 +67,21 @@ pub(in crate::decide) fn check_room(
     if reusable.repaired.is_some() {
         rules = rules.into_iter().map(NodeRules::tolerating_spares).collect();
     }
-    let mut requested: BTreeMap<NodeId, (BTreeSet<RoleIndex>, Resources)> = BTreeMap::new();
+    let mut requested: BTreeMap<NodeId, Requested> = BTreeMap::new();
     for ((_, role, _), slot) in spec.ranks().zip(slots) {
-        let (roles, sum) = requested.entry(slot.node).or_default();
-        roles.insert(role);
-        sum.add(&requests[role.0]);
+        let share = spec.role(role).gpu_share();
+        if slot.shared_gpu.is_some() != (share > 0) {
+            return Err(stale("exactly the replicas with a GPU fraction need a shared GPU".into()));
+        }
+        let on_node = requested.entry(slot.node).or_default();
+        on_node.roles.insert(role);
+        on_node.resources.add(&requests[role.0]);
+        on_node.shares.add(slot.shared_gpu, share);
     }
     let kept = reusable.repaired.and_then(|job| lifecycle::kept_slots(draft, job));
     let kept: BTreeSet<NodeId> =
         kept.into_iter().flatten().flatten().map(|slot| slot.node).collect();
-    for (id, (roles, requested)) in requested {
+    for (id, Requested { roles, resources: mut requested, shares }) in requested {
         let node = draft.node(id).ok_or_else(|| stale(format!("node {id} is gone")))?;
         if !kept.contains(&id)
             && let Some(obstacle) = roles.iter().find_map(|role| node.obstacle(&rules[role.0]))
@@ -75,13 +89,25 @@ pub(in crate::decide) fn check_room(
             return Err(stale(format!("node {} cannot be used any more: {obstacle}", node.name)));
         }
         let (mut reused, mut own) = (Resources::new(), Resources::new());
+        let mut shared = draft.base.shared_gpus(id);
+        let shared_before = shared.devices();
         for (job, replica) in reusable.replicas_on(draft, id) {
-            let request = draft.expect_job(job).gang.role(replica.role).pod.request();
+            let role = draft.expect_job(job).gang.role(replica.role);
+            let request = role.pod.request();
             reused.add(&request);
+            shared.remove(replica.shared_gpu, role.gpu_share());
             if reusable.repaired == Some(job) {
                 own.add(&request);
             }
         }
+        let shared_by_others = shared.devices();
+        shared.merge(&shares);
+        if let Some(number) = shared.oversold() {
+            return Err(stale(format!("shared GPU {number} of node {} is full", node.name)));
+        }
+        reused.add(&shared_before.saturating_sub(&shared_by_others));
+        requested.add(&shared.devices().saturating_sub(&shared_by_others));
+        own.add(&shared_before.saturating_sub(&shared_by_others));
         let free = node.capacity.saturating_sub(&draft.base.reserved(id).saturating_sub(&reused));
         // Survivors stay even on a node whose capacity has shrunk.
         let is_unchanged = kept.contains(&id) && own.covers(&requested);
