@@ -102,7 +102,7 @@ impl Trial<'_> {
 
     /// Whether the gang fits as soon as one domain of its outer bound has room for its only role.
     pub(super) fn is_decided_by_count(&self) -> bool {
-        matches!(self.replicas[..], [1..])
+        matches!(self.replicas[..], [replicas] if replicas > 0)
             && self.shape.layouts().filter(|layout| layout.is_required).count() < 2
     }
 
