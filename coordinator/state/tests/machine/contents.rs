@@ -1,9 +1,9 @@
 //! References from gangs to ConfigMaps, Secrets and PersistentVolumeClaims.
 
 use muster_model::{
-    ContainerSpec, Content, Datum, EnvFrom, EnvSource, EnvVar, ExitStatus, JobId, JobPhase,
-    MissingRef, Namespace, NodeId, Rank, ReplicaId, RoleIndex, SourceKind, SourceRef, Uid, Volume,
-    VolumeSource,
+    ContainerSpec, Content, Datum, Demand, EnvFrom, EnvSource, EnvVar, ExitStatus, GangSpec, JobId,
+    JobPhase, MissingRef, Namespace, NodeId, Rank, ReplicaId, RoleIndex, RunPolicy, SourceKind,
+    SourceRef, Uid, Volume, VolumeSource, Wait,
 };
 use muster_state::{Accepted, Apply, Body, DeleteObject, Effect, Order, PutObject, Reply};
 
@@ -67,7 +67,12 @@ fn submit(world: &mut World) -> JobId {
 }
 
 fn missing_refs(world: &World) -> Vec<MissingRef> {
-    world.state.view().waiting.remove(0).missing_refs
+    let mut jobs = world.state.tables().jobs.iter().map(|(id, _)| *id);
+    let job = jobs.find(|job| world.state.is_pending(*job)).expect("a job waits");
+    match world.state.job_view(job).expect("it waits").demand {
+        Demand::Blocked(Wait::MissingRefs { missing_refs }) => missing_refs,
+        _ => Vec::new(),
+    }
 }
 
 /// Returns the object data in each rank's order to prepare.
@@ -149,4 +154,23 @@ fn objects_that_are_too_large_together_are_refused_with_their_size() {
     let large = format!(r#"{{"data": {{"a": "{}"}}}}"#, "x".repeat(5 << 20));
     put(&mut world, &source(SourceKind::ConfigMap, "settings"), &large);
     assert!(matches!(missing_refs(&world)[..], [MissingRef::TooLarge { limit: 4_194_304, .. }]));
+}
+
+#[test]
+fn the_scheduler_notices_when_a_missing_object_appears() {
+    let mut world = World::with_scheduler(&[1], "0.3.0");
+    let settings = source(SourceKind::ConfigMap, "settings");
+    let run_policy = RunPolicy { suspend: true, ..RunPolicy::default() };
+    let job = world.submit("job", &Shape { run_policy, ..Shape::ddp(0) });
+    let refer_and_resume = |gang: &mut GangSpec| {
+        let from = EnvFrom { source: settings.clone(), prefix: String::new(), optional: false };
+        gang.roles[0].pod.containers[0].env_from.push(from);
+        gang.run_policy.suspend = false;
+    };
+    world.change("job", refer_and_resume).unwrap();
+    world.settle();
+    assert_eq!(world.phase(job), Some(JobPhase::Queued));
+    put(&mut world, &settings, "{}");
+    world.settle();
+    assert_eq!(world.phase(job), Some(JobPhase::Running));
 }

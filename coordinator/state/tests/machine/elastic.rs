@@ -1,14 +1,12 @@
 //! Gangs that keep their good nodes: replacements, hot spares, shrinking and growing.
 
-use muster_model::{ExitStatus, GangPhase, JobId, Millis, NodeId, Rank, ReplicaId};
+use muster_model::{Demand, ExitStatus, GangPhase, JobId, Millis, NodeId, Rank, ReplicaId};
 
 use crate::owners::announce;
 use crate::world::{Shape, World};
 
 fn world(cores: &[u64]) -> World {
-    let mut world = World::with_nodes(cores);
-    announce(&mut world, "0.2.0").expect("it may");
-    world
+    World::with_scheduler(cores, "0.2.0")
 }
 
 fn start(world: &mut World, name: &str, shape: &Shape) -> JobId {
@@ -49,13 +47,30 @@ fn a_lost_node_is_replaced_by_a_spare_first_and_the_other_ranks_stay() {
 
 #[test]
 fn a_rank_that_had_ended_on_a_lost_node_is_not_lost_again_on_its_new_one() {
-    let mut world = world(&[1, 2, 2]);
+    let mut world = World::with_nodes(&[1, 2, 2]);
     let job = start(&mut world, "ddp", &Shape::ddp(2));
     world.end(ReplicaId { job, rank: Rank(2) }, ExitStatus::Signal(9));
     world.obey(NodeId(0), |_| None);
     destroy(&mut world, 1);
-    assert_eq!(world.gang_phase(job), GangPhase::Preparing);
+    assert!(world.state.gang(job).expect("it is there").is_under_repair());
     assert_eq!(nodes(&mut world, job), [0, 2, 2]);
+    assert_eq!(world.state.status(job).expect("it is there").restarts, 1);
+}
+
+#[test]
+fn a_gang_under_repair_keeps_its_good_nodes_and_restarts_by_itself_if_the_bad_one_recovers() {
+    let mut world = world(&[1, 1]);
+    let job = start(&mut world, "ddp", &Shape::ddp(1));
+    world.cordon(NodeId(1), true).expect("it is there");
+    world.end(ReplicaId { job, rank: Rank(1) }, ExitStatus::Signal(9));
+    world.obey(NodeId(0), |_| None);
+    world.advance(Millis::from_secs(10));
+    let view = world.state.job_view(job).expect("it holds a node");
+    assert_eq!(view.demand, Demand::Repair { min_size: 2, max_size: 2, replaceable: 2 });
+    assert!(view.placed.iter().map(|replica| replica.slot.node).eq([NodeId(0)]));
+    world.cordon(NodeId(1), false).expect("it is there");
+    world.advance(Millis::from_secs(10));
+    assert_eq!(world.gang_phase(job), GangPhase::Preparing);
 }
 
 #[test]

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    AfterStop, Attempt, ConditionType, ExitStatus, GangPhase, JobId, JobPhase, Millis, NodeId,
-    Rank, Reason, ReplicaId, RequestId, RestartPolicy, Taint, TaintEffect, Tolerated, Toleration,
+    Action, Admission, AfterStop, Attempt, ConditionType, ExitStatus, GangPhase, JobId, JobPhase,
+    Millis, NodeId, Placement, Rank, Reason, ReplicaId, RequestId, RestartPolicy, Taint,
+    TaintEffect, Tolerated, Toleration,
 };
 use muster_state::{Accepted, Body, Effect, Order, RegisterNode, Reply, TaintNode};
 
@@ -66,8 +67,9 @@ fn a_placement_on_a_node_that_was_cordoned_meanwhile_is_refused() {
     let mut world = World::with_nodes(&[2]);
     let job = world.submit("ddp", &Shape::ddp(0));
     world.cordon(node(0), true).unwrap();
-    let placement = muster_model::Placement { job, attempt: Attempt(0), nodes: vec![node(0)] };
-    let bind = || Body::BindGang(muster_state::BindGang { placement: placement.clone() });
+    let (slots, admission) = (vec![node(0).into()], Admission::default());
+    let placement = Placement { job, attempt: Attempt(0), slots, admission };
+    let bind = || Body::Schedule(Box::new(Action::Bind(placement.clone())));
     assert!(matches!(world.command(bind()), Reply::Rejected(Reason::StalePlan { .. })));
     world.cordon(node(0), false).unwrap();
     world.taint(node(0), &["odd:NoSchedule"]).unwrap();

@@ -3,11 +3,11 @@
 //! must be able to read everything that is written.
 
 use muster_model::{
-    Ack, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, Millis, NodeId, Progress,
-    Rank, ReplicaId, ReplicaPhase, RestartPolicy, RunPolicy, Sample, Shards, TaintEffect,
-    Tolerated, Toleration, Topology, TrainingReport, TrainingStep,
+    Ack, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, Millis, NodeId, ObjectKey,
+    Progress, Rank, ReplicaId, ReplicaPhase, RestartPolicy, RunPolicy, Sample, Shards, TaintEffect,
+    Tolerated, Toleration, Topology, TrainingReport, TrainingStep, Uid,
 };
-use muster_state::{Body, NodeTopology, Reported, State};
+use muster_state::{Body, NodeTopology, PutObject, Reported, State};
 use proptest::prelude::*;
 
 use crate::world::{Shape, World, key};
@@ -78,7 +78,8 @@ fn shape() -> impl Strategy<Value = Shape> {
             },
         );
     let gang = (0u32..2, 0u32..4, restart, run_policy);
-    (gang, proptest::option::of(toleration())).prop_map(|(gang, toleration)| {
+    let options = (proptest::option::of(toleration()), proptest::bool::weighted(0.3));
+    (gang, options).prop_map(|(gang, (toleration, is_urgent))| {
         let (masters, workers, restart, run_policy) = gang;
         Shape {
             masters,
@@ -87,6 +88,7 @@ fn shape() -> impl Strategy<Value = Shape> {
             restart,
             run_policy,
             tolerations: toleration.into_iter().collect(),
+            priority_class: is_urgent.then_some("urgent"),
             ..Shape::ddp(0)
         }
     })
@@ -147,7 +149,9 @@ fn take(world: &mut World, step: Step) {
         Step::Scale { name, desired } => {
             let _ = world.scale(&format!("job-{name}"), desired);
         }
-        Step::Plan => world.plan(),
+        Step::Plan => {
+            world.plan();
+        }
         Step::Obey { node, end } => {
             if let Some(node) = pick(world, node) {
                 world.obey(node, |id: ReplicaId| {
@@ -259,6 +263,20 @@ fn pick(world: &World, number: u8) -> Option<NodeId> {
     world.agents.keys().nth(usize::from(number) % world.agents.len().max(1)).copied()
 }
 
+fn add_priority_class(world: &mut World) {
+    let resource = "priorityclasses.scheduling.k8s.io".into();
+    let put = PutObject {
+        key: ObjectKey { resource, namespace: String::new(), name: "urgent".into() },
+        based_on: None,
+        uid: Uid("urgent".into()),
+        json: r#"{"metadata": {"name": "urgent"}, "value": 100}"#.into(),
+        held: false,
+        quota: None,
+        owner: None,
+    };
+    world.command(Body::PutObject(put)).into_result().expect("the class is new");
+}
+
 /// Ends all faults: every node is back, there is room for everything, and every program succeeds.
 fn heal(world: &mut World) {
     let nodes: Vec<NodeId> = world.agents.keys().copied().collect();
@@ -297,8 +315,8 @@ proptest! {
         version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0"]),
         steps in proptest::collection::vec(step(), 1..80)
     ) {
-        let mut world = World::with_nodes(&[2, 3]);
-        crate::owners::announce(&mut world, version).expect("it may");
+        let mut world = World::with_scheduler(&[2, 3], version);
+        add_priority_class(&mut world);
         world.policy.usage.max_records = 2;
         let mut cpu_millis = 0;
         for step in steps {

@@ -1,8 +1,9 @@
 //! Scenarios with single jobs.
 
 use muster_model::{
-    CleanPodPolicy, ConditionType, ExitStatus, GangPhase, GangSpec, Generation, JobId, JobPhase,
-    MemberId, Millis, Rank, Reason, ReplicaId, RequestId, Resources, RestartPolicy, RunPolicy,
+    Action, Admission, Attempt, CleanPodPolicy, ConditionType, ExitStatus, GangPhase, GangSpec,
+    Generation, JobId, JobPhase, MemberId, Millis, Placement, Rank, Reason, ReplicaId, RequestId,
+    Resources, RestartPolicy, RunPolicy,
 };
 use muster_state::{
     Accepted, AddMember, Body, DeleteJob, Effect, NodeUnreachable, RemoveMember, RemoveNode, Reply,
@@ -560,13 +561,13 @@ fn a_placement_that_no_longer_fits_is_refused() {
     let b = world.submit("b", &Shape::ddp(1));
     let node = *world.agents.keys().next().unwrap();
     let bind = |job| {
-        Body::BindGang(muster_state::BindGang {
-            placement: muster_model::Placement {
-                job,
-                attempt: muster_model::Attempt(0),
-                nodes: vec![node; 2],
-            },
-        })
+        let (slots, admission) = (vec![node.into(); 2], Admission::default());
+        Body::Schedule(Box::new(Action::Bind(Placement {
+            job,
+            attempt: Attempt(0),
+            slots,
+            admission,
+        })))
     };
     assert_eq!(world.command(bind(a)), Reply::Accepted(Accepted::Bound(a)));
     assert!(matches!(world.command(bind(b)), Reply::Rejected(Reason::StalePlan { .. })));

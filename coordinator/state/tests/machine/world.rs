@@ -1,22 +1,24 @@
-//! A test harness for the state machine: agents that follow orders, a first-fit planner, and a
+//! A test harness for the state machine: agents that follow orders, a scheduler, and a
 //! follower that applies the committed changes. All invariants are checked after every command.
 
 use std::collections::BTreeMap;
 
+use muster_coordinator_core::Planner;
 use muster_model::{
-    ConditionType, ContainerSpec, Elastic, Exit, ExitStatus, Fence, GangPhase, GangSpec,
+    Action, ConditionType, ContainerSpec, Elastic, Exit, ExitStatus, Fence, GangPhase, GangSpec,
     GenerationContext, JobId, JobKey, JobKind, JobName, JobPhase, LabelChange, Millis, Namespace,
-    Naming, NodeId, NodeName, Placement, PodSpec, Reason, Rendezvous, ReplicaId, RequestId,
-    Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy, SchedulingPolicy,
-    SuccessRule, Timestamp, Toleration, Uid,
+    Naming, NodeId, NodeName, PodSpec, Reason, Rendezvous, ReplicaId, RequestId, Resources,
+    RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy, SchedulingPolicy, SuccessRule,
+    Timestamp, Toleration, Uid,
 };
 use muster_state::{
-    Accepted, Apply, BindGang, Body, Changes, Command, CordonNode, CreateJob, CutOff, DeleteJob,
-    Effect, EvictGang, Index, LabelNode, NodePhase, NodeUnreachable, Order, Policy, RegisterNode,
+    Accepted, Apply, Body, Changes, Command, CordonNode, CreateJob, CutOff, DeleteJob, Effect,
+    EvictGang, Index, LabelNode, NodePhase, NodeUnreachable, Order, Policy, RegisterNode,
     RemoveNode, ReplicaReport, Reply, ReportReplicas, Reported, State, TaintNode, UpdateJob,
     decide, effects, invariants,
 };
 
+use crate::first_fit;
 use crate::stored_schema::Schema;
 
 /// The self-fencing timeout of every agent.
@@ -45,6 +47,8 @@ pub(crate) struct World {
     pub(crate) agents: BTreeMap<NodeId, Agent>,
     /// The effects of the last command.
     pub(crate) effects: Vec<Effect>,
+    /// The real scheduler. Without it, gangs are placed by first fit.
+    planner: Option<Planner>,
     uids: u32,
 }
 
@@ -62,6 +66,7 @@ pub(crate) struct Shape {
     /// The fewest workers of an elastic gang.
     pub(crate) min_workers: Option<u32>,
     pub(crate) preflight: bool,
+    pub(crate) priority_class: Option<&'static str>,
 }
 
 impl Shape {
@@ -77,6 +82,7 @@ impl Shape {
             parallelism: None,
             min_workers: None,
             preflight: false,
+            priority_class: None,
         }
     }
 
@@ -117,7 +123,10 @@ impl Shape {
             rendezvous: Rendezvous::TorchStore,
             success: SuccessRule::All(RoleIndex(0)),
             run_policy: self.run_policy.clone(),
-            scheduling: SchedulingPolicy::default(),
+            scheduling: SchedulingPolicy {
+                priority_class: self.priority_class.map(String::from),
+                ..SchedulingPolicy::default()
+            },
             parallelism: self.parallelism,
             metrics: None,
             elastic: self.min_workers.map(|min_workers| Elastic {
@@ -146,6 +155,7 @@ impl World {
             now: Timestamp(1_000),
             agents: BTreeMap::new(),
             effects: Vec::new(),
+            planner: None,
             uids: 0,
         }
     }
@@ -156,6 +166,18 @@ impl World {
             world.register(&format!("n{index}"), *cores);
         }
         world
+    }
+
+    /// Creates a world with the real scheduler, and one member of the given version.
+    pub(crate) fn with_scheduler(cores: &[u64], version: &str) -> Self {
+        let mut world = Self { planner: Some(Planner::default()), ..Self::with_nodes(cores) };
+        crate::owners::announce(&mut world, version)
+            .expect("the first member may have any version");
+        world
+    }
+
+    pub(crate) fn schedule(&mut self, action: Action) -> Result<Accepted, Reason> {
+        self.command(Body::Schedule(Box::new(action))).into_result()
     }
 
     pub(crate) fn command(&mut self, body: Body) -> Reply {
@@ -255,28 +277,29 @@ impl World {
         }))])
     }
 
-    /// First fit: places every waiting gang that fits.
-    pub(crate) fn plan(&mut self) {
-        let view = self.state.view();
-        for gang in view.waiting.iter().filter(|gang| gang.missing_refs.is_empty()) {
-            let nodes = self.state.view().nodes.into_iter().filter(|node| node.closed().is_none());
-            let mut free: Vec<_> = nodes.map(|node| (node.free.clone(), node)).collect();
-            let mut nodes = Vec::new();
-            for role in &gang.roles {
-                for _ in 0..role.replicas {
-                    let fit = free.iter_mut().find_map(|(free, node)| {
-                        let allowed = role.rules.obstacle(node.facts()).is_none();
-                        (allowed && free.checked_sub(&role.request)).then_some(node.id)
-                    });
-                    nodes.extend(fit);
+    /// Runs one round of the scheduler, and returns whether it did anything. Nothing has changed
+    /// since the scheduler's snapshot, so every action must be accepted.
+    pub(crate) fn plan(&mut self) -> bool {
+        let applied = self.state.applied();
+        if let Some(planner) = &mut self.planner {
+            let connected = self.agents.iter().filter(|(_, agent)| agent.connected);
+            let connected = connected.map(|(id, _)| *id).collect();
+            let plan = planner.plan(&self.state, &connected, self.now);
+            plan.actions.into_iter().for_each(|action| self.expect_accepted(action));
+        } else {
+            let jobs: Vec<JobId> = self.state.tables().jobs.iter().map(|(id, _)| *id).collect();
+            for job in jobs {
+                if let Some(action) = first_fit::action(&self.state, job) {
+                    self.expect_accepted(action);
                 }
             }
-            let size: u32 = gang.roles.iter().map(|role| role.replicas).sum();
-            if nodes.len() == size as usize {
-                let placement = Placement { job: gang.job, attempt: gang.attempt, nodes };
-                let reply = self.command(Body::BindGang(BindGang { placement }));
-                assert_eq!(reply, Reply::Accepted(Accepted::Bound(gang.job)));
-            }
+        }
+        self.state.applied() != applied
+    }
+
+    fn expect_accepted(&mut self, action: Action) {
+        if let Err(reason) = self.schedule(action.clone()) {
+            panic!("{action:?} was refused: {reason}");
         }
     }
 
@@ -357,9 +380,9 @@ impl World {
     pub(crate) fn settle(&mut self) {
         let nodes: Vec<NodeId> = self.agents.keys().copied().collect();
         for _ in 0..100 {
-            self.plan();
+            let has_planned = self.plan();
             let moved = nodes.iter().filter(|node| self.obey(**node, |_| None)).count();
-            if moved == 0 {
+            if moved == 0 && !has_planned {
                 return;
             }
         }
