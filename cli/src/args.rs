@@ -18,6 +18,7 @@ mod nodes;
 mod pipeline;
 mod run;
 mod trust;
+mod usage;
 #[cfg(test)]
 mod variables_reference;
 mod web;
@@ -29,6 +30,7 @@ pub(crate) use pipeline::{
 };
 pub(crate) use run::{Export, Program, Run};
 pub(crate) use trust::{Kubeconfig, Login, Token, TokenCommand, TokenCreate};
+pub(crate) use usage::{Usage, UsageField, UsageFormat};
 pub(crate) use web::Web;
 
 /// Runs distributed training from the manifest that you already have.
@@ -50,6 +52,9 @@ impl Cli {
         });
         let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let is_explicit = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
+        if let Command::Usage(usage) = &mut cli.command {
+            usage.all_namespaces |= !is_explicit("namespace");
+        }
         // These commands need both a server and a data directory.
         let needs_both = matches!(
             cli.command,
@@ -118,6 +123,8 @@ pub(crate) enum Command {
     Logs(Logs),
     /// Show the current CPU, memory and GPU usage of nodes and jobs.
     Top(Top),
+    /// Show the GPU hours of users, teams and queues.
+    Usage(Usage),
     /// Open the web page in your browser.
     Web(Web),
     /// Run a program in a running replica.

@@ -46,6 +46,7 @@ mod token;
 mod top;
 mod training;
 mod up;
+mod usage;
 mod version;
 mod wait;
 mod web;
@@ -93,6 +94,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Cp(args) => client(cp::run(&global, &args)),
         Command::Logs(args) => client(logs::run(&global, &args)),
         Command::Top(args) => client(top::run(&global, &args)),
+        Command::Usage(args) => client(usage::run(&global, &args)),
         Command::Web(args) => client(web::run(&global, &args)),
         Command::Delete(args) => client(delete::run(&global, &args)),
         Command::Suspend(args) => client(suspend::run(&global, &args, true)),

@@ -1,6 +1,7 @@
 //! Output for users and scripts. Data goes to stdout, and messages go to stderr.
 
 mod age;
+mod csv;
 mod live_view;
 mod log_lines;
 mod objects;
@@ -9,6 +10,7 @@ mod shell;
 mod tables;
 
 pub(crate) use age::{age, elapsed};
+pub(crate) use csv::csv_line;
 pub(crate) use live_view::LiveView;
 pub(crate) use log_lines::LogFormatter;
 pub(crate) use objects::{print_list, print_one, print_value};

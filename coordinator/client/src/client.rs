@@ -319,6 +319,24 @@ impl Client {
         call!(self, muster, get_usage, api::GetUsageRequest { namespace: namespace.to_owned() })
     }
 
+    /// Returns sums or records of the usage ledger.
+    ///
+    /// # Errors
+    /// If the call fails or is refused.
+    pub async fn ledger(&self, request: api::LedgerRequest) -> Result<api::LedgerReply, Error> {
+        with_retries!(self, |address, service: muster| async {
+            let mut service = service;
+            let mut chunks = service.get_ledger(request.clone()).await?.into_inner();
+            let mut reply = api::LedgerReply::default();
+            while let Some(chunk) = chunks.message().await? {
+                reply.rows.extend(chunk.rows);
+                reply.records.extend(chunk.records);
+                reply.summarized_attempts += chunk.summarized_attempts;
+            }
+            Ok(reply)
+        })
+    }
+
     /// Returns a job's checkpoints, generations and goodput.
     ///
     /// # Errors

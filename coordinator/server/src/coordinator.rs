@@ -329,7 +329,11 @@ impl Coordinator {
         let outbox = Outbox::default();
         let (auth_changes, changes) = watch::channel(0);
         let parts = Parts {
-            subscriber: Box::new(CommitSubscriber { hub: Arc::clone(&hub), auth_changes }),
+            subscriber: Box::new(CommitSubscriber {
+                hub: Arc::clone(&hub),
+                queues: metrics.queues.clone(),
+                auth_changes,
+            }),
             metrics: metrics.driver.clone(),
             outbox: outbox.clone(),
             stop: tasks.token().child_token(),
@@ -424,7 +428,7 @@ impl Coordinator {
             writer: writer.clone(),
             feed: Arc::clone(&feed),
             hub: Arc::clone(&hub),
-            pending_reasons,
+            pending_reasons: Arc::clone(&pending_reasons),
             preparation: Arc::clone(&preparation),
             calls: Arc::clone(&calls),
             tasks: tasks.clone(),
@@ -464,7 +468,14 @@ impl Coordinator {
         let peers = PeerService::new(peers, driver.clone(), rest.clone());
         metrics.track_certificate(https.identity().clone());
         metrics.track_disk(self.config.data.join("coordinator"));
-        let http = HttpContext { readiness: readiness.clone(), metrics, driver, hub, calls };
+        let http = HttpContext {
+            readiness: readiness.clone(),
+            metrics,
+            driver,
+            hub,
+            calls,
+            pending_reasons,
+        };
         let https = https.identity().clone();
         let apis = Apis { native: api, sessions, peers, http, rest, https, folders, arrivals };
         self.serve(apis, &started, tasks, driver_stopped);

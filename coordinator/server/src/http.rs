@@ -16,6 +16,7 @@ use axum::routing::get;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use muster_apiserver::PendingReasons;
 use muster_driver::Driver;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
 use muster_sessions::{AgentCalls, Hub};
@@ -44,6 +45,7 @@ pub(crate) struct HttpContext {
     pub(crate) driver: Driver,
     pub(crate) hub: Arc<Hub>,
     pub(crate) calls: Arc<AgentCalls>,
+    pub(crate) pending_reasons: Arc<PendingReasons>,
 }
 
 /// Serves connections until the daemon stops. axum's own server is not used because it has no
@@ -141,10 +143,10 @@ async fn metrics(State(context): State<HttpContext>) -> impl IntoResponse {
     context.metrics.sessions.set(gauge(context.hub.session_count()));
     context.metrics.watchers.set(gauge(context.hub.watcher_count()));
     context.metrics.log_readers.set(gauge(context.calls.download_count()));
-    context.metrics.update_from_state(&context.driver.applied());
+    let pending = context.driver.role().leads.then_some(&*context.pending_reasons);
     let kind =
         [(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")];
-    match context.metrics.encode() {
+    match context.metrics.encode(&context.driver.applied(), pending) {
         Ok(text) => (StatusCode::OK, kind, text),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, kind, error.to_string()),
     }

@@ -1,11 +1,14 @@
 //! The coordinator's metrics, in Prometheus conventions: base units in the names, finite labels only.
 
+mod queues;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
 
+use muster_apiserver::PendingReasons;
 use muster_driver::Clock;
 use muster_state::State;
 use muster_trust::{ConnectionCounts, Identity};
@@ -15,6 +18,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
+
+pub(crate) use queues::QueueMetrics;
 
 /// The taint of nodes whose disk is full, as in Kubernetes. Such nodes accept no new gangs.
 pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
@@ -54,6 +59,7 @@ pub(crate) struct Metrics {
     registry: Arc<Registry>,
     /// The metrics of the Raft driver.
     pub(crate) driver: muster_driver::Metrics,
+    pub(crate) queues: QueueMetrics,
     /// Agents with a session.
     pub(crate) sessions: Gauge,
     /// Open watches.
@@ -81,6 +87,7 @@ impl Metrics {
         let metrics = Self {
             registry: Arc::new(Registry::default()),
             driver,
+            queues: QueueMetrics::register(&mut registry),
             sessions: Gauge::default(),
             watchers: Gauge::default(),
             log_readers: Gauge::default(),
@@ -146,9 +153,10 @@ impl Metrics {
         self.sources().disk = dir;
     }
 
-    /// Updates the metrics derived from the state: nodes with a full disk, jobs by phase and
-    /// total goodput.
-    pub(crate) fn update_from_state(&self, state: &State) {
+    /// Updates the metrics derived from the state: nodes with a full disk, jobs by phase, total
+    /// goodput and queues. `pending` is `None` on a follower.
+    fn update_from_state(&self, state: &State, pending: Option<&PendingReasons>) {
+        self.queues.update(state, pending);
         let nodes = state.tables().nodes.iter();
         let full = nodes
             .filter(|(_, node)| node.taints.iter().any(|mark| mark.taint.key == DISK_PRESSURE));
@@ -178,8 +186,7 @@ impl Metrics {
         self.sources.lock()
     }
 
-    fn sample_sources(&self) {
-        let sources = self.sources();
+    fn sample_sources(&self, sources: &Sources) {
         for (door, counts) in &sources.listeners {
             let label = ListenerLabel { door };
             let open = i64::try_from(counts.open()).unwrap_or(i64::MAX);
@@ -205,8 +212,15 @@ impl Metrics {
     }
 
     /// Encodes the metrics in the OpenMetrics text format.
-    pub(crate) fn encode(&self) -> Result<String, std::fmt::Error> {
-        self.sample_sources();
+    pub(crate) fn encode(
+        &self,
+        state: &State,
+        pending: Option<&PendingReasons>,
+    ) -> Result<String, std::fmt::Error> {
+        // The lock also keeps a concurrent scrape from seeing gauges that are being summed.
+        let sources = self.sources();
+        self.sample_sources(&sources);
+        self.update_from_state(state, pending);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)?;
         Ok(text)

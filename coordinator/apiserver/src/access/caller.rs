@@ -138,6 +138,18 @@ impl Caller {
         )))
     }
 
+    /// Returns whether the caller has a role in a namespace, which need not exist any more.
+    #[must_use]
+    pub fn views(&self, namespace: &str) -> bool {
+        match self {
+            Self::Owner => true,
+            Self::User { grants, .. } => grants.iter().any(|grant| {
+                grant.namespace.as_ref().is_none_or(|granted| granted.as_str() == namespace)
+            }),
+            Self::Member(_) | Self::Agent { .. } | Self::Joiner { .. } => false,
+        }
+    }
+
     /// Returns the groups named during impersonation.
     pub(crate) fn impersonated_groups(&self) -> &[String] {
         match self {

@@ -35,6 +35,7 @@ const READ_ONLY: &[&str] = &[
     "Muster/Explain",
     "Muster/FollowPipelineRun",
     "Muster/Get",
+    "Muster/GetLedger",
     "Muster/GetMetrics",
     "Muster/GetStacks",
     "Muster/GetTraining",

@@ -412,3 +412,42 @@ fn a_job_that_was_stored_with_another_spelling_keeps_it_when_it_is_suspended() {
     let (_, stored) = member.state.tables().jobs.iter().next().unwrap();
     assert!(stored.gang.run_policy.suspend && !stored.gang.roles[0].pod.options().spread());
 }
+
+#[test]
+fn whoever_changes_what_runs_becomes_the_owner() {
+    let mut member = Member::new();
+    let (id, address) = (MemberId(1), "a:1".into());
+    member.submit(Body::AnnounceMember(AnnounceMember { id, address, version: "0.3.0".into() }));
+    let mut manifest = job(json!({}));
+    manifest["spec"]["runPolicy"] = json!({"suspend": true});
+    let mut write = |user: &str, change: Change| {
+        member.write(user, "PyTorchJob", change).unwrap();
+        member.state.tables().jobs.iter().next().unwrap().1.user().0
+    };
+    assert_eq!(write("alice", Change::Create(manifest)), "alice");
+    let pod =
+        |spec: Value| json!({"pytorchReplicaSpecs": {"Worker": {"template": {"spec": spec}}}});
+    assert_eq!(
+        write("admin", merge(json!({"spec": pod(json!({"nodeSelector": {"a": "b"}}))}))),
+        "alice"
+    );
+    let container = json!({"name": "pytorch", "image": "host", "command": ["id"]});
+    let metadata = json!({"annotations": {muster_model::annotations::RESUME: "1"}});
+    let spec = pod(json!({"containers": [container]}));
+    assert_eq!(write("bob", merge(json!({"metadata": metadata, "spec": spec}))), "bob");
+    assert_eq!(write("admin", merge(json!({"spec": {"runPolicy": {"suspend": false}}}))), "bob");
+}
+
+#[test]
+fn only_a_change_of_its_work_takes_over_an_object() {
+    let run = json!({"metadata": {}, "spec": {"parameters": {"a": 1}, "disabled": false}});
+    for (patch, expected) in [
+        (json!({"spec": {"disabled": true}, "metadata": {"labels": {"a": "b"}}}), false),
+        (json!({"spec": {"parameters": {"a": 2}}}), true),
+        (json!({"metadata": {"annotations": {"muster.dev/submit-dir": "/tmp"}}}), true),
+    ] {
+        let mut new = run.clone();
+        muster_apimachinery::merge_patch(&mut new, &patch);
+        assert_eq!(owner::changes_work(&run, &new), expected, "{patch}");
+    }
+}

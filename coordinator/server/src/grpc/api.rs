@@ -15,8 +15,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::changes::Changes;
 use super::objects::{ObjectType, split_list};
 use super::{
-    apply, check_nodes, delete, explain, files, logs, metrics, nodes, pipelines, programs, stacks,
-    training, usage, watch,
+    apply, check_nodes, delete, explain, files, ledger, logs, metrics, nodes, pipelines, programs,
+    stacks, training, usage, watch,
 };
 
 /// The state that the API handlers share.
@@ -71,6 +71,7 @@ impl wire::muster_server::Muster for Api {
     type ExecStream = ExecOutputs;
     type ChangeStream = Changes;
     type CheckNodesStream = check_nodes::Replies;
+    type GetLedgerStream = ledger::Replies;
     type GetFilesStream = files::Chunks;
     type FollowPipelineRunStream = ReceiverStream<Result<wire::PipelineRunProgress, Status>>;
 
@@ -278,6 +279,14 @@ impl wire::muster_server::Muster for Api {
     ) -> Result<Response<wire::GetUsageReply>, Status> {
         let caller = caller(&request)?;
         usage::usage(&self.context, &caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_ledger(
+        &self,
+        request: Request<wire::LedgerRequest>,
+    ) -> Result<Response<Self::GetLedgerStream>, Status> {
+        let caller = caller(&request)?;
+        ledger::ledger(&self.context, caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn get_training(

@@ -8,6 +8,7 @@ mod delete;
 mod explain;
 mod files;
 mod folders;
+mod ledger;
 mod logs;
 mod members;
 mod metrics;

@@ -1,0 +1,230 @@
+//! `muster usage`: who has used how many GPU hours.
+
+use std::cmp::Reverse;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use muster_client::api;
+use muster_client::api::ledger_request::Period;
+use serde_json::{Map, Value, json};
+
+use crate::args::{Format, Global, Usage, UsageField, UsageFormat};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::{TextTable, csv_line, elapsed, line, print_message, print_rows, print_value};
+
+const RECORD_COLUMNS: [&str; 19] = [
+    "job",
+    "kind",
+    "uid",
+    "index",
+    "attempt",
+    "user",
+    "namespace",
+    "queue",
+    "priority",
+    "replicas",
+    "gpu_type",
+    "gpus",
+    "submitted",
+    "queued",
+    "start",
+    "end",
+    "gpu_hours",
+    "cpu_hours",
+    "reason",
+];
+
+/// The columns of records that a table leaves out.
+const WIDE_COLUMNS: [&str; 7] =
+    ["kind", "uid", "priority", "replicas", "submitted", "queued", "cpu_hours"];
+
+/// Rows of typed cells, which every format is made from.
+struct Report {
+    columns: Vec<&'static str>,
+    rows: Vec<Vec<Value>>,
+}
+
+pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failure> {
+    let mut periods = args.by.iter().filter_map(|field| period(*field));
+    let period = periods.next();
+    if periods.any(|other| Some(other) != period) {
+        return Err(Failure::usage("--by takes only one of hour, day, week and month"));
+    }
+    if args.until.is_some_and(|until| until <= args.since) {
+        return Err(Failure::usage("--until must be later than --since, which is 30d by default"));
+    }
+    let request = api::LedgerRequest {
+        namespace: if args.all_namespaces { String::new() } else { global.namespace.clone() },
+        user: args.user.clone().unwrap_or_default(),
+        since_ms: args.since,
+        until_ms: args.until,
+        records: args.records,
+        period: period.unwrap_or(Period::Unspecified).into(),
+        by_user: args.by.contains(&UsageField::User),
+        by_namespace: args.by.contains(&UsageField::Namespace),
+        by_queue: args.by.contains(&UsageField::Queue),
+        by_gpu_type: args.by.contains(&UsageField::GpuType),
+    };
+    let reply = match connect(global)?.ledger(request).await {
+        Err(error) if error.is_unimplemented() => {
+            return Err(Failure::usage(
+                "the coordinator is older than 0.3 and keeps no usage; upgrade it",
+            ));
+        }
+        reply => reply?,
+    };
+    if reply.summarized_attempts > 0 {
+        print_message(format!(
+            "warning: {} older attempts in this time are kept only as sums; `muster usage` without --records includes them",
+            reply.summarized_attempts
+        ));
+    }
+    let report = if args.records { records(reply.records) } else { sums(reply.rows, args) };
+    match args.output {
+        UsageFormat::Table => report.print_table(),
+        UsageFormat::Csv => report.print_csv(),
+        UsageFormat::Json => print_value(&report.into_value(args), Format::Json)?,
+        UsageFormat::Yaml => print_value(&report.into_value(args), Format::Yaml)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn period(field: UsageField) -> Option<Period> {
+    match field {
+        UsageField::Hour => Some(Period::Hour),
+        UsageField::Day => Some(Period::Day),
+        UsageField::Week => Some(Period::Week),
+        UsageField::Month => Some(Period::Month),
+        UsageField::User | UsageField::Namespace | UsageField::Queue | UsageField::GpuType => None,
+    }
+}
+
+/// The sums by period, the largest first. A table ends with their total.
+fn sums(mut sums: Vec<api::LedgerRow>, args: &Usage) -> Report {
+    sums.sort_by_key(|sum| (sum.period_ms, Reverse(sum.gpu_ms), Reverse(sum.cpu_ms)));
+    let group = |field: UsageField, sum: &api::LedgerRow| {
+        let start = |format: &str| timestamp(sum.period_ms).strftime(format).to_string();
+        match field {
+            UsageField::User => ("user", sum.user.clone()),
+            UsageField::Namespace => ("namespace", sum.namespace.clone()),
+            UsageField::Queue => ("queue", sum.queue.clone()),
+            UsageField::GpuType => ("gpu_type", sum.gpu_type.clone()),
+            UsageField::Hour => ("hour", start("%Y-%m-%dT%H:%MZ")),
+            UsageField::Day => ("day", start("%Y-%m-%d")),
+            UsageField::Week => ("week", start("%Y-%m-%d")),
+            UsageField::Month => ("month", start("%Y-%m")),
+        }
+    };
+    let mut total = api::LedgerRow::default();
+    let mut columns: Vec<_> = args.by.iter().map(|field| group(*field, &total).0).collect();
+    columns.extend(["gpu_hours", "cpu_hours", "attempts", "mean_wait_seconds"]);
+    let mut rows: Vec<Vec<Value>> = Vec::new();
+    for sum in &sums {
+        let groups = args.by.iter().map(|field| Value::from(group(*field, sum).1));
+        rows.push(groups.chain(amounts(sum)).collect());
+        total.gpu_ms = total.gpu_ms.saturating_add(sum.gpu_ms);
+        total.cpu_ms = total.cpu_ms.saturating_add(sum.cpu_ms);
+        total.wait_ms = total.wait_ms.saturating_add(sum.wait_ms);
+        total.attempts += sum.attempts;
+    }
+    if args.output == UsageFormat::Table && rows.len() > 1 {
+        let labels = (0..args.by.len()).map(|index| json!(if index == 0 { "TOTAL" } else { " " }));
+        rows.push(labels.chain(amounts(&total)).collect());
+    }
+    Report { columns, rows }
+}
+
+fn amounts(sum: &api::LedgerRow) -> [Value; 4] {
+    let mean_wait = sum.wait_ms.checked_div(sum.attempts).map(|millis| millis / 1000);
+    [hours(sum.gpu_ms), hours(sum.cpu_ms), json!(sum.attempts), json!(mean_wait)]
+}
+
+/// The attempts in the order of their start.
+fn records(mut records: Vec<api::LedgerRecord>) -> Report {
+    records.sort_by_key(|record| record.start_ms);
+    let time = |millis: u64| json!(format!("{:.3}", timestamp(millis)));
+    let rows = records.into_iter().map(|record| {
+        let job = record.job.unwrap_or_default();
+        let gpus = match record.milli_gpus.is_multiple_of(1000) {
+            true => json!(record.milli_gpus / 1000),
+            false => json!(record.milli_gpus as f64 / 1000.0),
+        };
+        vec![
+            json!(job.name),
+            json!(job.kind),
+            json!(job.uid),
+            json!(record.index),
+            json!(record.attempt),
+            json!(record.user),
+            json!(job.namespace),
+            json!(record.queue),
+            json!(record.priority),
+            json!(record.replicas),
+            json!(record.gpu_types.join("+")),
+            gpus,
+            time(record.submitted_ms),
+            time(record.queued_ms),
+            time(record.start_ms),
+            time(record.end_ms),
+            hours(record.gpu_ms),
+            hours(record.cpu_ms),
+            json!(record.reason),
+        ]
+    });
+    Report { columns: RECORD_COLUMNS.to_vec(), rows: rows.collect() }
+}
+
+/// Converts milliseconds to hours with five decimals.
+fn hours(millis: u64) -> Value {
+    json!((millis as f64 / 36.0).round() / 100_000.0)
+}
+
+fn timestamp(millis: u64) -> jiff::Timestamp {
+    let time = i64::try_from(millis).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
+    time.unwrap_or(jiff::Timestamp::MAX)
+}
+
+impl Report {
+    fn print_table(&self) {
+        if self.rows.is_empty() {
+            return print_message("no usage in this time; --since sets its start");
+        }
+        let cell = |column: &str, value: &Value| match (column, value) {
+            (_, Value::Null) => "-".to_owned(),
+            (_, Value::String(text)) if text.is_empty() => "-".to_owned(),
+            (_, Value::String(text)) => text.clone(),
+            ("gpu_hours" | "cpu_hours", hours) => format!("{:.2}", hours.as_f64().unwrap_or(0.0)),
+            ("mean_wait_seconds", wait) => elapsed(Duration::from_secs(wait.as_u64().unwrap_or(0))),
+            (_, number) => number.to_string(),
+        };
+        let has_records = self.columns == RECORD_COLUMNS;
+        let is_shown = |column: &str| !has_records || !WIDE_COLUMNS.contains(&column);
+        let rows = self.rows.iter().map(|row| {
+            let cells = self.columns.iter().zip(row).filter(|(column, _)| is_shown(column));
+            cells.map(|(column, value)| cell(column, value)).collect()
+        });
+        let header = self.columns.iter().copied().filter(|column| is_shown(column));
+        let header = header.map(|column| column.trim_end_matches("_seconds")).collect();
+        print_rows(&TextTable { header, rows: rows.collect() });
+    }
+
+    fn print_csv(&self) {
+        line(self.columns.join(","));
+        self.rows.iter().for_each(|row| line(csv_line(row)));
+    }
+
+    fn into_value(self, args: &Usage) -> Value {
+        let keys: Vec<String> = self.columns.iter().map(|column| camel_case(column)).collect();
+        let rows = self.rows.into_iter().map(|row| keys.iter().cloned().zip(row).collect());
+        let items: Vec<Map<String, Value>> = rows.collect();
+        let time = |millis: u64| format!("{:.3}", timestamp(millis));
+        json!({"since": time(args.since), "until": args.until.map(time), "items": items})
+    }
+}
+
+fn camel_case(column: &str) -> String {
+    let mut words = column.split('_');
+    let first = words.next().unwrap_or_default().to_owned();
+    words.fold(first, |name, word| format!("{name}{}{}", word[..1].to_uppercase(), &word[1..]))
+}
