@@ -204,12 +204,6 @@ impl GangSpec {
         self.roles.iter().any(RoleSpec::has_job_identity)
     }
 
-    /// Whether time in the queue counts against `activeDeadlineSeconds`. In Kubernetes it does for jobs, but not for pods.
-    #[must_use]
-    pub fn deadline_includes_queueing(&self) -> bool {
-        !self.is_own_replica()
-    }
-
     /// Returns how many slots the gang needs after `succeeded` of its replicas have succeeded.
     #[must_use]
     pub fn places(&self, succeeded: u32) -> u32 {

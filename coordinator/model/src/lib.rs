@@ -7,6 +7,7 @@ mod access;
 mod account;
 pub mod all_reduce;
 pub mod annotations;
+mod array_indexes;
 mod checkpoint;
 mod condition;
 mod container;
@@ -56,6 +57,7 @@ mod wait;
 
 pub use access::{AccessRole, Grant, JoinRole, TokenFault, TokenId};
 pub use account::{ISOLATION_LABEL, Identity, JobAccount, NAMESPACE_IDS, RunAs};
+pub use array_indexes::{ArrayIndexes, ArrayIndexesError, MAX_REPLICAS};
 pub use checkpoint::{Ack, Checkpoint, CheckpointId, NoCheckpoint, Shards};
 pub use condition::{Condition, ConditionType, Conditions};
 pub use container::{

@@ -145,7 +145,8 @@ impl GangPhase {
             return true;
         }
         match self {
-            Waiting => matches!(next, Preparing | Released),
+            // The indexes of an array prepare one by one while it runs.
+            Waiting => matches!(next, Preparing | Running | Released),
             Preparing => matches!(next, Running | Stopping { .. }),
             Running => matches!(next, Draining { .. } | Stopping { .. } | Released),
             Draining { .. } => matches!(next, Stopping { .. } | Released),

@@ -85,7 +85,7 @@ pub struct RunPolicy {
     /// How many restarts are allowed before the job fails. `None`: there is no limit for restarts caused by the
     /// infrastructure, and a limit for consecutive failures of the program (see `muster_state`).
     pub backoff_limit: Option<u32>,
-    /// How long the job may be active, counted from its start time.
+    /// How long the job may run since it was created or last resumed. Time in the queue does not count.
     pub active_deadline: Option<Millis>,
     /// How long the finished job is kept.
     pub ttl_after_finished: Option<Millis>,

@@ -10,7 +10,8 @@ use crate::record::{Job, Object};
 use crate::state::State;
 
 const MAPPINGS: &str = "unixaccounts.muster.dev";
-const ISOLATION_POLICIES: &str = "isolationpolicies.muster.dev";
+/// The stored name of the resource that decides which namespaces need nodes that isolate users.
+pub const ISOLATION_POLICIES: &str = "isolationpolicies.muster.dev";
 
 /// The uid and gid that are reserved for a namespace from its first job until it is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -219,6 +219,7 @@ impl KeyCodec for TimerKey {
             TimerKind::Evict => 4,
             TimerKind::Training => 5,
             TimerKind::Resize => 6,
+            TimerKind::Array => 7,
         };
         [&self.job.0.to_be_bytes()[..], &[kind]].concat()
     }
@@ -233,6 +234,7 @@ impl KeyCodec for TimerKey {
             4 => TimerKind::Evict,
             5 => TimerKind::Training,
             6 => TimerKind::Resize,
+            7 => TimerKind::Array,
             _ => return Err(CodecError::Key(bytes.len())),
         };
         Ok(Self { job: JobId::decode(job)?, kind })

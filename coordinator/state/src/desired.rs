@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_model::{AfterStop, Fence, GangSpec, Rank, Recovery, Watcher};
+use muster_model::{AfterStop, EnvTemplate, Fence, GangSpec, Rank, Recovery, Template, Watcher};
 use muster_model::{
     GangPhase, GenerationContext, JobId, LaunchSpec, Millis, NodeId, ReplicaId, ReplicaPhase,
     Timestamp, TrainingOrder,
 };
 
+use crate::array::{IndexPhase, IndexStop};
+use crate::contents::contents;
 use crate::level::Feature;
 use crate::record::{Gang, Job, NodePhase, Replica, Survivor, TimerKey, TimerKind};
 use crate::state::State;
@@ -90,7 +92,10 @@ impl State {
 
     /// Returns how long before SIGTERM a preempted replica gets the signal that its job asks for.
     fn signal_lead(&self, id: ReplicaId, replica: &Replica) -> Option<Millis> {
-        let gang = self.gang(id.job).filter(|gang| gang.preemption.is_some())?;
+        let is_preempted_index = replica.index_phase()
+            == Some(IndexPhase::Stopping { cause: IndexStop::Preempted, grace: None });
+        let gang =
+            self.gang(id.job).filter(|gang| gang.preemption.is_some() || is_preempted_index)?;
         let job = self.job(id.job).filter(|job| job.deleting.is_none())?;
         let signal = job.gang.role(replica.role).pod.options().signal().ok()??;
         gang.stop_grace.is_none().then(|| signal.before.min(MAX_SIGNAL_LEAD))
@@ -125,9 +130,12 @@ impl State {
 
     /// Returns the other nodes of a gang that `node` asks whether they can reach a leader: the
     /// nodes of the following ranks, in rank order, up to `MAX_WITNESSES`. Empty for a gang on a
-    /// single node.
+    /// single node, and for an array, whose indexes do not depend on each other.
     #[must_use]
     pub fn witnesses(&self, job: JobId, node: NodeId) -> Vec<NodeId> {
+        if self.job(job).is_some_and(|job| job.gang.scheduling.array.is_some()) {
+            return Vec::new();
+        }
         let own_rank =
             self.replicas_on(node).find(|id| id.job == job).map_or(Rank(0), |id| id.rank);
         let id = |rank| ReplicaId { job, rank: Rank(rank) };
@@ -222,14 +230,24 @@ impl State {
             // context.
             return Some(Order::Run(GenerationContext::default()));
         }
+        if let Some(IndexPhase::Stopping { grace, .. }) = replica.index_phase() {
+            let pod_grace = job.gang.role(replica.role).pod.termination_grace;
+            let grace = grace.into_iter().chain(gang.stop_grace).min().unwrap_or(pod_grace);
+            return Some(Order::Stop { grace });
+        }
         Some(match gang.phase {
             GangPhase::Preparing => Order::Prepare(Box::new(self.launch_spec(id, replica, job))),
-            // With limited parallelism, this replica takes the slot of one that has succeeded.
+            // With limited parallelism, replicas start while others run.
             GangPhase::Running
                 if job.gang.parallelism.is_some() && replica.phase == ReplicaPhase::Assigned =>
             {
                 Order::Prepare(Box::new(self.launch_spec(id, replica, job)))
             }
+            GangPhase::Running if replica.index.is_some() => Order::Run(GenerationContext {
+                generation: replica.fence.generation,
+                leader_address: self.node(replica.node)?.address.clone(),
+                ..GenerationContext::default()
+            }),
             GangPhase::Running | GangPhase::Draining { .. } => Order::Run(context(gang)?),
             GangPhase::Stopping { .. } => {
                 let pod_grace = job.gang.role(replica.role).pod.termination_grace;
@@ -247,18 +265,32 @@ impl State {
         let witness_nodes = self.witnesses(id.job, replica.node).into_iter();
         let peer_address =
             |node| self.node(node).map(|node| node.peer_address.clone()).unwrap_or_default();
-        let contents =
-            self.tables().contents.get(&id.job).into_iter().flat_map(|stored| &stored.objects);
+        let stored = self.tables().contents.get(&id.job).map(|stored| &stored.objects);
+        // A replica that starts while others run reads the current data.
+        let current = (stored.is_none() && spec.parallelism.is_some())
+            .then(|| contents(job, |key| self.tables().objects.get(key)).unwrap_or_default());
+        let contents = stored.or(current.as_ref()).into_iter().flatten();
         let references = role.pod.references();
         let holds_resources =
             |id: &ReplicaId| self.replica(*id).is_some_and(|replica| replica.holds_resources);
         let neighbours = self
             .replicas_on(replica.node)
             .filter(|other| other.job == id.job && holds_resources(other));
-        let deadline = TimerKey { job: id.job, kind: TimerKind::Deadline };
+        let timer = self.tables().timers.get(&TimerKey { job: id.job, kind: TimerKind::Deadline });
+        let index_deadline =
+            replica.index.as_ref().and_then(|index| index.deadline(job, self.gang(id.job)?));
         let mut launch_role = role.clone();
         let training = self.tables().trainings.get(&id.job);
         launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));
+        if let Some(index) = role.pod.options().array_index(index_in_role) {
+            launch_role.env.extend(["MUSTER_ARRAY_INDEX", "SLURM_ARRAY_TASK_ID"].map(|name| {
+                EnvTemplate {
+                    name: name.into(),
+                    value: Template::text(index.to_string()),
+                    user_wins: false,
+                }
+            }));
+        }
         LaunchSpec {
             id,
             fence: replica.fence,
@@ -284,7 +316,7 @@ impl State {
             shared_gpu: replica.shared_gpu,
             only_node: self.tables().nodes.iter().nth(1).is_none(),
             submit_dir: job.submit_dir.clone(),
-            deadline: self.tables().timers.get(&deadline).map(|timer| timer.at),
+            deadline: timer.map(|timer| timer.at).into_iter().chain(index_deadline).min(),
             contents: contents.filter_map(|content| content.selected_by(&references)).collect(),
             metrics: spec.metrics.clone().filter(|metrics| metrics.rank == id.rank),
             account: self.job_account(job),

@@ -431,6 +431,16 @@ impl<'a> Draft<'a> {
         drafted.map(|job| job.id).or_else(|| self.base.job_id(key))
     }
 
+    /// Returns the jobs that this draft has written or deleted.
+    pub(crate) fn changed_jobs(&self) -> impl Iterator<Item = JobId> {
+        self.jobs.changed.keys().copied()
+    }
+
+    /// Returns the jobs that this draft has created.
+    pub(crate) fn created_jobs(&self) -> impl Iterator<Item = JobId> {
+        (self.base.meta().next_job.0..self.meta.next_job.0).map(JobId)
+    }
+
     pub(crate) fn job(&self, id: JobId) -> Option<&Job> {
         self.jobs.get(id)
     }
@@ -472,6 +482,12 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_replica(&mut self, id: ReplicaId, replica: Option<Replica>) {
         self.replicas.set(id, replica);
+    }
+
+    /// Returns the replicas of a job that this draft has written or deleted.
+    pub(crate) fn changed_replicas(&self, job: JobId) -> impl Iterator<Item = ReplicaId> {
+        let id = |rank| ReplicaId { job, rank: Rank(rank) };
+        self.replicas.changed.range(id(0)..=id(u32::MAX)).map(|(id, _)| *id)
     }
 
     /// The ids of all replicas that a job has, in the order of ranks.
@@ -598,6 +614,7 @@ impl<'a> Draft<'a> {
             TimerKind::Evict,
             TimerKind::Training,
             TimerKind::Resize,
+            TimerKind::Array,
         ] {
             self.cancel_timer(job, kind);
         }

@@ -123,7 +123,9 @@ fn add_replica_effects(
     if old_node != new_node {
         effects.extend([old_node, new_node].into_iter().flatten().map(Effect::NodeChanged));
     }
-    if old_node.is_some() && old_node != new_node {
+    // An index that stops frees its slot soon, and one whose backoff ends needs a slot.
+    let index_phase = |replica: Option<&Replica>| replica?.index_phase();
+    if old_node.is_some() && old_node != new_node || index_phase(old) != index_phase(new) {
         effects.insert(Effect::Plan);
     }
 }

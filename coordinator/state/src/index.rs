@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use muster_model::{
-    GangPhase, JobId, JobKey, Namespace, NodeId, ObjectKey, ReplicaId, RequestId, Resources,
-    Timestamp, Uid,
+    GangPhase, JobId, JobKey, JobName, Namespace, NodeId, ObjectKey, Rank, ReplicaId, RequestId,
+    Resources, Timestamp, Uid,
 };
 
+use crate::array::IndexGroup;
 use crate::owners::Owners;
 use crate::quota::Usage;
 use crate::record::{
@@ -24,6 +25,10 @@ pub(crate) struct Indexes {
     pub(crate) job_by_key: OrdMap<Arc<JobKey>, JobId>,
     pub(crate) job_by_uid: OrdMap<Arc<Uid>, JobId>,
     pub(crate) node_by_name: OrdMap<Arc<str>, NodeId>,
+    /// The jobs that have a dependency with a name.
+    pub(crate) dependents: OrdMap<(Namespace, JobName), OrdSet<JobId>>,
+    /// The indexes of each array that have started and not succeeded.
+    pub(crate) array_ranks: OrdMap<(JobId, IndexGroup), OrdSet<Rank>>,
     pub(crate) replicas_by_node: OrdMap<NodeId, OrdSet<ReplicaId>>,
     /// The ledger: the resources that are reserved on each node.
     pub(crate) reserved: OrdMap<NodeId, Resources>,
@@ -55,10 +60,14 @@ impl Indexes {
         if let Some(old) = old {
             self.job_by_key.remove(&old.key);
             self.job_by_uid.remove(&old.uid);
+            dependency_names(old).for_each(|name| remove_from(&mut self.dependents, &name, &id));
         }
         if let Some(new) = new {
             self.job_by_key.insert(Arc::new(new.key.clone()), id);
             self.job_by_uid.insert(Arc::new(new.uid.clone()), id);
+            for name in dependency_names(new) {
+                self.dependents.entry(name).or_default().insert(id);
+            }
         }
     }
 
@@ -116,11 +125,9 @@ impl Indexes {
             job.map(|job| job.gang.role(replica.role).pod.request()).unwrap_or_default()
         };
         if let Some(old) = old {
-            if let Some(on_node) = self.replicas_by_node.get_mut(&old.node) {
-                on_node.remove(&id);
-                if on_node.is_empty() {
-                    self.replicas_by_node.remove(&old.node);
-                }
+            remove_from(&mut self.replicas_by_node, &old.node, &id);
+            if let Some(group) = old.index_group() {
+                remove_from(&mut self.array_ranks, &(id.job, group), &id.rank);
             }
             if old.holds_resources {
                 let rest = self.reserved.remove(&old.node).unwrap_or_default();
@@ -129,7 +136,13 @@ impl Indexes {
             }
         }
         if let Some(new) = new {
-            self.replicas_by_node.entry(new.node).or_default().insert(id);
+            // A node may run thousands of an array's indexes, one after another.
+            if new.index.is_none() || !new.phase.is_exited() {
+                self.replicas_by_node.entry(new.node).or_default().insert(id);
+            }
+            if let Some(group) = new.index_group() {
+                self.array_ranks.entry((id.job, group)).or_default().insert(id.rank);
+            }
             if new.holds_resources {
                 let mut sum = self.reserved.remove(&new.node).unwrap_or_default();
                 sum.add(&request(new));
@@ -179,6 +192,25 @@ impl Indexes {
         }
         if let Some(new) = new {
             self.request_times.insert((new.at, id));
+        }
+    }
+}
+
+fn dependency_names(job: &Job) -> impl Iterator<Item = (Namespace, JobName)> {
+    let dependencies = job.gang.scheduling.dependencies.iter();
+    dependencies.map(|dependency| (job.key.namespace.clone(), dependency.name.clone()))
+}
+
+/// Removes a value from the set of a key, and the key with its last value.
+fn remove_from<K: Ord + Clone, V: Ord + Clone>(
+    sets: &mut OrdMap<K, OrdSet<V>>,
+    key: &K,
+    value: &V,
+) {
+    if let Some(set) = sets.get_mut(key) {
+        set.remove(value);
+        if set.is_empty() {
+            sets.remove(key);
         }
     }
 }

@@ -14,11 +14,13 @@
 //! `docs/architecture.md` for the whole picture.
 
 mod accounts;
+mod array;
 mod change;
 mod codec;
 mod command;
 mod contents;
 mod decide;
+mod dependencies;
 mod desired;
 mod digest;
 mod draft;
@@ -33,6 +35,7 @@ mod policy;
 mod quorum;
 mod quota;
 mod record;
+mod run_time;
 mod shared_gpus;
 mod state;
 mod table;
@@ -40,7 +43,8 @@ mod training;
 mod usage;
 mod view;
 
-pub use accounts::NamespaceAccount;
+pub use accounts::{ISOLATION_POLICIES, NamespaceAccount};
+pub use array::{IndexGroup, IndexPhase, IndexRun, IndexStop};
 pub use change::{Change, Changes, REQUESTS_TABLE, Write};
 pub use codec::CodecError;
 pub use command::{
@@ -65,6 +69,7 @@ pub use record::{
     NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Preemption, Replica, RequestRecord,
     Revocation, RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
 };
+pub use run_time::RunTime;
 pub use shared_gpus::SharedGpus;
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};

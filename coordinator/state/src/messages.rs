@@ -10,6 +10,7 @@ use muster_model::{
 use crate::draft::Draft;
 use crate::lifecycle::{eviction_due, set_condition};
 use crate::record::{Failure, Node};
+use crate::run_time::{LimitSource, ending_limit};
 use crate::training;
 
 fn subject(draft: &Draft<'_>, job: JobId) -> String {
@@ -143,7 +144,9 @@ pub(crate) fn taint_not_tolerated(draft: &Draft<'_>, job: JobId) -> String {
     let gang = draft.expect_gang(job);
     let spec = &draft.expect_job(job).gang;
     let description = draft.replica_ids(job).into_iter().find_map(|id| {
-        let replica = draft.replica(id)?;
+        let replica = draft
+            .replica(id)
+            .filter(|replica| replica.index.is_none() || replica.holds_resources)?;
         let (rules, node) = (gang.node_rules(spec.role(replica.role)), draft.node(replica.node)?);
         let node_taint = node.taints.iter().find(|node_taint| {
             let with_one_taint = Node { taints: vec![(*node_taint).clone()], ..node.clone() };
@@ -342,7 +345,7 @@ pub(crate) fn ended_by_early_signal(
     job: JobId,
     signal: muster_model::EarlySignal,
 ) -> String {
-    let setting = origin(draft, job).choose("activeDeadlineSeconds", "--time");
+    let (setting, _) = time_limit(draft, job);
     format!(
         "{} was ended by SIG{}, which announces the end of {setting}; the program has to handle that signal.",
         subject(draft, job),
@@ -351,7 +354,18 @@ pub(crate) fn ended_by_early_signal(
 }
 
 pub(crate) fn deadline_passed(draft: &Draft<'_>, job: JobId) -> String {
-    let span = draft.expect_job(job).gang.run_policy.active_deadline.unwrap_or_default();
-    let setting = origin(draft, job).choose("activeDeadlineSeconds", "--time");
-    format!("{} was active for longer than {setting} ({span}).", subject(draft, job))
+    let (setting, length) = time_limit(draft, job);
+    format!("{} was active for longer than {setting} ({length}).", subject(draft, job))
+}
+
+/// Returns the name and the length of the time limit that ends a job.
+fn time_limit(draft: &Draft<'_>, job: JobId) -> (&'static str, Millis) {
+    let limit =
+        ending_limit(draft.expect_job(job), draft.expect_status(job), draft.expect_gang(job));
+    let setting = match limit.map(|limit| limit.source) {
+        Some(LimitSource::Queue) => "the time limit of its queue",
+        Some(LimitSource::ExecutionLimit) => "kueue.x-k8s.io/max-exec-time-seconds",
+        _ => origin(draft, job).choose("activeDeadlineSeconds", "--time"),
+    };
+    (setting, limit.map_or(Millis(0), |limit| limit.length))
 }

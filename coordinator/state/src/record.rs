@@ -6,16 +6,18 @@ use std::fmt;
 
 use muster_model::all_reduce::Measurement;
 use muster_model::{
-    Admission, AfterStop, Attempt, Conditions, Content, EventId, EventReason, ExitStatus, Fence,
-    GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId, Millis,
-    NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer, PreemptionCause, Progress,
-    Rank, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex, RoleSpec, Severity, Slot,
-    Taint, Timestamp, Topology, Uid, UserName,
+    Admission, AfterStop, Attempt, Conditions, Content, DependencyState, EventId, EventReason,
+    ExitStatus, Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole,
+    MemberId, Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer,
+    PreemptionCause, Progress, Rank, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex,
+    RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 
+use crate::array::IndexRun;
 use crate::level::Level;
 use crate::quota::Quota;
+use crate::run_time::RunTime;
 
 /// The singleton record with cluster-wide counters.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -110,6 +112,15 @@ pub struct JobStatus {
     /// The nodes of a job with a sent folder, as long as all its generations have had the same ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constant_nodes: Vec<NodeId>,
+    /// The job's running time. A job of version 0.2 has none, and its time limit counts from `started`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_time: Option<RunTime>,
+    /// The state of each of the job's dependencies, in their order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<DependencyState>,
+    /// How many indexes of an array have failed and are not retried.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failed_indexes: u32,
 }
 
 /// The state of a job's gang, from which the agents' orders are derived.
@@ -164,7 +175,7 @@ pub struct Preemption {
 }
 
 /// The addresses of an open generation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OpenRendezvous {
     /// The address of rank 0's node.
     pub leader_address: String,
@@ -250,6 +261,9 @@ pub struct Replica {
     /// still identifies it by `fence`.
     #[serde(rename = "kept_for", default, skip_serializing_if = "Option::is_none")]
     pub adopted_fence: Option<Fence>,
+    /// Set if the replica is an index of an array.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<Box<IndexRun>>,
 }
 
 /// Whether the processes of a replica outlive a generation.
@@ -474,7 +488,7 @@ pub enum NodePhase {
 /// The purpose of a timer. A job has at most one timer of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TimerKind {
-    /// `activeDeadlineSeconds`.
+    /// The job reaches its time limit.
     Deadline,
     /// `ttlSecondsAfterFinished`.
     TimeToLive,
@@ -488,6 +502,8 @@ pub enum TimerKind {
     Training,
     /// An elastic gang looks for room to grow.
     Resize,
+    /// An index of an array may have reached its time limit or the end of its backoff.
+    Array,
 }
 
 /// Identifies a timer.
@@ -539,6 +555,7 @@ impl Replica {
             serving: false,
             survivor,
             adopted_fence: None,
+            index: None,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::contents::{KeyCache, missing_refs};
 use crate::draft::Draft;
 use crate::lifecycle;
 use crate::policy::Policy;
-use crate::record::{Gang, Job};
+use crate::record::{Gang, Job, Replica};
 use crate::state::State;
 
 /// Something other than a job's own records on which its view depends.
@@ -83,6 +83,7 @@ impl State {
     /// Whether a replica is stopping and will then release its slot.
     pub(crate) fn is_releasing(&self, id: ReplicaId) -> bool {
         self.gang(id.job).is_some_and(|gang| gang.releases(id.rank))
+            || self.replica(id).is_some_and(Replica::is_stopping_index)
     }
 
     /// Whether any gang waits for a placement.

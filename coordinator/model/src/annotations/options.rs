@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::InvalidAnnotation;
 use super::registry::{self as keys, Key};
 use super::value::{EnvironmentChoice, RuntimeChoice, ValueError, ValueType, count};
+use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::EarlySignal;
 use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
 use crate::origin::JobOrigin;
@@ -48,6 +49,12 @@ impl<'a> PodOptions<'a> {
     #[must_use]
     pub fn spread(self) -> bool {
         self.text(keys::SPREAD) == Some("true")
+    }
+
+    /// The number that the replica at this position of an array gets, if the pod lists such numbers.
+    #[must_use]
+    pub fn array_index(self, position: u32) -> Option<u32> {
+        self.text(keys::ARRAY)?.parse::<ArrayIndexes>().ok()?.get(position)
     }
 
     /// How the pod's job was submitted.

@@ -153,6 +153,13 @@ keys! {
         description: "Send the program a signal this many seconds (60 if omitted) before `activeDeadlineSeconds` ends, \
             and before a preemption stops it, such as `USR1@60`.",
     }
+    ARRAY = "muster.dev/array" {
+        scopes: POD,
+        value_type: ValueType::Indexes,
+        default: "",
+        description: "The numbers that the replicas of an [array](job-scheduling.md#arrays) get in `MUSTER_ARRAY_INDEX`, \
+            one for each. Set by `muster run --array`.",
+    }
     LIGHTHOUSE = "muster.dev/lighthouse" {
         scopes: POD,
         value_type: ValueType::Name,
@@ -221,6 +228,19 @@ keys! {
         default: "",
         description: "An update that gives this annotation a new value [continues](resuming.md) a job that has ended, \
             from its checkpoints. The same update may change the whole `spec` of an ended or suspended job.",
+    }
+    AFTER = "muster.dev/after" {
+        scopes: &[Scope::Job],
+        value_type: ValueType::List("jobs"),
+        default: "",
+        description: "[Start only after](job-scheduling.md#dependencies) these jobs have succeeded. `failure:JOB` waits \
+            for a failure, and `any:JOB` for any end.",
+    }
+    PREEMPTIBLE = "muster.dev/preemptible" {
+        scopes: &[Scope::Job, Scope::Experiment, Scope::PodTemplate],
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "The job may use any idle resources, and [gives way](scheduling.md) when another job needs them.",
     }
     STOP_AT_GOAL = "muster.dev/stop-at-goal" {
         scopes: EXPERIMENT,

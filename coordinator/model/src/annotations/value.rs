@@ -6,6 +6,7 @@ use std::str::FromStr;
 use thiserror::Error;
 
 use super::registry::{KEYS, LIGHTHOUSE};
+use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::{EarlySignal, EarlySignalError};
 use crate::names::is_dns1123_subdomain;
 
@@ -29,6 +30,8 @@ pub enum ValueType {
     FlagOrModules,
     /// `send`, or the digest of a folder that was sent.
     Folder,
+    /// [`ArrayIndexes`].
+    Indexes,
     /// A comma-separated list of these things.
     List(&'static str),
     /// A DNS subdomain.
@@ -79,6 +82,7 @@ impl ValueType {
             Self::Environment => keyword(text, &["host", "none"]).or(Some(text)),
             Self::FlagOrModules => flag(text).or_else(|| text_if(is_module_list(text))),
             Self::Folder => keyword(text, &["send"]).or(text_if(text.starts_with("sha256:"))),
+            Self::Indexes => text_if(text.parse::<ArrayIndexes>().is_ok()),
             Self::Name => text_if(is_dns1123_subdomain(text)),
             // A directory's name may end with a blank.
             Self::Path => Some(value.trim_start()).filter(|path| path.starts_with('/')),
@@ -118,6 +122,7 @@ impl fmt::Display for ValueType {
                 f.write_str("true, false or Python modules, separated by commas")
             }
             Self::Folder => f.write_str("send"),
+            Self::Indexes => f.write_str("numbers and ranges, such as 1,5-9 or 0-90:10"),
             Self::List(items) => write!(f, "{items}, separated by commas"),
             Self::Name => f.write_str("a name of lower-case letters, digits, '-' and '.'"),
             Self::Path => f.write_str("an absolute path"),

@@ -4,6 +4,7 @@ use muster_model::{Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, 
 
 use crate::accounts;
 use crate::command::CreateJob;
+use crate::dependencies;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
@@ -74,6 +75,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             failures: Vec::new(),
             progress: None,
             constant_nodes: Vec::new(),
+            run_time: None,
+            dependencies: Vec::new(),
+            failed_indexes: 0,
         }),
     );
     draft.set_gang(
@@ -96,8 +100,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             preemption: None,
         }),
     );
+    dependencies::declare(draft, id, &[])?;
+    dependencies::notify_dependents(draft, id);
     if !is_suspended {
-        lifecycle::activate(draft, id);
+        lifecycle::run_time::activate(draft, id);
     }
     if !create.external {
         messages::created(draft, id);

@@ -1,4 +1,5 @@
-//! Evicts a gang from a node that is being drained. The gang leaves all its other nodes too.
+//! Evicts a gang from a node that is being drained. The gang leaves all its other nodes too, unless it
+//! is an array.
 //!
 //! The node must be cordoned, or the gang could return immediately. A gang without a live replica
 //! on the node is left alone, so that a repeated command does not evict it from its next placement.
@@ -15,10 +16,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, evict: &EvictGang) -> Result<Accepte
     if node.cordoned.is_none() {
         return Err(Reason::NodeNotCordoned { node: node.name });
     }
-    let mut on_node = draft.base.replicas_on(id).filter(|replica| replica.job == evict.job);
-    let has_live_replica =
-        on_node.any(|id| draft.replica(id).is_some_and(|r| !r.phase.is_exited()));
-    if !has_live_replica {
+    let on_node = draft.base.replicas_on(id).filter(|replica| replica.job == evict.job);
+    let live: Vec<_> =
+        on_node.filter(|id| draft.replica(*id).is_some_and(|r| !r.phase.is_exited())).collect();
+    if live.is_empty() {
         return Ok(Accepted::Done);
     }
     let job = draft.expect_job(evict.job);
@@ -31,6 +32,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, evict: &EvictGang) -> Result<Accepte
         return Err(Reason::RestartForbidden { job: job.key.clone() });
     }
     let reason = format!("node {} is drained", node.name);
-    lifecycle::evict(draft, evict.job, reason, evict.grace);
+    if would_restart && job.gang.scheduling.array.is_some() {
+        lifecycle::array::evict(draft, &live, &reason, evict.grace);
+    } else {
+        lifecycle::evict(draft, evict.job, reason, evict.grace);
+    }
     Ok(Accepted::Done)
 }

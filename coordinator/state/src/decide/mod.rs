@@ -7,6 +7,7 @@ mod create_job;
 mod cut_off;
 mod delete_job;
 mod evict_gang;
+mod extend_array;
 mod hardware;
 mod label_node;
 mod member_left;

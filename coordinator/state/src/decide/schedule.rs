@@ -41,7 +41,7 @@ pub(super) fn stale(reason: String) -> Reason {
 }
 
 /// Returns a job's gang, unless it has been placed again since the scheduler saw it.
-fn current_gang<'d>(
+pub(super) fn current_gang<'d>(
     draft: &'d Draft<'_>,
     job: JobId,
     attempt: Attempt,

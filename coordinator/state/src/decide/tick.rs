@@ -34,7 +34,8 @@ pub(super) fn decide(draft: &mut Draft<'_>) -> Accepted {
 fn fire(draft: &mut Draft<'_>, key: TimerKey) {
     let phase = draft.expect_gang(key.job).phase;
     match key.kind {
-        TimerKind::Deadline => lifecycle::deadline_passed(draft, key.job),
+        TimerKind::Deadline => lifecycle::run_time::timer_fired(draft, key.job),
+        TimerKind::Array => lifecycle::array::timer_fired(draft, key.job),
         TimerKind::TimeToLive => lifecycle::delete(draft, key.job, None),
         TimerKind::Backoff if matches!(phase, GangPhase::Backoff { .. }) => {
             lifecycle::restart_now(draft, key.job);

@@ -1,10 +1,11 @@
 //! Applies an updated manifest to a job. The API server has already checked that the changes are
 //! allowed.
 
-use muster_model::{GangPhase, GangSpec, JobId, Reason, RunPolicy};
+use muster_model::{GangPhase, GangSpec, JobId, Reason, RunPolicy, SchedulingPolicy};
 
 use crate::accounts;
 use crate::command::UpdateJob;
+use crate::dependencies;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
@@ -42,11 +43,19 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     let is_final = draft.expect_status(id).phase.is_final();
     job.gang.run_policy = new.clone();
-    if is_final && (!old.suspend && new.suspend || job.gang != update.gang) {
+    // The scheduling policy may change at any time, and applies to the job's next placement.
+    let scheduling = storable_scheduling(draft, id, &update.gang);
+    let array = job.gang.scheduling.array;
+    let old_scheduling = std::mem::replace(
+        &mut job.gang.scheduling,
+        SchedulingPolicy { array, ..scheduling.clone() },
+    );
+    let requested = GangSpec { scheduling, ..update.gang.clone() };
+    if is_final && (!old.suspend && new.suspend || job.gang != requested) {
         return Err(Reason::Finished { job: job.key });
     }
     let scaled = GangSpec { elastic: update.gang.elastic.clone(), ..job.gang.clone() };
-    let is_scaled = job.gang != scaled && scaled == update.gang;
+    let is_scaled = job.gang != scaled && scaled == requested;
     if job.gang.elastic != update.gang.elastic {
         draft.require(Feature::ElasticScaling)?;
     }
@@ -55,7 +64,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
             draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
         }
         job.gang = scaled;
-    } else if job.gang != update.gang {
+    } else if job.gang != requested {
         job.gang = replacement_gang(draft, id, &job.gang, &update.gang).ok_or_else(|| {
             let reason =
                 format!("replicas of {} are still being stopped; repeat the change", job.key);
@@ -82,6 +91,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     let is_rescheduled = job.gang != draft.expect_job(id).gang;
     let (external, is_deleting) = (job.external, job.deleting.is_some());
     draft.set_job(id, Some(job));
+    dependencies::declare(draft, id, &old_scheduling.dependencies)?;
     if is_deleting {
         lifecycle::purge_if_released(draft, id);
         return Ok(id);
@@ -91,6 +101,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     if !external {
         apply_run_policy(draft, id, &old, &new);
+        lifecycle::run_time::update(draft, id);
     }
     if is_rescheduled && draft.expect_gang(id).nomination.is_some() {
         let gang = Gang { nomination: None, ..draft.expect_gang(id).clone() };
@@ -101,6 +112,15 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         lifecycle::resize(draft, id);
     }
     Ok(id)
+}
+
+/// Returns what every member can read of a gang's scheduling policy, and warns about the rest.
+fn storable_scheduling(draft: &mut Draft<'_>, id: JobId, gang: &GangSpec) -> SchedulingPolicy {
+    let mut gang = gang.clone();
+    if draft.restrict(&mut gang).contains(&Feature::SchedulingRequests) {
+        draft.warn_unsupported(id, Feature::SchedulingRequests);
+    }
+    gang.scheduling
 }
 
 /// Returns the gang that replaces a suspended job's gang, or `None` while old replicas remain. With
@@ -118,14 +138,14 @@ fn replacement_gang(
     if !draft.replica_ids(id).is_empty() {
         old.parallelism.filter(|_| old.size() == new.size())?;
         gang.parallelism.get_or_insert(new.size());
+        // The records of an array and those of a gang are not interchangeable.
+        gang.scheduling.array =
+            old.scheduling.array.map(|old| gang.scheduling.array.unwrap_or(old));
     }
     (draft.expect_gang(id).phase == GangPhase::Released).then_some(gang)
 }
 
 fn apply_run_policy(draft: &mut Draft<'_>, id: JobId, old: &RunPolicy, new: &RunPolicy) {
-    if old.active_deadline != new.active_deadline {
-        lifecycle::set_deadline(draft, id);
-    }
     if old.ttl_after_finished != new.ttl_after_finished {
         lifecycle::set_time_to_live(draft, id);
     }

@@ -2,6 +2,7 @@
 //! after every step. A violation means a bug in `decide`, and is found before the change is
 //! proposed.
 
+mod arrays;
 mod capacity;
 mod contents;
 mod final_jobs;
@@ -43,6 +44,7 @@ impl std::error::Error for Violation {}
 pub fn check(state: &State) -> Result<(), Violation> {
     references::check(state)?;
     whole_gangs::check(state)?;
+    arrays::check(state)?;
     tallies::check(state)?;
     phases::check(state)?;
     final_jobs::check(state)?;

@@ -3,8 +3,10 @@
 use muster_model::{GangPhase, JobId, NodeRules, Timestamp};
 
 use super::{Violation, violated};
+use crate::array::IndexPhase;
 use crate::lifecycle::eviction_due;
 use crate::record::{TimerKey, TimerKind};
+use crate::run_time::deadline;
 use crate::state::State;
 use crate::training::Training;
 
@@ -42,10 +44,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             let (has, want) = (at(TimerKind::Evict), eviction(state, *id));
             return violated(NAME, format!("job {id}: eviction timer {has:?}, not {want:?}"));
         }
-        let deadline = job.gang.run_policy.active_deadline.and_then(|span| {
-            status.started.filter(|_| !status.phase.is_final()).map(|start| start.plus(span))
-        });
-        if at(TimerKind::Deadline) != deadline {
+        if at(TimerKind::Deadline) != deadline(job, status, gang) {
             return violated(
                 NAME,
                 format!("job {id}: deadline timer {:?}", at(TimerKind::Deadline)),
@@ -70,6 +69,9 @@ fn eviction(state: &State, id: JobId) -> Option<Timestamp> {
     let rules: Vec<NodeRules> = job.gang.roles.iter().map(|role| gang.node_rules(role)).collect();
     let places = state
         .replicas_of(id)
+        .filter(|(_, replica)| {
+            replica.index_phase().is_none_or(|phase| phase == IndexPhase::Active)
+        })
         .filter_map(|(_, replica)| Some((&rules[replica.role.0], state.node(replica.node)?)));
     eviction_due(gang, places)
 }

@@ -14,6 +14,9 @@ const NAME: &str = "gangs are whole";
 pub(super) fn check(state: &State) -> Result<(), Violation> {
     for (id, gang) in state.tables().gangs.iter() {
         let Some(job) = state.job(*id) else { continue };
+        // These replicas belong to no particular generation of the gang.
+        let is_independent =
+            |replica: &Replica| replica.index.is_some() || stays_succeeded(&job.gang, replica);
         if gang.phase.is_placed() {
             let ranks = || state.replicas_of(*id).map(|(replica, _)| replica.rank);
             let started = match job.gang.parallelism {
@@ -27,8 +30,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             if job.gang.parallelism.is_some_and(|limit| live.count() > limit as usize) {
                 return violated(NAME, format!("job {id} runs too many ranks at a time"));
             }
-            let mut others =
-                state.replicas_of(*id).filter(|(_, replica)| !stays_succeeded(&job.gang, replica));
+            let mut others = state.replicas_of(*id).filter(|(_, replica)| !is_independent(replica));
             if let Some((replica, record)) =
                 others.find(|(_, record)| record.current_fence() != gang.fence())
             {
@@ -52,9 +54,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 );
             }
             (GangPhase::Waiting, None)
-                if state
-                    .replicas_of(*id)
-                    .any(|(_, replica)| !stays_succeeded(&job.gang, replica)) =>
+                if state.replicas_of(*id).any(|(_, replica)| !is_independent(replica)) =>
             {
                 return violated(NAME, format!("job {id} waits and still has replicas"));
             }

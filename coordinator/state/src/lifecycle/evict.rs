@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 
 use muster_model::{
-    AfterStop, ConditionType, GangPhase, JobId, JobPhase, Millis, NodeId, NodeRules, RoleIndex,
-    TaintEffect, Timestamp,
+    AfterStop, ConditionType, GangPhase, JobId, JobPhase, Millis, NodeId, NodeRules, ReplicaId,
+    RoleIndex, TaintEffect, Timestamp,
 };
 
-use super::{set_condition, set_job_phase, stop};
+use super::{array, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::messages;
 use crate::record::{Gang, Node, TimerKind};
@@ -58,7 +58,13 @@ pub(crate) fn set_eviction_timer(draft: &mut Draft<'_>, job: JobId) {
 }
 
 fn due_for_job(draft: &Draft<'_>, job: JobId) -> Option<Timestamp> {
-    let places = draft.replica_ids(job).into_iter().filter_map(|id| draft.replica(id));
+    let is_array = array::is_array(draft, job);
+    let ids = if is_array { array::active_indexes(draft, job) } else { draft.replica_ids(job) };
+    due_for_replicas(draft, job, &ids)
+}
+
+fn due_for_replicas(draft: &Draft<'_>, job: JobId, ids: &[ReplicaId]) -> Option<Timestamp> {
+    let places = ids.iter().filter_map(|id| draft.replica(*id));
     let places: BTreeSet<(RoleIndex, NodeId)> =
         places.map(|replica| (replica.role, replica.node)).collect();
     let spec = &draft.expect_job(job).gang;
@@ -77,10 +83,15 @@ pub(crate) fn update_eviction_timers(draft: &mut Draft<'_>, node: NodeId) {
     }
 }
 
-/// Evicts a gang that no longer tolerates a `NoExecute` taint.
+/// Evicts a gang, or those indexes of an array, that no longer tolerate a `NoExecute` taint.
 pub(crate) fn evict_from_tainted(draft: &mut Draft<'_>, job: JobId) {
     let reason = messages::taint_not_tolerated(draft, job);
-    evict(draft, job, reason, None);
+    if !array::is_array(draft, job) {
+        return evict(draft, job, reason, None);
+    }
+    let mut ids = array::active_indexes(draft, job);
+    ids.retain(|id| due_for_replicas(draft, job, &[*id]).is_some_and(|at| at <= draft.now));
+    array::evict(draft, &ids, &reason, None);
 }
 
 /// Evicts a gang from all its nodes. For a gang that is already stopping, this can only shorten the

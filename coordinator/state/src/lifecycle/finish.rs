@@ -7,6 +7,7 @@ use super::{
     evict, placement, replica, set_condition, set_gang_phase, set_job_phase, stop, timers,
     write_condition,
 };
+use crate::dependencies;
 use crate::draft::Draft;
 use crate::messages;
 use crate::record::{Job, TimerKind};
@@ -53,7 +54,7 @@ pub(crate) fn fail(draft: &mut Draft<'_>, job: JobId, message: String) {
     mark_failed(draft, job, message, false);
 }
 
-fn mark_failed(draft: &mut Draft<'_>, job: JobId, message: String, overdue: bool) {
+pub(super) fn mark_failed(draft: &mut Draft<'_>, job: JobId, message: String, overdue: bool) {
     complete(draft, job, JobPhase::Failed);
     messages::failed(draft, job, &message);
     write_condition(draft, job, ConditionType::Failed, true, message, overdue);
@@ -69,8 +70,8 @@ fn complete(draft: &mut Draft<'_>, job: JobId, phase: JobPhase) {
     timers::set_time_to_live(draft, job);
 }
 
-/// Fails a job that has exceeded `activeDeadlineSeconds`.
-pub(crate) fn deadline_passed(draft: &mut Draft<'_>, job: JobId) {
+/// Fails a job that has reached its time limit.
+pub(super) fn deadline_passed(draft: &mut Draft<'_>, job: JobId) {
     if !draft.expect_status(job).phase.is_final() {
         let message = messages::deadline_passed(draft, job);
         mark_failed(draft, job, message, true);
@@ -109,6 +110,7 @@ pub(super) fn release(draft: &mut Draft<'_>, job: JobId) {
     draft.cancel_timer(job, TimerKind::Backoff);
     placement::free_exited(draft, job);
     set_gang_phase(draft, job, GangPhase::Released);
+    dependencies::notify_dependents(draft, job);
     if purge_if_released(draft, job) {
         return;
     }

@@ -1,6 +1,7 @@
 //! The phase transitions of jobs, gangs and replicas. Each transition is a function on the draft.
 //! After any change to a gang, [`settle`](settle::settle) decides its next transition.
 
+pub(crate) mod array;
 mod evict;
 mod failures;
 mod finish;
@@ -12,6 +13,7 @@ mod repair;
 mod replica;
 mod resize;
 mod restart;
+pub(crate) mod run_time;
 mod settle;
 mod stop;
 mod survivors;
@@ -20,7 +22,7 @@ mod timers;
 
 pub(crate) use evict::{due as eviction_due, evict, evict_from_tainted, update_eviction_timers};
 pub(crate) use failures::supersedes;
-pub(crate) use finish::{deadline_passed, delete, fail, purge_if_released};
+pub(crate) use finish::{delete, fail, purge_if_released};
 pub(crate) use generation::{next_contents, prepare_generation, restart_now, restart_on};
 pub(crate) use placement::{next_attempt, stays_succeeded};
 pub(crate) use preempt::{merge_given_up, preempt, shrinkable_replicas};
@@ -32,7 +34,7 @@ pub(crate) use settle::settle;
 pub(crate) use stop::stop;
 pub(crate) use survivors::{apply_survival_report, dismiss};
 pub(crate) use suspend::{resume, suspend};
-pub(crate) use timers::{activate, early_signal, set_deadline, set_time_to_live};
+pub(crate) use timers::{early_signal, set_time_to_live};
 
 use muster_model::{Condition, ConditionType, GangPhase, JobId, JobPhase};
 
@@ -58,9 +60,16 @@ pub(crate) fn set_gang_phase(draft: &mut Draft<'_>, job: JobId, phase: GangPhase
         if matches!(phase, GangPhase::Preparing | GangPhase::Running | GangPhase::Released) {
             gang.preemption = None;
         }
-        gang.phase = phase;
+        let old = std::mem::replace(&mut gang.phase, phase);
         gang.since = draft.now;
         draft.set_gang(job, Some(gang));
+        if old.is_placed() != phase.is_placed() {
+            run_time::adopt(draft, job, old.is_placed());
+        }
+        run_time::update(draft, job);
+        if old == GangPhase::Running && array::is_array(draft, job) {
+            array::on_stopping(draft, job);
+        }
         evict::set_eviction_timer(draft, job);
         resize::set_timer(draft, job);
     }

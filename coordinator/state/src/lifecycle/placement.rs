@@ -5,13 +5,13 @@ use muster_model::{
 };
 
 use super::settle::settle;
-use super::{set_gang_phase, set_job_phase};
+use super::{array, set_gang_phase, set_job_phase};
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::messages;
 use crate::record::{Job, Replica, RoleTally, replica_id};
 
-/// Whether a replica may restart on its current node: the node exists, is reachable, and is neither
+/// Whether a replica may restart on its current node: it still has its slot, and the node exists, is reachable, and is neither
 /// cordoned nor tainted against it. As in Kubernetes, labels only matter for a new placement.
 pub(super) fn may_stay(draft: &Draft<'_>, id: ReplicaId) -> bool {
     draft.replica(id).is_some_and(|replica| {
@@ -19,7 +19,8 @@ pub(super) fn may_stay(draft: &Draft<'_>, id: ReplicaId) -> bool {
         let tolerations =
             draft.expect_gang(id.job).node_rules(role).tolerating_spares().tolerations;
         let rules = NodeRules { tolerations, ..NodeRules::default() };
-        draft.node(replica.node).is_some_and(|node| node.obstacle(&rules).is_none())
+        replica.holds_resources
+            && draft.node(replica.node).is_some_and(|node| node.obstacle(&rules).is_none())
     })
 }
 
@@ -110,8 +111,12 @@ pub(super) fn free_exited(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-/// Deletes the replica records of a gang whose ranks have all stopped.
+/// Deletes the replica records of a gang whose ranks have all stopped. An array keeps them, because they
+/// record how far it has come.
 pub(super) fn delete_replicas(draft: &mut Draft<'_>, job: JobId) {
+    if array::is_array(draft, job) {
+        return;
+    }
     for id in draft.replica_ids(job) {
         let spec = &draft.expect_job(job).gang;
         if draft.replica(id).is_some_and(|replica| !stays_succeeded(spec, replica)) {

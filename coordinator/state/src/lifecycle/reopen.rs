@@ -3,7 +3,8 @@
 
 use muster_model::{GangPhase, JobId, JobPhase, Reason};
 
-use super::placement;
+use super::{array, placement};
+use crate::dependencies;
 use crate::draft::Draft;
 use crate::record::TimerKind;
 
@@ -19,12 +20,17 @@ pub(crate) fn reopen(draft: &mut Draft<'_>, job: JobId) -> Result<(), Reason> {
         return Err(Reason::StalePlan { reason });
     }
     placement::delete_replicas(draft, job);
+    if array::is_array(draft, job) {
+        array::reopen(draft, job);
+    }
     draft.cancel_timer(job, TimerKind::TimeToLive);
     let mut status = draft.expect_status(job).clone();
     status.phase = JobPhase::Suspended;
     status.conditions.reopen();
     (status.started, status.completed) = (None, None);
     (status.restarts, status.streak, status.program_streak) = (0, 0, 0);
+    (status.run_time, status.failed_indexes) = (None, 0);
     draft.set_status(job, Some(status));
+    dependencies::notify_dependents(draft, job);
     Ok(())
 }

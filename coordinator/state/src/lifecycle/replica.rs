@@ -2,13 +2,14 @@
 
 use muster_model::{AfterStop, ConditionType};
 use muster_model::{
-    Cause, Exit, ExitStatus, GangPhase, JobId, JobPhase, Rank, ReplicaId, ReplicaPhase,
+    Cause, Exit, ExitStatus, GangPhase, JobId, JobPhase, Naming, Rank, ReplicaId, ReplicaPhase,
     RestartPolicy,
 };
 
 use super::settle::settle;
-use super::{failures, finish, placement, set_condition, set_job_phase, stop};
+use super::{array, failures, finish, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
+use crate::level::Feature;
 use crate::messages;
 use crate::record::{Failure, Replica, Survivor};
 use crate::training;
@@ -18,7 +19,7 @@ pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: Rep
     let Some(old) = draft.replica(id).cloned() else {
         return;
     };
-    let mut phase = classify_unordered_stop(draft, id.job, phase);
+    let mut phase = classify_unordered_stop(draft, id, phase);
     // A replica that exits while paused between generations has not finished its work.
     if old.survivor == Survivor::Paused
         && phase.is_success()
@@ -29,13 +30,10 @@ pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: Rep
     if old.phase == phase || !old.phase.can_become(&phase) {
         return;
     }
-    let will_run_again = !matches!(
-        draft.expect_gang(id.job).phase,
-        GangPhase::Draining { .. }
-            | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue }
-    );
+    let is_index = old.index.is_some();
+    let keeps_slot = !is_index && keeps_slot(draft, id.job, &phase);
     let survivor = if phase.is_exited() { Survivor::No } else { old.survivor };
-    let holds_resources = old.holds_resources && (will_run_again || !phase.is_exited());
+    let holds_resources = old.holds_resources && (keeps_slot || !phase.is_exited());
     write(draft, id, Replica { phase: phase.clone(), holds_resources, survivor, ..old });
 
     if matches!(phase, ReplicaPhase::Running { .. }) {
@@ -45,12 +43,30 @@ pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: Rep
         training::replica_exited(draft, id);
         if exit.status.is_success() {
             mark_running_if_deciding(draft, id);
+        }
+        if is_index {
+            array::on_exit(draft, id, exit);
+        } else if exit.status.is_success() {
             placement::start_next_rank(draft, id);
         } else {
             handle_failure(draft, id, exit);
         }
     }
     settle(draft, id.job);
+}
+
+/// Whether a replica of a gang that has exited keeps its slot for a restart. A finished pod of a `Job` does not, because
+/// the others may run for much longer.
+fn keeps_slot(draft: &Draft<'_>, job: JobId, phase: &ReplicaPhase) -> bool {
+    match draft.expect_gang(job).phase {
+        GangPhase::Draining { .. }
+        | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue } => false,
+        GangPhase::Running if phase.is_success() && draft.supports(Feature::Arrays) => {
+            let spec = &draft.expect_job(job).gang;
+            spec.parallelism.is_some() || spec.roles.iter().any(|role| role.naming != Naming::Index)
+        }
+        _ => true,
+    }
 }
 
 /// Writes a replica and updates its gang's tally.
@@ -69,11 +85,11 @@ pub(super) fn write(draft: &mut Draft<'_>, id: ReplicaId, new: Replica) {
 /// Turns a stop that the coordinator did not order into a failure, even if the program exited with
 /// 0. This happens when a shim gets SIGTERM, as at a node's shutdown, or when an agent has lost
 /// track of the replica.
-fn classify_unordered_stop(draft: &Draft<'_>, job: JobId, phase: ReplicaPhase) -> ReplicaPhase {
+fn classify_unordered_stop(draft: &Draft<'_>, id: ReplicaId, phase: ReplicaPhase) -> ReplicaPhase {
     let is_ordered = matches!(
-        draft.expect_gang(job).phase,
+        draft.expect_gang(id.job).phase,
         GangPhase::Stopping { .. } | GangPhase::Draining { .. }
-    );
+    ) || draft.replica(id).is_some_and(Replica::is_stopping_index);
     match phase {
         ReplicaPhase::Exited { exit, at } if exit.after_stop && !is_ordered => {
             let status = if exit.status.is_success() { ExitStatus::Lost } else { exit.status };

@@ -9,7 +9,7 @@ use crate::record::{Failure, JobStatus, TimerKind};
 use crate::training;
 
 /// How far a node's clock, by which it sends the early signal, may be ahead of the coordinator's.
-const CLOCK_TOLERANCE: Millis = Millis(5_000);
+pub(super) const CLOCK_TOLERANCE: Millis = Millis(5_000);
 
 pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     failures::record(draft, job);

@@ -2,7 +2,7 @@
 
 use muster_model::{AfterStop, GangPhase, JobId, JobPhase, SuccessRule};
 
-use super::{finish, generation, placement, restart, set_job_phase, stop, survivors};
+use super::{array, finish, generation, placement, restart, set_job_phase, stop, survivors};
 use crate::draft::Draft;
 use crate::record::{Gang, replica_id};
 use crate::training;
@@ -30,6 +30,11 @@ pub(crate) fn settle(draft: &mut Draft<'_>, job: JobId) {
         {
             finish::succeed(draft, job);
         }
+        GangPhase::Waiting | GangPhase::Running if array::has_failed(draft, job) => {
+            array::fail(draft, job);
+        }
+        // An array keeps running while its remaining indexes wait.
+        GangPhase::Running if array::is_array(draft, job) => {}
         // Some ranks have not run yet, but the gang's nodes accept no new replicas.
         GangPhase::Running
             if gang.all_exited() && draft.expect_job(job).gang.parallelism.is_some() =>

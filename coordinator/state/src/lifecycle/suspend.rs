@@ -4,7 +4,7 @@
 use muster_model::{AfterStop, ConditionType, GangPhase, JobId, JobPhase};
 
 use super::settle::settle;
-use super::{set_condition, set_gang_phase, set_job_phase, stop, timers};
+use super::{run_time, set_condition, set_gang_phase, set_job_phase, stop};
 use crate::draft::Draft;
 use crate::messages;
 use crate::record::TimerKind;
@@ -31,7 +31,7 @@ pub(crate) fn resume(draft: &mut Draft<'_>, job: JobId) {
     }
     messages::resumed(draft, job);
     set_job_phase(draft, job, JobPhase::Queued);
-    timers::activate(draft, job);
+    run_time::activate(draft, job);
     match draft.expect_gang(job).phase {
         GangPhase::Released => {
             set_gang_phase(draft, job, GangPhase::Waiting);

@@ -1,0 +1,40 @@
+//! Starts further indexes of an array on the slots that the scheduler chose.
+
+use muster_model::{GangPhase, Placement, Reason, Wait};
+
+use super::schedule::room::{Reusable, check_room};
+use super::schedule::{current_gang, stale};
+use crate::command::Accepted;
+use crate::draft::Draft;
+use crate::lifecycle;
+use crate::record::Gang;
+
+pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accepted, Reason> {
+    let (id, slots) = (placement.job, &placement.slots);
+    let gang = current_gang(draft, id, placement.attempt)?.clone();
+    let spec = &draft.expect_job(id).gang;
+    let startable = draft.base.startable_indexes(id) as usize;
+    if spec.scheduling.array.is_none() || !(1..=startable).contains(&slots.len()) {
+        return Err(stale(format!("job {id} does not wait for {} slots", slots.len())));
+    }
+    if let Some(wait) = draft.base.blocker(id).filter(|_| gang.phase == GangPhase::Waiting) {
+        return Err(stale(wait.to_string()));
+    }
+    if let Err(missing_refs) = lifecycle::next_contents(draft, id) {
+        return Err(stale(Wait::MissingRefs { missing_refs }.to_string()));
+    }
+    // The indexes that run at the same time share one admission.
+    let is_running = gang.phase == GangPhase::Running && !gang.all_exited();
+    let admission = gang.admission.clone().filter(|_| is_running);
+    let admission = admission.unwrap_or_else(|| placement.admission.clone());
+    if (&admission.queue, &admission.flavors)
+        != (&placement.admission.queue, &placement.admission.flavors)
+    {
+        return Err(stale(format!("the indexes of job {id} run in another queue or flavor")));
+    }
+    check_room(draft, spec, slots, &admission, Reusable::default())?;
+
+    draft.set_gang(id, Some(Gang { admission: Some(admission), nomination: None, ..gang }));
+    lifecycle::array::start(draft, id, slots);
+    Ok(Accepted::Bound(id))
+}

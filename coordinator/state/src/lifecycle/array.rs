@@ -1,0 +1,336 @@
+//! Arrays: indexes start, stop and fail one by one, and each frees its slot when it exits.
+//!
+//! The gang of an array runs from its first index on, even while all others wait. Its fence stays the same, and the
+//! fence of an index counts up with each run of that index.
+
+use muster_model::{
+    Exit, ExitStatus, Fence, GangPhase, JobId, JobPhase, Millis, Rank, ReplicaId, RoleIndex,
+    Severity, Slot, Timestamp,
+};
+
+use super::restart::CLOCK_TOLERANCE;
+use super::{evict, failures, finish, run_time, set_gang_phase, set_job_phase};
+use crate::array::{IndexGroup, IndexPhase, IndexRun, IndexStop, index_time_limit};
+use crate::draft::Draft;
+use crate::messages;
+use crate::record::{Failure, OpenRendezvous, Replica, RoleTally, TimerKey, TimerKind, replica_id};
+
+pub(crate) fn is_array(draft: &Draft<'_>, job: JobId) -> bool {
+    draft.expect_job(job).gang.scheduling.array.is_some()
+}
+
+/// Returns the indexes in a group of phases, in the order of ranks.
+fn indexes_in(draft: &Draft<'_>, job: JobId, group: IndexGroup) -> Vec<ReplicaId> {
+    let stored = draft.base.indexes_in(job, group).map(|(id, _)| id);
+    let mut ids: Vec<ReplicaId> = stored.chain(draft.changed_replicas(job)).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    ids.retain(|id| draft.replica(*id).and_then(Replica::index_group) == Some(group));
+    ids
+}
+
+/// Returns the indexes that hold a slot and have not been told to stop.
+pub(super) fn active_indexes(draft: &Draft<'_>, job: JobId) -> Vec<ReplicaId> {
+    let mut ids = indexes_in(draft, job, IndexGroup::InProgress);
+    ids.retain(|id| draft.replica(*id).and_then(Replica::index_phase) == Some(IndexPhase::Active));
+    ids
+}
+
+fn index_run(draft: &Draft<'_>, id: ReplicaId) -> Option<IndexRun> {
+    draft.replica(id)?.index.as_deref().copied()
+}
+
+/// Writes an index, and makes sure that the array's timer fires in time for it.
+fn set_index_run(draft: &mut Draft<'_>, id: ReplicaId, run: IndexRun) {
+    let Some(old) = draft.replica(id) else { return };
+    let replica = Replica { index: Some(Box::new(run)), ..old.clone() };
+    draft.set_replica(id, Some(replica));
+    schedule_timer(draft, id.job, &run);
+}
+
+fn schedule_timer(draft: &mut Draft<'_>, job: JobId, run: &IndexRun) {
+    let timer = draft.timer(TimerKey { job, kind: TimerKind::Array });
+    let due = run.due(draft.expect_job(job), draft.expect_gang(job));
+    if let Some(due) = due.filter(|due| timer.is_none_or(|timer| *due < timer.at)) {
+        draft.set_timer(job, TimerKind::Array, due);
+    }
+}
+
+/// Starts one index on each slot: first those that run again, then new ones.
+pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
+    let pending = draft.base.indexes_in(job, IndexGroup::Pending).map(|(id, _)| id.rank);
+    let started = draft.base.started_indexes(job);
+    let ranks: Vec<Rank> = pending.chain((started..).map(Rank)).take(slots.len()).collect();
+    let mut gang = draft.expect_gang(job).clone();
+    let is_waiting = gang.phase == GangPhase::Waiting;
+    if started == 0 {
+        (gang.attempt, gang.generation) = (gang.attempt.next(), gang.generation.next());
+        gang.tally = vec![RoleTally::default()];
+    }
+    if is_waiting {
+        (gang.opened, gang.placed_at, gang.stop_grace) = (Some(draft.now), Some(draft.now), None);
+        // Indexes do not connect to each other.
+        gang.rendezvous = Some(OpenRendezvous::default());
+    }
+    for (rank, slot) in ranks.into_iter().zip(slots) {
+        let id = replica_id(job, rank);
+        let mut run = IndexRun {
+            phase: IndexPhase::Active,
+            since: draft.now,
+            earlier_run_time: Millis(0),
+            failures: 0,
+        };
+        let mut fence = gang.fence();
+        if let Some((old, earlier)) = draft.replica(id).zip(index_run(draft, id)) {
+            *gang.tally[0].slot(&old.phase) -= 1;
+            fence = Fence {
+                attempt: old.fence.attempt.next(),
+                generation: old.fence.generation.next(),
+            };
+            (run.earlier_run_time, run.failures) = (earlier.earlier_run_time, earlier.failures);
+        }
+        gang.tally[0].assigned += 1;
+        draft.set_replica(id, Some(Replica::assigned(RoleIndex(0), *slot, fence)));
+        set_index_run(draft, id, run);
+    }
+    draft.set_gang(job, Some(gang));
+    if is_waiting {
+        // An event for each later index would push all others out.
+        messages::placed(draft, job, slots);
+        set_job_phase(draft, job, JobPhase::Starting);
+        set_gang_phase(draft, job, GangPhase::Running);
+    }
+    run_time::update(draft, job);
+    evict::set_eviction_timer(draft, job);
+}
+
+/// Preempts some indexes. They run again later, and this does not count as a failure.
+pub(super) fn preempt(draft: &mut Draft<'_>, job: JobId, ranks: &[Rank], reason: String) {
+    let ids: Vec<ReplicaId> = ranks.iter().map(|rank| replica_id(job, *rank)).collect();
+    let stopped = stop_indexes(draft, &ids, IndexStop::Preempted, None);
+    report_interruption(draft, &stopped, "Preempted", &reason);
+}
+
+/// Evicts some indexes. They run again later, and this does not count as a failure.
+pub(crate) fn evict(draft: &mut Draft<'_>, ids: &[ReplicaId], reason: &str, grace: Option<Millis>) {
+    let stopped = stop_indexes(draft, ids, IndexStop::Evicted, grace);
+    report_interruption(draft, &stopped, "Evicted", reason);
+}
+
+/// Tells the active indexes among `ids` to stop, and returns them. For others that are stopping, this can only shorten
+/// the grace period.
+fn stop_indexes(
+    draft: &mut Draft<'_>,
+    ids: &[ReplicaId],
+    cause: IndexStop,
+    grace: Option<Millis>,
+) -> Vec<ReplicaId> {
+    let mut stopped = Vec::new();
+    for id in ids {
+        let Some(run) = index_run(draft, *id) else { continue };
+        let pod_grace = draft.expect_job(id.job).gang.role(RoleIndex(0)).pod.termination_grace;
+        let phase = match run.phase {
+            IndexPhase::Active => {
+                stopped.push(*id);
+                IndexPhase::Stopping { cause, grace }
+            }
+            IndexPhase::Stopping { cause, grace: current }
+                if grace.is_some_and(|grace| grace < current.unwrap_or(pod_grace)) =>
+            {
+                IndexPhase::Stopping { cause, grace }
+            }
+            _ => continue,
+        };
+        set_index_run(draft, *id, IndexRun { phase, ..run });
+    }
+    if let Some(id) = ids.first() {
+        evict::set_eviction_timer(draft, id.job);
+    }
+    stopped
+}
+
+fn report_interruption(draft: &mut Draft<'_>, stopped: &[ReplicaId], event: &str, reason: &str) {
+    let subject = match stopped {
+        [] => return,
+        [id] => format!("Index {} stops and waits", number(draft, *id)),
+        _ => format!("{} indexes stop and wait", stopped.len()),
+    };
+    let message = format!(
+        "{event}: {reason}. {subject} to be scheduled again; this does not count as a failure."
+    );
+    draft.event(stopped[0].job, Severity::Warning, event.into(), message);
+}
+
+/// The number by which the program and its owner know an index.
+fn number(draft: &Draft<'_>, id: ReplicaId) -> u32 {
+    let pod = &draft.expect_job(id.job).gang.role(RoleIndex(0)).pod;
+    pod.options().array_index(id.rank.0).unwrap_or(id.rank.0)
+}
+
+/// Decides whether an index that has exited runs again.
+pub(super) fn on_exit(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
+    let Some(run) = index_run(draft, id) else { return };
+    let job = id.job;
+    let has_ended =
+        draft.expect_status(job).phase.is_final() || draft.expect_job(job).deleting.is_some();
+    let is_overdue = is_overdue(draft, id, &run, exit);
+    let earlier_run_time = Millis(run.earlier_run_time.0 + draft.now.since(run.since).0);
+    if exit.status.is_success() && !exit.after_stop {
+        set_index_run(draft, id, IndexRun { phase: IndexPhase::Succeeded, ..run });
+    } else if has_ended || exit.after_stop && !is_overdue {
+        set_index_run(draft, id, IndexRun { phase: IndexPhase::Pending, earlier_run_time, ..run });
+    } else if exit.status == ExitStatus::Lost && !is_overdue {
+        let message = format!("Index {} was lost; it runs again.", number(draft, id));
+        draft.event(job, Severity::Warning, "ReplicaFailed".into(), message);
+        let phase = retry_phase(draft, job, draft.policy.backoff_base);
+        set_index_run(draft, id, IndexRun { phase, earlier_run_time, ..run });
+    } else {
+        on_failure(draft, id, exit, is_overdue);
+    }
+    // The failure of a job that is being stopped may have released it.
+    if draft.gang(job).is_some() {
+        run_time::update(draft, job);
+        if draft.timer(TimerKey { job, kind: TimerKind::Evict }).is_some() {
+            evict::set_eviction_timer(draft, job);
+        }
+    }
+}
+
+/// Whether an index was stopped at its time limit, or died of the signal that announces the limit.
+fn is_overdue(draft: &Draft<'_>, id: ReplicaId, run: &IndexRun, exit: &Exit) -> bool {
+    let job = draft.expect_job(id.job);
+    let signal = job.gang.role(RoleIndex(0)).pod.options().signal().ok().flatten();
+    let deadline = run.deadline(job, draft.expect_gang(id.job));
+    matches!(run.phase, IndexPhase::Stopping { cause: IndexStop::Overdue, .. })
+        || !exit.after_stop
+            && signal.zip(deadline).is_some_and(|(signal, deadline)| {
+                signal.explains(&exit.status)
+                    && signal.due(deadline) <= draft.now.plus(CLOCK_TOLERANCE)
+            })
+}
+
+fn retry_phase(draft: &Draft<'_>, job: JobId, delay: Millis) -> IndexPhase {
+    if delay.0 > 0 && draft.expect_gang(job).phase == GangPhase::Running {
+        IndexPhase::Backoff { until: draft.now.plus(delay) }
+    } else {
+        IndexPhase::Pending
+    }
+}
+
+/// Retries a failed index, gives it up, or fails the whole array.
+fn on_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: bool) {
+    let Some(run) = index_run(draft, id) else { return };
+    let (job, spec) = (id.job, &draft.expect_job(id.job).gang);
+    let policy = spec.scheduling.array.unwrap_or_default();
+    let mut status = draft.expect_status(job).clone();
+    let failures = run.failures + 1;
+    let is_over_total = spec
+        .run_policy
+        .backoff_limit
+        .filter(|limit| status.restarts + status.failed_indexes >= *limit);
+    let is_final = is_overdue
+        || exit.status.is_permanent()
+        || is_over_total.is_some()
+        || policy.backoff_limit.is_some_and(|limit| failures > limit);
+    let cause = describe_failure(draft, id, exit, is_overdue);
+    let outlook = if is_final { "" } else { "; it runs again" };
+    draft.event(job, Severity::Warning, "ReplicaFailed".into(), format!("{cause}{outlook}."));
+
+    let phase = if is_final {
+        status.failed_indexes += 1;
+        let mut gang = draft.expect_gang(job).clone();
+        let (rank, message) = (id.rank, Some(cause.clone()));
+        let exit_status = exit.status.clone();
+        gang.failure.get_or_insert(Failure { rank, status: exit_status, count: 1, message });
+        draft.set_gang(job, Some(gang));
+        IndexPhase::Failed
+    } else {
+        status.restarts += 1;
+        retry_phase(draft, job, draft.policy.backoff(failures))
+    };
+    let failed_indexes = status.failed_indexes;
+    draft.set_status(job, Some(status));
+    set_index_run(draft, id, IndexRun { phase, failures, earlier_run_time: Millis(0), ..run });
+
+    if let Some(limit) = is_over_total {
+        let message =
+            format!("{cause}; the job has more failures than backoffLimit ({limit}) allows.");
+        finish::fail(draft, job, message);
+    } else if is_final && policy.backoff_limit.is_none() {
+        finish::mark_failed(draft, job, format!("{cause}; it is not tried again."), is_overdue);
+    } else if let Some(limit) = policy.max_failed.filter(|limit| failed_indexes > *limit) {
+        let message =
+            format!("{cause}; more indexes have failed than maxFailedIndexes ({limit}) allows.");
+        finish::fail(draft, job, message);
+    }
+}
+
+fn describe_failure(draft: &Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: bool) -> String {
+    let index = number(draft, id);
+    let limit = index_time_limit(draft.expect_job(id.job), draft.expect_gang(id.job));
+    match (limit.filter(|_| is_overdue), failures::headline(exit)) {
+        (Some(limit), _) => format!("Index {index} reached its time limit ({limit})"),
+        (None, Some(headline)) => format!("Index {index} failed ({}): {headline}", exit.status),
+        (None, None) => format!("Index {index} failed ({})", exit.status),
+    }
+}
+
+/// Whether every index has ended for good, and some have failed.
+pub(super) fn has_failed(draft: &Draft<'_>, job: JobId) -> bool {
+    let failed = draft.expect_status(job).failed_indexes;
+    let succeeded: u32 = draft.expect_gang(job).tally.iter().map(|role| role.succeeded).sum();
+    failed > 0 && failed + succeeded == draft.expect_job(job).gang.size()
+}
+
+/// Fails an array for which [`has_failed`] holds.
+pub(super) fn fail(draft: &mut Draft<'_>, job: JobId) {
+    let (failed, size) =
+        (draft.expect_status(job).failed_indexes, draft.expect_job(job).gang.size());
+    let first = draft.expect_gang(job).failure.as_ref().and_then(|failure| failure.message.clone());
+    let message = format!("{failed} of {size} indexes failed. {}.", first.unwrap_or_default());
+    finish::fail(draft, job, message);
+}
+
+/// Stops the indexes that have reached their time limit, and ends the backoffs that have elapsed.
+pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
+    let mut overdue = Vec::new();
+    for id in indexes_in(draft, job, IndexGroup::InProgress) {
+        let Some(run) = index_run(draft, id) else { continue };
+        let due: Option<Timestamp> = run.due(draft.expect_job(job), draft.expect_gang(job));
+        if due.is_none_or(|due| due > draft.now) {
+            schedule_timer(draft, job, &run);
+        } else if run.phase == IndexPhase::Active {
+            overdue.push(id);
+        } else {
+            set_index_run(draft, id, IndexRun { phase: IndexPhase::Pending, ..run });
+        }
+    }
+    stop_indexes(draft, &overdue, IndexStop::Overdue, None);
+}
+
+/// Ends all backoffs of an array that no longer runs, because it then has no timer.
+pub(super) fn on_stopping(draft: &mut Draft<'_>, job: JobId) {
+    for id in indexes_in(draft, job, IndexGroup::InProgress) {
+        if let Some(run @ IndexRun { phase: IndexPhase::Backoff { .. }, .. }) = index_run(draft, id)
+        {
+            set_index_run(draft, id, IndexRun { phase: IndexPhase::Pending, ..run });
+        }
+    }
+    draft.cancel_timer(job, TimerKind::Array);
+}
+
+/// Lets the indexes that have not succeeded run again, with new limits.
+pub(super) fn reopen(draft: &mut Draft<'_>, job: JobId) {
+    let groups = [IndexGroup::Pending, IndexGroup::Failed];
+    for id in groups.map(|group| indexes_in(draft, job, group)).concat() {
+        let (phase, since) = (IndexPhase::Pending, draft.now);
+        set_index_run(
+            draft,
+            id,
+            IndexRun { phase, since, earlier_run_time: Millis(0), failures: 0 },
+        );
+    }
+    let mut gang = draft.expect_gang(job).clone();
+    gang.failure = None;
+    draft.set_gang(job, Some(gang));
+}

@@ -1,0 +1,77 @@
+//! Counts a job's running time, and keeps the timer of its time limit.
+//!
+//! Version 0.2 has no running time and counts from the job's start time. A job without a [`RunTime`] keeps doing so until
+//! every member is upgraded and the job waits, or enters or leaves the queue.
+
+use muster_model::{JobId, JobPhase, Millis};
+
+use super::{array, finish};
+use crate::draft::Draft;
+use crate::level::Feature;
+use crate::record::{JobStatus, TimerKind};
+use crate::run_time::{RunTime, deadline};
+
+/// Records the start time of a job that is created or resumed, from which `activeDeadlineSeconds` counts anew. As in
+/// Kubernetes, a bare pod starts only when it is placed.
+pub(crate) fn activate(draft: &mut Draft<'_>, job: JobId) {
+    let mut status = draft.expect_status(job).clone();
+    if !draft.expect_job(job).gang.is_own_replica() {
+        status.started = Some(draft.now);
+    }
+    if draft.supports(Feature::RunTime) {
+        let earlier = status.run_time.map_or(Millis(0), |run_time| total(draft, run_time));
+        status.run_time = Some(RunTime { earlier, since: None, before_resume: earlier });
+    }
+    draft.set_status(job, Some(status));
+    update(draft, job);
+}
+
+fn total(draft: &Draft<'_>, run_time: RunTime) -> Millis {
+    Millis(run_time.earlier.0 + run_time.since.map_or(0, |since| draft.now.since(since).0))
+}
+
+fn is_running(draft: &Draft<'_>, job: JobId) -> bool {
+    let gang = draft.expect_gang(job);
+    gang.phase.is_placed() && !(array::is_array(draft, job) && gang.all_exited())
+}
+
+/// Starts or stops counting, depending on whether the job holds resources, and sets its timer. Idempotent.
+pub(crate) fn update(draft: &mut Draft<'_>, job: JobId) {
+    let is_running = is_running(draft, job);
+    let old = draft.expect_status(job);
+    let started =
+        old.started.or((is_running && old.phase != JobPhase::Suspended).then_some(draft.now));
+    let run_time = old.run_time.map(|run_time| match is_running {
+        true => RunTime { since: run_time.since.or(Some(draft.now)), ..run_time },
+        false => RunTime { earlier: total(draft, run_time), since: None, ..run_time },
+    });
+    if (started, run_time) != (old.started, old.run_time) {
+        let status = JobStatus { started, run_time, ..old.clone() };
+        draft.set_status(job, Some(status));
+    }
+    match deadline(draft.expect_job(job), draft.expect_status(job), draft.expect_gang(job)) {
+        Some(at) => draft.set_timer(job, TimerKind::Deadline, at),
+        None => draft.cancel_timer(job, TimerKind::Deadline),
+    }
+}
+
+/// Gives a job of version 0.2 a running time, before its gang enters or leaves the queue. `was_running` tells which.
+pub(super) fn adopt(draft: &mut Draft<'_>, job: JobId, was_running: bool) {
+    let status = draft.expect_status(job);
+    if status.run_time.is_none() && draft.supports(Feature::RunTime) {
+        // It is not known how long the job had waited, so its present deadline stays the limit.
+        let since = status.started.filter(|_| was_running);
+        let run_time = Some(RunTime { since, ..RunTime::default() });
+        let status = JobStatus { run_time, ..status.clone() };
+        draft.set_status(job, Some(status));
+    }
+}
+
+/// Fails a job that has reached its time limit, unless the timer is one that version 0.2 set for a job that still waits.
+pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
+    if is_running(draft, job) || !draft.supports(Feature::RunTime) {
+        finish::deadline_passed(draft, job);
+    } else {
+        adopt(draft, job, false);
+    }
+}
