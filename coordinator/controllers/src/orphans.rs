@@ -42,7 +42,7 @@ fn may_exist(state: &State, reference: &Value) -> bool {
         // A namespace exists as long as it contains something, such as this dependent.
         Source::Namespaces => true,
         Source::Stored => uid.starts_with("shipped-"),
-        Source::Jobs | Source::Events | Source::Reviews => false,
+        Source::Jobs | Source::Workloads | Source::Events | Source::Reviews => false,
     }
 }
 

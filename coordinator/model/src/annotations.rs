@@ -19,7 +19,9 @@ use thiserror::Error;
 pub use options::{ExperimentOptions, Folder, JobOptions, PodOptions, WarmStart, WorldSize};
 pub use reference::reference;
 pub use registry::*;
-pub use value::{EnvironmentChoice, LauncherChoice, RuntimeChoice, ValueError, ValueType};
+pub use value::{
+    EnvironmentChoice, LauncherChoice, RuntimeChoice, ValueError, ValueType, duration,
+};
 
 /// The prefix of all keys that Muster defines.
 pub const PREFIX: &str = "muster.dev/";

@@ -24,6 +24,7 @@ pub mod pipeline;
 mod plain;
 mod pod;
 mod pytorch;
+pub mod queues;
 mod registry;
 mod replica;
 mod resource;

@@ -3,7 +3,7 @@
 mod container;
 mod env;
 mod gpu_share;
-mod nodes;
+pub(crate) mod nodes;
 mod probes;
 mod projected;
 mod resources;

@@ -143,6 +143,8 @@ pub enum Source {
     Jobs,
     /// The replicas of jobs, and bare pods.
     Pods,
+    /// One view of each job, as Kueue would create it.
+    Workloads,
     /// Machines that have an agent.
     Nodes,
     /// Events about other objects.

@@ -16,7 +16,7 @@ mod pipeline;
 mod pipeline_experiment;
 mod pipeline_run;
 mod pipeline_version;
-mod priority_class;
+pub(crate) mod priority_class;
 mod profile;
 mod recurring_run;
 mod resource_quota;
@@ -33,6 +33,8 @@ mod training_runtime;
 mod trial;
 mod unix_account;
 
+use crate::queues;
+use crate::queues::Version::{V1Beta1, V1Beta2};
 use crate::resource::Definition;
 
 /// All resources, in the order in which messages list them. Newer versions of a kind come first.
@@ -66,6 +68,20 @@ pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &service_account::ServiceAccount,
     &resource_quota::ResourceQuota,
     &priority_class::PriorityClass,
+    &queues::Settings,
+    &queues::ClusterQueue(V1Beta2),
+    &queues::ClusterQueue(V1Beta1),
+    &queues::LocalQueue(V1Beta2),
+    &queues::LocalQueue(V1Beta1),
+    &queues::Cohort(V1Beta2),
+    &queues::Cohort(V1Beta1),
+    &queues::ResourceFlavor(V1Beta2),
+    &queues::ResourceFlavor(V1Beta1),
+    &queues::WorkloadPriorityClass(V1Beta2),
+    &queues::WorkloadPriorityClass(V1Beta1),
+    &queues::Topology(V1Beta2),
+    &queues::Topology(V1Beta1),
+    &queues::Workload,
     &role::Role,
     &role_binding::RoleBinding,
     &cluster_role::ClusterRole,

@@ -11,6 +11,7 @@ mod scheduling;
 pub(crate) mod training;
 
 pub(crate) use openapi::schemas;
+pub(crate) use scheduling::{LABEL_SELECTOR, TOLERATION};
 
 use muster_model::{FieldPath, Quantity, QuantityError};
 use serde_json::Value;

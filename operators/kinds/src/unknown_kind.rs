@@ -27,15 +27,37 @@ pub enum Hint {
     Kind(&'static str),
     /// The kind exists in this resource's `apiVersion`.
     Version(Resource),
+    /// The kind belongs to another scheduler. The text says what takes its place.
+    Equivalent(&'static str),
+}
+
+/// What takes the place of a kind of another scheduler.
+fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
+    let (group, _) = api_version.split_once('/')?;
+    Some(match (group, kind) {
+        ("scheduling.volcano.sh", "Queue") => {
+            "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: deserved is nominalQuota, capability is nominalQuota plus borrowingLimit, parent is cohortName, and weight is fairSharing.weight (docs/queues.md)"
+        }
+        ("scheduling.run.ai", "Queue") => {
+            "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: quota is nominalQuota, limit is nominalQuota plus borrowingLimit, parentQueue is cohortName, and overQuotaWeight is fairSharing.weight (docs/queues.md)"
+        }
+        ("scheduling.volcano.sh" | "scheduling.run.ai", "PodGroup") => {
+            "the pods of a job are always placed together; remove the PodGroup, and name the queue and the priority class in the job"
+        }
+        ("kueue.x-k8s.io", "Workload") => "submit the job; Muster shows a Workload for each job",
+        _ => return None,
+    })
 }
 
 impl UnknownKind {
     /// Builds the error for a manifest that matches no resource.
     pub(crate) fn of(api_version: &str, kind: &str) -> Self {
         let creatable = || Resource::all().filter(|resource| resource.is_creatable());
-        let hint = match creatable().find(|resource| resource.info().kind == kind) {
-            Some(known) => Hint::Version(known),
-            None => nearest(kind, creatable().map(|resource| resource.info().kind))
+        let known = creatable().find(|resource| resource.info().kind == kind);
+        let hint = match (equivalent(api_version, kind), known) {
+            (Some(advice), _) => Hint::Equivalent(advice),
+            (None, Some(known)) => Hint::Version(known),
+            (None, None) => nearest(kind, creatable().map(|resource| resource.info().kind))
                 .map_or(Hint::None, Hint::Kind),
         };
         Self { api_version: api_version.to_owned(), kind: kind.to_owned(), hint }
@@ -55,6 +77,9 @@ impl fmt::Display for UnknownKind {
             (false, false, Hint::Version(correct)) => {
                 let correct = correct.info().api_version();
                 return write!(f, "{kind} is of apiVersion {correct}, not {api_version}");
+            }
+            (false, false, Hint::Equivalent(advice)) => {
+                return write!(f, "kind {kind} of {api_version} is not supported; {advice}");
             }
             (false, false, _) => write!(f, "kind {kind} of {api_version} is not supported")?,
         }

@@ -17,6 +17,10 @@ pub enum Scope {
     Experiment,
     /// An annotation of a `Namespace`.
     Namespace,
+    /// An annotation of a `ClusterQueue`.
+    ClusterQueue,
+    /// An annotation of a `PriorityClass` or a `WorkloadPriorityClass`.
+    PriorityClass,
     /// An annotation that Muster sets on the pod of a replica.
     Replica,
     /// A label that Muster sets on a `Trial`.
@@ -35,6 +39,8 @@ impl fmt::Display for Scope {
             Self::PyTorchJob => "an annotation of a PyTorchJob",
             Self::Experiment => "an annotation of an Experiment",
             Self::Namespace => "an annotation of a Namespace",
+            Self::ClusterQueue => "an annotation of a ClusterQueue",
+            Self::PriorityClass => "an annotation of a priority class",
             Self::Replica => "an annotation that Muster sets on a pod",
             Self::TrialLabel => "a label that Muster sets on a Trial",
             Self::NodeLabel => "a label of a node",
@@ -289,6 +295,48 @@ keys! {
         value_type: ValueType::Text,
         default: "",
         description: "The generation in which the replica was started.",
+    }
+    DEFAULT_RUN_TIME = "muster.dev/default-run-time" {
+        scopes: &[Scope::ClusterQueue],
+        value_type: ValueType::Duration,
+        default: "the cluster's default, or else the maximum",
+        description: "The [time limit](queues.md#limits) of a job that sets none.",
+    }
+    MAX_RUN_TIME = "muster.dev/max-run-time" {
+        scopes: &[Scope::ClusterQueue],
+        value_type: ValueType::Duration,
+        default: "the cluster's maximum",
+        description: "The longest time limit. A job that asks for more does not start.",
+    }
+    MAX_GPUS_PER_USER = "muster.dev/max-gpus-per-user" {
+        scopes: &[Scope::ClusterQueue],
+        value_type: ValueType::Count("GPUs"),
+        default: "",
+        description: "How many GPUs one user may hold in the queue. Further jobs wait.",
+    }
+    MAX_RUNNING_JOBS_PER_USER = "muster.dev/max-running-jobs-per-user" {
+        scopes: &[Scope::ClusterQueue],
+        value_type: ValueType::Count("jobs"),
+        default: "",
+        description: "How many jobs one user may run in the queue. Further jobs wait.",
+    }
+    MAX_WAITING_JOBS_PER_USER = "muster.dev/max-waiting-jobs-per-user" {
+        scopes: &[Scope::ClusterQueue],
+        value_type: ValueType::Count("jobs"),
+        default: "",
+        description: "How many jobs of one user may wait in the queue. Further jobs are refused.",
+    }
+    ALLOWED_USERS = "muster.dev/allowed-users" {
+        scopes: &[Scope::PriorityClass],
+        value_type: ValueType::List("user names"),
+        default: "everybody",
+        description: "[Reserves the class](queues.md#priorities) for these users, and for the allowed namespaces.",
+    }
+    ALLOWED_NAMESPACES = "muster.dev/allowed-namespaces" {
+        scopes: &[Scope::PriorityClass],
+        value_type: ValueType::List("namespaces"),
+        default: "all",
+        description: "Reserves the class for jobs in these namespaces, and for the allowed users.",
     }
     BRACKET = "muster.dev/bracket" {
         scopes: TRIAL,

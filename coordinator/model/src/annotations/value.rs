@@ -9,6 +9,7 @@ use super::registry::{KEYS, LIGHTHOUSE};
 use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::{EarlySignal, EarlySignalError};
 use crate::names::is_dns1123_subdomain;
+use crate::time::Millis;
 
 const TRUE_SPELLINGS: [&str; 6] = ["true", "yes", "on", "1", "y", "t"];
 const FALSE_SPELLINGS: [&str; 6] = ["false", "no", "off", "0", "n", "f"];
@@ -24,6 +25,8 @@ pub enum ValueType {
     Count(&'static str),
     /// A positive whole number, or the name of a step's input that holds one.
     CountOrInput,
+    /// A positive time with a unit.
+    Duration,
     /// An [`EnvironmentChoice`].
     Environment,
     /// A flag, or a list of Python modules.
@@ -79,6 +82,7 @@ impl ValueType {
             Self::Choice(words) => keyword(text, words),
             Self::Count(_) => text_if(count(text).is_some()),
             Self::CountOrInput => text_if(count(text).is_some() || is_identifier(text)),
+            Self::Duration => text_if(duration(text).is_some()),
             Self::Environment => keyword(text, &["host", "none"]).or(Some(text)),
             Self::FlagOrModules => flag(text).or_else(|| text_if(is_module_list(text))),
             Self::Folder => keyword(text, &["send"]).or(text_if(text.starts_with("sha256:"))),
@@ -117,6 +121,7 @@ impl fmt::Display for ValueType {
             Self::CountOrInput => {
                 f.write_str("a whole number, at least 1, or the name of an input")
             }
+            Self::Duration => f.write_str("a time with a unit, such as 90s, 30m, 4h or 2d"),
             Self::Environment => f.write_str("host, none or the name of a rule"),
             Self::FlagOrModules => {
                 f.write_str("true, false or Python modules, separated by commas")
@@ -143,6 +148,15 @@ fn flag(text: &str) -> Option<&'static str> {
 
 pub(super) fn count(text: &str) -> Option<u32> {
     text.parse().ok().filter(|number| *number > 0)
+}
+
+/// Parses a value of the type [`ValueType::Duration`].
+#[must_use]
+pub fn duration(text: &str) -> Option<Millis> {
+    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
+    UNITS.into_iter().find_map(|(unit, seconds)| {
+        Some(Millis::from_secs(u64::from(count(text.strip_suffix(unit)?)?) * seconds))
+    })
 }
 
 fn is_identifier(text: &str) -> bool {

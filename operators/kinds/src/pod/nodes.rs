@@ -13,7 +13,7 @@ use crate::syntax::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value};
 const NAME_FIELD: &str = "metadata.name";
 
 /// Reads `tolerations`. Invalid entries are reported and skipped.
-pub(super) fn tolerations(list: &Node<'_>, findings: &mut Findings) -> Vec<Toleration> {
+pub(crate) fn tolerations(list: &Node<'_>, findings: &mut Findings) -> Vec<Toleration> {
     list.items().filter_map(|item| toleration(&item, findings)).collect()
 }
 
@@ -89,7 +89,7 @@ pub(super) fn affinity(affinity: &Node<'_>, findings: &mut Findings) -> Option<V
     Some(terms.items().map(|item| term(&item, findings)).collect())
 }
 
-fn term(item: &Node<'_>, findings: &mut Findings) -> NodeTerm {
+pub(crate) fn term(item: &Node<'_>, findings: &mut Findings) -> NodeTerm {
     let labels = item.field("matchExpressions").items();
     let labels = labels.filter_map(|expression| {
         let rule = rule(&expression, findings)?;

@@ -1,6 +1,8 @@
 //! PriorityClass (`scheduling.k8s.io/v1`).
 
 use muster_apimachinery::{Column, ResourceInfo};
+use muster_model::annotations::{ALLOWED_NAMESPACES, ALLOWED_USERS, Scope};
+use muster_model::queues;
 
 use crate::findings::Findings;
 use crate::node::Node;
@@ -55,6 +57,10 @@ impl Definition for PriorityClass {
         }
     }
 
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::PriorityClass]
+    }
+
     fn check(&self, class: &Node<'_>, findings: &mut Findings) {
         let name = class.field("metadata").field("name");
         if name.text().is_some_and(|name| name.starts_with("system-")) {
@@ -62,6 +68,12 @@ impl Definition for PriorityClass {
                 name.path(),
                 "names that begin with system- are reserved for system use",
             );
+        }
+        let policy = class.field("preemptionPolicy");
+        if policy.nonempty().is_some_and(|name| !["PreemptLowerPriority", "Never"].contains(&name))
+        {
+            // Earlier versions accepted any text, so this is not an error.
+            findings.note(policy.path(), "has no effect; use PreemptLowerPriority or Never");
         }
         let value = class.field("value");
         match value.int() {
@@ -85,5 +97,21 @@ impl Definition for PriorityClass {
                 findings.forbidden(new.field(field).path(), "may not be changed in an update");
             }
         }
+    }
+}
+
+/// Reads a PriorityClass or a WorkloadPriorityClass.
+pub(crate) fn read(class: &Node<'_>) -> queues::PriorityClass {
+    let names = |key: &str| {
+        let list = class.field("metadata").field("annotations").field(key).text();
+        let names = list.unwrap_or_default().split(',').map(str::trim);
+        names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    };
+    queues::PriorityClass {
+        value: class.field("value").int().and_then(|value| value.try_into().ok()).unwrap_or(0),
+        is_global_default: class.field("globalDefault").flag(),
+        never_preempts: class.field("preemptionPolicy").text() == Some("Never"),
+        users: names(ALLOWED_USERS),
+        namespaces: names(ALLOWED_NAMESPACES),
     }
 }

@@ -4,7 +4,7 @@
 use super::Type::{self, Int32, Int64, List, Map, Object as Obj, Text};
 use super::{Object, ignored, used};
 
-pub(super) static TOLERATION: Object = Object {
+pub(crate) static TOLERATION: Object = Object {
     name: "Toleration",
     fields: &[
         used("effect", Text),
@@ -43,7 +43,7 @@ const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const SELECTOR: Type = Obj(&LABEL_SELECTOR);
 const EXPRESSIONS: Type = List(&Obj(&EXPRESSION));
 
-static LABEL_SELECTOR: Object = Object {
+pub(crate) static LABEL_SELECTOR: Object = Object {
     name: "LabelSelector",
     fields: &[used("matchExpressions", EXPRESSIONS), used("matchLabels", Map(&Text))],
 };

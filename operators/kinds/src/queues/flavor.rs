@@ -1,0 +1,79 @@
+//! ResourceFlavor (`kueue.x-k8s.io`): a kind of node, such as those with one model of GPU.
+
+use muster_apimachinery::ResourceInfo;
+use muster_model::Taint;
+use muster_model::queues::Flavor;
+
+use super::{Version, reference};
+use crate::findings::Findings;
+use crate::node::Node;
+use crate::resource::{Access, Definition};
+use crate::schema::Type::{List, Map, Object as Obj, Text};
+use crate::schema::{Object, ignored_silently, used};
+use crate::{metadata, pod, schema};
+
+static SPEC: Object = Object {
+    name: "ResourceFlavorSpec",
+    fields: &[
+        used("nodeLabels", Map(&Text)),
+        used("nodeTaints", List(&Obj(&TAINT))),
+        used("tolerations", List(&Obj(&schema::TOLERATION))),
+        used("topologyName", Text),
+    ],
+};
+
+static TAINT: Object = Object {
+    name: "Taint",
+    fields: &[
+        used("key", Text),
+        used("value", Text),
+        used("effect", Text),
+        ignored_silently("timeAdded", Text),
+    ],
+};
+
+pub(crate) struct ResourceFlavor(pub(crate) Version);
+
+impl Definition for ResourceFlavor {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            kind: "ResourceFlavor",
+            plural: "resourceflavors",
+            singular: "resourceflavor",
+            short_names: &["flavor", "flavors", "rf"],
+            ..self.0.info()
+        }
+    }
+
+    fn access(&self) -> Access {
+        Access::Limiting
+    }
+
+    fn spec(&self) -> Option<&'static Object> {
+        Some(&SPEC)
+    }
+
+    fn check(&self, flavor: &Node<'_>, findings: &mut Findings) {
+        read(flavor, findings);
+    }
+}
+
+pub(super) fn read(flavor: &Node<'_>, findings: &mut Findings) -> Flavor {
+    let spec = flavor.field("spec");
+    let labels = spec.field("nodeLabels");
+    metadata::check_labels(&labels, findings);
+    let taints = spec.field("nodeTaints");
+    Flavor {
+        node_labels: labels.text_map(),
+        node_taints: taints.items().filter_map(|item| taint(&item, findings)).collect(),
+        tolerations: pod::nodes::tolerations(&spec.field("tolerations"), findings),
+        topology: reference(&spec.field("topologyName"), findings),
+    }
+}
+
+fn taint(item: &Node<'_>, findings: &mut Findings) -> Option<Taint> {
+    let text = |field: &str| item.field(field).text().unwrap_or_default();
+    let effect = text("effect").parse();
+    let taint = effect.and_then(|effect| Taint::new(text("key"), text("value"), effect));
+    taint.map_err(|error| findings.forbidden(item.path(), error.to_string())).ok()
+}

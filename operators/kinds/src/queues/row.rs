@@ -1,0 +1,85 @@
+//! The summary of a queue that `muster queue` and the web page show.
+
+use muster_model::ResourceName;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::cluster_queue;
+use crate::findings::Findings;
+use crate::node::Node;
+use crate::schema;
+
+/// A ClusterQueue, or a namespace's part of one.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct QueueRow {
+    /// The name of the ClusterQueue.
+    pub name: String,
+    pub cohort: Option<String>,
+    pub weight: f64,
+    /// The largest part of a resource of its cohort that the queue borrows, divided by its weight.
+    pub share: f64,
+    /// The number of jobs that hold resources.
+    pub running: u64,
+    pub waiting: u64,
+    pub resources: Vec<ResourceRow>,
+    /// The namespaces that have a LocalQueue for it.
+    pub namespaces: Vec<String>,
+    /// Why the queue admits no job.
+    pub problem: Option<String>,
+}
+
+/// One resource in one flavor. Amounts are in cores, bytes or devices.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ResourceRow {
+    pub flavor: String,
+    pub resource: ResourceName,
+    /// Unknown in the row of a LocalQueue.
+    pub nominal: Option<f64>,
+    pub used: f64,
+    pub borrowed: f64,
+}
+
+impl QueueRow {
+    /// Summarizes a ClusterQueue or a LocalQueue with its status. `namespaces` is left empty.
+    #[must_use]
+    pub fn of(queue: &Value) -> Self {
+        let member = cluster_queue::read(&Node::root(queue), &mut Findings::default()).member;
+        let status = &queue["status"];
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let mut resources = Vec::new();
+        for flavor in status["flavorsUsage"].as_array().into_iter().flatten() {
+            let mut all = member.groups.iter().flat_map(|group| &group.flavors);
+            let quotas = all.find(|quotas| flavor["name"] == quotas.flavor.0);
+            for usage in flavor["resources"].as_array().into_iter().flatten() {
+                let resource = ResourceName(text(&usage["name"]));
+                let quota = quotas.and_then(|quotas| quotas.quotas.get(&resource));
+                resources.push(ResourceRow {
+                    flavor: text(&flavor["name"]),
+                    nominal: quota.map(|quota| number(&resource.quantity(quota.nominal).into())),
+                    used: number(&usage["total"]),
+                    borrowed: number(&usage["borrowed"]),
+                    resource,
+                });
+            }
+        }
+        let active = &status["conditions"][0];
+        let name = queue["spec"].get("clusterQueue").unwrap_or(&queue["metadata"]["name"]);
+        Self {
+            name: text(name),
+            cohort: member.parent.map(|cohort| cohort.0),
+            weight: member.weight.map_or(1.0, |weight| weight as f64 / 1000.0),
+            share: status["fairSharing"]["weightedShare"].as_f64().unwrap_or(0.0) / 1000.0,
+            running: status["admittedWorkloads"].as_u64().unwrap_or(0),
+            waiting: status["pendingWorkloads"].as_u64().unwrap_or(0),
+            resources,
+            namespaces: Vec::new(),
+            problem: (active["status"] == "False").then(|| text(&active["message"])),
+        }
+    }
+}
+
+fn number(quantity: &Value) -> f64 {
+    let Ok(quantity) = schema::quantity(quantity) else { return 0.0 };
+    let exact = quantity.millis().map(|millis| millis as f64 / 1000.0);
+    exact.or_else(|| quantity.units().map(|units| units as f64)).unwrap_or(0.0)
+}

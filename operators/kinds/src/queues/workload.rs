@@ -1,0 +1,46 @@
+//! Workload (`kueue.x-k8s.io`): a read-only view of a job's place in its queue.
+
+use muster_apimachinery::{Column, ResourceInfo, Verb};
+use serde_json::Value;
+
+use super::Version;
+use crate::resource::{Definition, Source};
+
+pub(crate) struct Workload;
+
+impl Definition for Workload {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            kind: "Workload",
+            plural: "workloads",
+            singular: "workload",
+            short_names: &["wl", "kwl", "kueueworkload", "kueueworkloads"],
+            namespaced: true,
+            verbs: Verb::READ,
+            ..Version::V1Beta2.info()
+        }
+    }
+
+    fn source(&self) -> Source {
+        Source::Workloads
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const {
+            &[
+                Column::NAME,
+                Column::at("Queue", "/spec/queueName"),
+                Column::at("Reserved in", "/status/admission/clusterQueue"),
+                Column::text("Admitted", |workload, _| condition(workload, "Admitted")),
+                Column::text("Finished", |workload, _| condition(workload, "Finished")),
+                Column::AGE,
+            ]
+        }
+    }
+}
+
+fn condition(workload: &Value, name: &str) -> Value {
+    let mut conditions = workload["status"]["conditions"].as_array().into_iter().flatten();
+    let found = conditions.find(|condition| condition["type"] == name);
+    found.map_or_else(|| "".into(), |condition| condition["status"].clone())
+}

@@ -1,0 +1,47 @@
+//! WorkloadPriorityClass (`kueue.x-k8s.io`): a priority that a job names in a label.
+
+use muster_apimachinery::{Column, ResourceInfo};
+use muster_model::annotations::Scope;
+
+use super::Version;
+use crate::findings::Findings;
+use crate::node::Node;
+use crate::resource::{Access, Definition};
+use crate::schema::Type::{Int32, Text};
+use crate::schema::{Field, used};
+
+pub(crate) struct WorkloadPriorityClass(pub(crate) Version);
+
+impl Definition for WorkloadPriorityClass {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            kind: "WorkloadPriorityClass",
+            plural: "workloadpriorityclasses",
+            singular: "workloadpriorityclass",
+            ..self.0.info()
+        }
+    }
+
+    fn access(&self) -> Access {
+        Access::Limiting
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const { &[Column::NAME, Column::integer("Value", |class, _| class["value"].clone())] }
+    }
+
+    fn fields(&self) -> &'static [Field] {
+        const { &[used("value", Int32), used("description", Text)] }
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::PriorityClass]
+    }
+
+    fn check(&self, class: &Node<'_>, findings: &mut Findings) {
+        let value = class.field("value");
+        if !value.is_set() {
+            findings.required(value.path(), "set the priority of jobs in this class");
+        }
+    }
+}
