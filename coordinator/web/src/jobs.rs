@@ -9,9 +9,9 @@ use muster_state::{TimerKey, TimerKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::nodes;
 use super::subject::{Subject, is_allowed};
-use super::view::{View, gpus, truncate_text};
+use super::view::{View, milli_gpus, truncate_text};
+use super::{nodes, usage};
 
 /// A row of a job table, with the same information as `muster get`.
 #[derive(Serialize)]
@@ -21,7 +21,7 @@ pub(super) struct JobRow<'s> {
     uid: &'s Uid,
     phase: String,
     detail: String,
-    gpus: u64,
+    gpus: f64,
     ranks: u32,
     restarts: u32,
     since: Timestamp,
@@ -81,11 +81,12 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
 
 /// Returns the most GPUs that a job uses at once. A `Job` may run only some of its replicas at
 /// a time.
-fn gpus_at_once(gang: &GangSpec) -> u64 {
-    let per_role = gang.roles.iter().map(|role| {
-        gpus(&role.pod.request()).saturating_mul(role.replicas.min(gang.places(0)).into())
-    });
-    per_role.fold(0, u64::saturating_add)
+fn gpus_at_once(gang: &GangSpec) -> f64 {
+    let per_role = gang
+        .roles
+        .iter()
+        .map(|role| milli_gpus(role) * f64::from(role.replicas.min(gang.places(0))));
+    per_role.sum::<f64>() / 1000.0
 }
 
 /// Collects job ids only. Rows are built later for the few jobs that are sent.
@@ -146,6 +147,7 @@ pub(super) fn queue(view: View<'_>) -> Value {
         "allWaiting": lists.all_waiting,
         "waiting": view.rows(&lists.waiting, |id| row(view, *id)),
         "quotas": quotas(view),
+        "shares": usage::shares(view),
     })
 }
 

@@ -18,6 +18,7 @@ mod site;
 mod streams;
 mod subject;
 mod submit;
+mod usage;
 mod view;
 
 pub use browser::BrowserGuard;

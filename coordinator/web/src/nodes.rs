@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::subject::{Result, resource};
-use super::view::{PAGE_ROWS, View, gpus};
+use super::view::{PAGE_ROWS, View, gpus, milli_gpus};
 
 /// With more GPU nodes than this, the cluster page shows one combined bar instead of one per node.
 const MAX_NODE_BARS: usize = 256;
@@ -32,7 +32,7 @@ pub(super) struct Totals {
 struct Share<'s> {
     /// `None` for the combined share of the jobs that the user may not see.
     job: Option<&'s JobKey>,
-    gpus: u64,
+    gpus: f64,
     ranks: u32,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     never_restarts: bool,
@@ -99,13 +99,13 @@ fn shares<'v>(view: View<'v>, nodes: &[NodeId]) -> Vec<Share<'v>> {
         let visible = Reader::Caller(view.caller).may_list(job).then_some(job);
         let share = shares.entry(visible.map(|job| job.id)).or_default();
         share.job = visible.map(|job| &job.key);
-        share.gpus += gpus(&job.gang.roles[role].pod.request()) * u64::from(ranks);
+        share.gpus += milli_gpus(&job.gang.roles[role]) * f64::from(ranks) / 1000.0;
         share.ranks += ranks;
         share.never_restarts |=
             job.gang.roles.iter().any(|role| role.restart == RestartPolicy::Never);
     }
     let mut shares: Vec<_> = shares.into_values().collect();
-    shares.sort_by_key(|share| std::cmp::Reverse(share.gpus));
+    shares.sort_by(|first, second| second.gpus.total_cmp(&first.gpus));
     shares.truncate(PAGE_ROWS);
     shares
 }

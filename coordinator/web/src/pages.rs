@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed, not_found};
 use super::view::{View, truncate_text};
-use super::{experiment, job, jobs, nodes, run};
+use super::{experiment, job, jobs, nodes, run, usage};
 
 impl View<'_> {
     /// Renders the page as an object of sections. A missing or forbidden page is rendered as a
@@ -28,6 +28,7 @@ impl View<'_> {
             "cluster" => Ok(jobs::cluster(self)),
             "queue" => Ok(jobs::queue(self)),
             "jobs" => Ok(jobs::all(self)),
+            "usage" => Ok(usage::page(self)),
             "nodes" => nodes::page(self),
             "job" => job::page(self, &self.subject()?),
             "experiments" => Ok(experiment::list(self)),

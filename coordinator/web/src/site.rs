@@ -35,6 +35,7 @@ const FILES: &[(&str, &str)] = embedded![
     "route.js",
     "run.js",
     "submit.js",
+    "usage.js",
     "vendor/lit-html.js",
     "vendor/lit-html.LICENSE",
 ];

@@ -45,8 +45,8 @@ pub struct WebStreams {
     open: Mutex<Vec<Weak<Subscription>>>,
     /// Held while a view is rendered, and then for twice as long again.
     rendering: Arc<tokio::sync::Mutex<()>>,
-    /// A separate lock for experiments and runs, whose rendering time grows with their trials and
-    /// steps and must not delay other pages.
+    /// A separate lock for experiments, runs and usage, whose rendering time grows with their trials,
+    /// steps and records and must not delay other pages.
     slow_rendering: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -136,7 +136,7 @@ async fn keep_rendered(
     let mut permission_changes = context.guard.changes();
     let initial_permissions = permissions();
     let rendering = match key.query.get("page") {
-        Some("experiment" | "run" | "runs") => &streams.slow_rendering,
+        Some("experiment" | "run" | "runs" | "usage") => &streams.slow_rendering,
         _ => &streams.rendering,
     };
     while permissions() == initial_permissions {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
-use muster_model::{Namespace, ObjectKey, Resources};
+use muster_model::{Namespace, ObjectKey, Resources, RoleSpec};
 use muster_state::{Object, State};
 use serde::Serialize;
 
@@ -78,6 +78,11 @@ pub(super) fn gpus(resources: &Resources) -> u64 {
     let found =
         resources.iter().filter(|(name, _)| name.0.ends_with("/gpu") || name.0.contains("/mig-"));
     found.map(|(_, count)| count).fold(0, u64::saturating_add)
+}
+
+/// Like [`gpus`], in thousandths, for one replica and including its share of a GPU.
+pub(super) fn milli_gpus(role: &RoleSpec) -> f64 {
+    gpus(&role.pod.request()) as f64 * 1000.0 + f64::from(role.gpu_share())
 }
 
 pub(super) fn truncate_text(text: &str) -> String {

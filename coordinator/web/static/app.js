@@ -11,8 +11,21 @@ import { nodes } from './nodes.js';
 import { route } from './route.js';
 import { run } from './run.js';
 import { submit } from './submit.js';
+import { usage } from './usage.js';
 
-const PAGES = { cluster, queue, jobs, job, nodes, experiments, experiment, runs, run, submit };
+const PAGES = {
+  cluster,
+  queue,
+  usage,
+  jobs,
+  job,
+  nodes,
+  experiments,
+  experiment,
+  runs,
+  run,
+  submit,
+};
 const STATUS = {
   connecting: 'connecting',
   live: 'live',
@@ -43,6 +56,7 @@ function navigation() {
     Cluster: true,
     Queue: true,
     Jobs: true,
+    Usage: true,
     Nodes: user.seesNodes,
     Experiments: user.seesExperiments,
     Runs: user.seesRuns,

@@ -1,4 +1,4 @@
-// The charts of an experiment.
+// The charts of an experiment and of usage.
 import { html, svg } from './vendor/lit-html.js';
 import { rounded } from './format.js';
 
@@ -76,5 +76,32 @@ export function parallel({ points, parameters, objective }, room, percent) {
     svg`<path class="rest" d=${rows.slice(best).map(line).join('')} />`,
     svg`<path class="best" d=${rows.slice(0, best).map(line).join('')} />`,
     names.map((name, index) => axis(x(index), name, scales[index])),
+  ]);
+}
+
+/** One bar for each of the `labels`, in which the values of all `series` are stacked. */
+export function stackedBars({ unit, labels, series, format }, width) {
+  const sums = labels.map((_, at) => series.reduce((sum, one) => sum + one.values[at], 0));
+  const step = 10 ** Math.floor(Math.log10(Math.max(...sums))) / 2;
+  const most = Math.ceil(Math.max(...sums) / step) * step;
+  const y = (value) => BOTTOM - (value / most) * (BOTTOM - TOP);
+  const room = (width - LEFT - 16) / labels.length;
+  const bar = (name, at) => {
+    let sum = 0;
+    return series.map(({ name: group, values, colour }) => {
+      sum += values[at];
+      return values[at] > 0
+        ? svg`<rect x=${LEFT + (at + 0.12) * room} y=${y(sum)} width=${room * 0.76} height=${BOTTOM - y(values[at])} .style=${`fill: ${colour}`}><title>${name}, ${group || 'none'}: ${format(values[at])}</title></rect>`
+        : null;
+    });
+  };
+  const tick = (name, at) =>
+    (labels.length - 1 - at) % Math.ceil(70 / room)
+      ? null
+      : label(LEFT + (at + 0.5) * room, BOTTOM + 20, name, 'middle');
+  return chart(`${unit} over time`, width, [
+    axis(LEFT, unit, { ticks: [0, most / 2, most], y }),
+    labels.map(bar),
+    labels.map(tick),
   ]);
 }

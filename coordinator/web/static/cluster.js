@@ -1,7 +1,18 @@
 // The cluster and queue pages: GPU usage, and which jobs are waiting and why.
 import { html } from './vendor/lit-html.js';
 import { jobButtons } from './actions.js';
-import { age, count, heading, link, phase, section, sentence } from './format.js';
+import {
+  age,
+  count,
+  heading,
+  link,
+  meter,
+  phase,
+  rounded,
+  section,
+  sentence,
+  timeLeft,
+} from './format.js';
 import { jobTable, pager, table } from './lists.js';
 import { pageOf } from './route.js';
 
@@ -24,11 +35,12 @@ function share({ job, gpus }, others = 'other teams') {
 
 export function gpuBar({ gpus, used, shares }) {
   const unlisted = shares.reduce((rest, one) => rest - one.gpus, used);
+  const rest = Number.isInteger(unlisted) ? 'smaller jobs' : 'unclaimed';
   const free = Math.max(0, gpus - used);
   const blocks = gpus > 16 && free ? [free] : Array(free).fill(1);
   return html`<div class="gpus">
     ${shares.filter((one) => one.gpus).map((one) => share(one))}
-    ${unlisted > 0 ? share({ gpus: unlisted }, 'smaller jobs') : null}
+    ${unlisted > 0.001 ? share({ gpus: rounded(unlisted) }, rest) : null}
     ${blocks.map((size) => html`<div class="free" .style=${`flex: ${size}`}></div>`)}
   </div>`;
 }
@@ -48,16 +60,43 @@ export function whyItWaits(job, { free, gpus }) {
   const has =
     job.gpus > gpus ? `the cluster has ${gpus || 'none'}` : `${count(free, 'is', 'are')} free`;
   const lack = `It needs ${count(job.gpus, 'GPU')} at once, and ${has}.`;
-  return [job.gpus > free ? html`<span class="reason">${lack}</span>` : null, sentence(job.detail)];
+  const isShort = job.gpus > free && Number.isInteger(job.gpus);
+  return [isShort ? html`<span class="reason">${lack}</span>` : null, sentence(job.detail)];
+}
+
+/** Names the jobs that are ahead of a waiting job, and estimates its start. */
+export function outlook({ position, ahead, start }) {
+  const named = ahead.filter(Boolean);
+  const hidden = ahead.length - named.length;
+  const unlisted = position - 1 - ahead.length;
+  const parts = [
+    ...named.map((job) => link(job)),
+    hidden && (hidden === 1 ? 'a job of another team' : `${hidden} jobs of other teams`),
+    unlisted > 0 && count(unlisted, 'more job'),
+  ].filter(Boolean);
+  const list = parts.map((part, index) => [index ? ', ' : '', part]);
+  return html`<span class="detail"
+    >${parts.length ? html`Behind ${list}.` : null}
+    ${start ? `Expected to start within ${timeLeft(start)}.` : null}</span
+  >`;
 }
 
 function waitingList(rows, totals, buttons) {
   const needs = (job) => (job.gpus ? count(job.gpus, 'GPU') : count(job.ranks, 'rank'));
+  const terms = (job) => [
+    job.namespace,
+    job.user,
+    job.queue && `queue ${job.queue}`,
+    job.priority && `priority ${job.priority}`,
+    needs(job),
+    `for ${age(job.since)}`,
+    job.start && `starts within ${timeLeft(job.start)}`,
+  ];
   const item = (job) =>
     html`<li>
       <div>
-        <b>${job.position}. ${link(job)}</b>
-        <small>${job.namespace} · ${needs(job)} · for ${age(job.since)}</small>
+        <b>${job.position && `${job.position}. `}${link(job)}</b>
+        <small>${terms(job).filter(Boolean).join(' · ')}</small>
         <p>${whyItWaits(job, totals)}</p>
       </div>
       <div class="actions">${buttons?.(job)}</div>
@@ -122,16 +161,23 @@ const QUOTA_COLUMNS = [
   { title: 'Used', cell: (quota) => `${quota.used} of ${quota.limit}` },
 ];
 
-export function queue({ totals, allWaiting, waiting, quotas }) {
+const SHARE_COLUMNS = [
+  { title: 'User', cell: (one) => one.user },
+  { title: 'GPUs now', cell: (one) => one.gpus || '–', look: 'number amount' },
+  { title: 'Share of recent usage', cell: (one) => meter(one.percent, 100), look: 'long' },
+];
+
+export function queue({ totals, allWaiting, waiting, quotas, shares }) {
   const hidden = allWaiting - waiting.total;
   const answer = allWaiting ? count(allWaiting, 'job waits', 'jobs wait') : 'Nobody waits';
   return [
     heading(
       hidden ? `${answer}, ${hidden} of other teams` : answer,
-      `${freeGpus(totals)} The oldest job is tried first, and starts when all its ranks fit.`,
+      `${freeGpus(totals)} Higher priorities go first, then the users who have used the least lately.`,
     ),
     waitingList(waiting.rows, totals, jobButtons),
     pager(waiting),
+    section('Users', shares.length, () => table(SHARE_COLUMNS, shares)),
     section('Quotas', quotas.length, () => table(QUOTA_COLUMNS, quotas)),
   ];
 }

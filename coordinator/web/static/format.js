@@ -49,6 +49,12 @@ export function facts(values, look = 'facts') {
   return known.length ? html`<dl class=${look}>${known.map(fact)}</dl>` : null;
 }
 
+/** Renders a part of a whole as a bar with a text, which is its percentage by default. */
+export function meter(part, whole, text = `${Math.round((100 * part) / (whole || 1))} %`) {
+  const percent = Math.min(100, (100 * part) / (whole || part || 1));
+  return html`<div class="meter"><i .style=${`--part: ${percent}%`}></i><span>${text}</span></div>`;
+}
+
 /** A heading and its content, if there is something to show. */
 export const section = (title, shown, content) =>
   shown

@@ -1,7 +1,7 @@
 // The page of a job: its health, and the rank that caused a failure.
 import { html } from './vendor/lit-html.js';
 import { againButton, jobButtons } from './actions.js';
-import { jobSection, whyItWaits } from './cluster.js';
+import { jobSection, outlook, whyItWaits } from './cluster.js';
 import { redraw } from './connection.js';
 import {
   age,
@@ -35,12 +35,12 @@ function choose(job, rank, generation) {
   redraw();
 }
 
-function answer({ job, failures, generation, ahead }) {
+function answer({ job, failures, generation }) {
   const last = failures.at(-1);
   const because = last ? ` because of ${last.rank}` : '';
   switch (job.phase) {
     case 'Queued':
-      return ahead?.position ? `waits, number ${ahead.position} in the queue` : 'waits';
+      return job.position ? `waits, number ${job.position} in the queue` : 'waits';
     case 'Running':
       return last?.generation === generation - 1
         ? `runs again after ${last.rank} failed`
@@ -67,6 +67,9 @@ function figures({ job, failures, progress, owner }) {
     facts({
       Kind: job.kind,
       Namespace: job.namespace,
+      User: job.user,
+      Queue: job.queue,
+      Priority: job.priority || null,
       'Part of': owner && link(owner),
       GPUs: job.gpus || null,
       Restarts: job.restarts,
@@ -183,9 +186,10 @@ export function job(view) {
   const { job, ranks, failures, events, ahead } = view;
   const log = shownLog(view);
   const lead = job.phase === 'Succeeded' ? '' : job.detail || failures.at(-1)?.cause;
+  const wait = ahead && [whyItWaits(job, ahead.totals), outlook(job)];
 
   return [
-    heading(`${job.name} ${answer(view)}`, ahead ? whyItWaits(job, ahead.totals) : sentence(lead), [
+    heading(`${job.name} ${answer(view)}`, wait ?? sentence(lead), [
       // A copy of a step would overwrite the artifacts of its run.
       view.owner ? null : againButton(job),
       jobButtons(job),

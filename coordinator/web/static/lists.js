@@ -63,6 +63,7 @@ function jobState(job) {
 const JOB_COLUMNS = [
   { title: 'Job', cell: link },
   { title: 'Namespace', cell: (job) => job.namespace, look: 'short wide' },
+  { title: 'User', cell: (job) => job.user || '–', look: 'short wide' },
   { title: 'GPUs', cell: (job) => job.gpus || '–', look: 'number' },
   { title: 'Ranks', cell: (job) => job.ranks, look: 'number wide' },
   { title: 'Restarts', cell: (job) => job.restarts || '–', look: 'number wide' },

@@ -2,7 +2,7 @@
 
 const PAGES = [
   [/^\/?$/, 'cluster'],
-  [/^\/(?<page>queue|jobs|nodes|experiments|runs|submit)$/],
+  [/^\/(?<page>queue|usage|jobs|nodes|experiments|runs|submit)$/],
   // kfp.Client prints these three routes. Its experiments are groups of runs.
   [/^\/runs\/details\/(?<id>[^/]+)$/, 'run'],
   [/^\/experiments\/details\/(?<id>[^/]+)$/, 'runs'],

@@ -1,0 +1,82 @@
+// The usage page: GPU hours over time, by user, team, queue or type of GPU.
+import { html } from './vendor/lit-html.js';
+import { stackedBars } from './charts.js';
+import { duration, heading, meter, section } from './format.js';
+import { table } from './lists.js';
+import { route, withOptions } from './route.js';
+
+const RANGES = { day: '24 hours', week: '7 days', month: '30 days', year: '12 months' };
+const FIELDS = { user: 'User', team: 'Team', queue: 'Queue', type: 'GPU type' };
+/** The groups beyond these share a grey. */
+const HUES = [255, 60, 160, 330, 200, 25, 110];
+
+const amount = (hours) =>
+  hours.toLocaleString('en', { maximumFractionDigits: hours < 1 ? 3 : hours < 100 ? 1 : 0 });
+
+const colour = (index) =>
+  index < HUES.length ? `oklch(${index % 2 ? 0.76 : 0.62} 0.13 ${HUES[index]})` : 'var(--edge)';
+
+function choice(option, labels, chosen) {
+  const button = ([value, label]) =>
+    html`<a
+      class="button ${value === chosen ? 'primary' : ''}"
+      href=${withOptions({ [option]: value })}
+      aria-current=${value === chosen}
+      >${label}</a
+    >`;
+  return html`<div class="actions">${Object.entries(labels).map(button)}</div>`;
+}
+
+function periodName(start, range) {
+  const date = { month: 'short', [range === 'year' ? 'year' : 'day']: 'numeric' };
+  const parts = range === 'day' ? { timeStyle: 'short' } : date;
+  return new Date(start).toLocaleString('en-GB', { ...parts, timeZone: 'UTC' });
+}
+
+function chart({ unit, periods, sums, groups }, range) {
+  const named = groups.slice(0, HUES.length);
+  const rest = sums.map((sum, at) => named.reduce((left, one) => left - one.values[at], sum));
+  const all = groups.length > named.length ? [...named, { name: 'others', values: rest }] : named;
+  return stackedBars(
+    {
+      unit: `${unit} hours`,
+      labels: periods.map((start) => periodName(start, range)),
+      series: all.map((one, index) => ({ ...one, colour: colour(index) })),
+      format: amount,
+    },
+    document.querySelector('main').clientWidth,
+  );
+}
+
+export function usage(view) {
+  const { unit, sums, groups, groupCount } = view;
+  const { options } = route();
+  const range = Object.hasOwn(RANGES, options.range) ? options.range : 'month';
+  const by = Object.hasOwn(FIELDS, options.by) ? options.by : 'user';
+  const total = sums.reduce((sum, hours) => sum + hours, 0);
+  const name = (one) =>
+    html`<i class="swatch" .style=${`background: ${colour(groups.indexOf(one))}`}></i>${one.name ||
+      'none'}`;
+  const columns = [
+    { title: FIELDS[by], cell: name },
+    { title: `${unit} hours`, cell: (one) => amount(one.hours), look: 'number amount' },
+    { title: 'Share', cell: (one) => meter(one.hours, total), look: 'wide' },
+    { title: 'Starts', cell: (one) => one.attempts, look: 'number wide' },
+    {
+      title: 'Mean wait',
+      cell: (one) => (one.meanWait === null ? '–' : duration(one.meanWait)),
+      look: 'number amount',
+    },
+  ];
+  return [
+    heading(
+      `${amount(total)} ${unit} hours in the last ${RANGES[range]}`,
+      html`In the namespaces that you may view, by UTC. <code>muster usage</code> exports them.`,
+    ),
+    html`<div class="inline">${choice('range', RANGES, range)}${choice('by', FIELDS, by)}</div>`,
+    section('Over time', total, () => chart(view, range)),
+    section(groupCount > groups.length ? `The largest ${groups.length}` : 'In all', groupCount, () =>
+      table(columns, groups),
+    ),
+  ];
+}
