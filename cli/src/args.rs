@@ -7,7 +7,6 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use muster_agent::agent::{CutOff, RuntimeChoice};
-use muster_images::Mirror;
 
 use crate::exit::Failure;
 use crate::target::Target;
@@ -16,7 +15,9 @@ mod argument_order;
 mod checkpoints;
 mod nodes;
 mod pipeline;
+mod registries;
 mod run;
+mod teams;
 mod trust;
 mod usage;
 #[cfg(test)]
@@ -28,7 +29,9 @@ pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCo
 pub(crate) use pipeline::{
     Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,
 };
+pub(crate) use registries::Registries;
 pub(crate) use run::{Export, Program, Run};
+pub(crate) use teams::{Account, AccountCommand, Team, TeamCommand, TeamMembers, user};
 pub(crate) use trust::{Kubeconfig, Login, Token, TokenCommand, TokenCreate};
 pub(crate) use usage::{Usage, UsageField, UsageFormat};
 pub(crate) use web::Web;
@@ -157,6 +160,10 @@ pub(crate) enum Command {
     Nodes(Nodes),
     /// List the members of the coordinator, remove one, or transfer leadership.
     Members(Members),
+    /// Create, list and delete teams, and add or remove their members.
+    Team(Team),
+    /// Map users to Unix accounts, and require isolation between them.
+    Account(Account),
     /// Create, list and remove tokens for joining machines and for users.
     Token(Token),
     /// Print a kubeconfig for kubectl and the Kubeflow SDKs.
@@ -279,37 +286,6 @@ fn size(text: &str) -> Result<u64, String> {
     let quantity: muster_model::Quantity =
         text.parse().map_err(|error: muster_model::QuantityError| format!("it {error}"))?;
     quantity.units().ok_or_else(|| "it is not a size".into())
-}
-
-/// Where images come from.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Registries {
-    /// Try a mirror first for the images of a registry: docker.io=mirror.example.org/hub.
-    #[arg(
-        long = "registry-mirror",
-        value_name = "REGISTRY=PLACE",
-        env = "MUSTER_REGISTRY_MIRRORS",
-        value_delimiter = ',',
-        value_parser = mirror
-    )]
-    pub(crate) mirrors: Vec<Mirror>,
-    /// A registry or mirror, as HOST:PORT, that does not use TLS.
-    #[arg(
-        long = "insecure-registry",
-        value_name = "HOST",
-        env = "MUSTER_INSECURE_REGISTRIES",
-        value_delimiter = ','
-    )]
-    pub(crate) insecure: Vec<String>,
-}
-
-fn mirror(text: &str) -> Result<Mirror, String> {
-    match text.split_once('=') {
-        Some((registry, place)) if !registry.is_empty() && !place.is_empty() => {
-            Ok(Mirror { registry: registry.to_owned(), location: place.to_owned(), login: None })
-        }
-        _ => Err("write it as REGISTRY=PLACE, such as docker.io=mirror.example.org/hub".into()),
-    }
 }
 
 /// The settings of a node.

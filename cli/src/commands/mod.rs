@@ -1,5 +1,6 @@
 //! The commands, one file each.
 
+mod account;
 mod agent;
 mod apply;
 mod backup;
@@ -30,6 +31,7 @@ mod logs;
 mod members;
 mod node_options;
 mod nodes;
+mod objects;
 mod pipeline;
 mod printed;
 mod reopen;
@@ -42,6 +44,7 @@ mod stacks;
 mod status;
 mod submit;
 mod suspend;
+mod team;
 mod token;
 mod top;
 mod training;
@@ -113,6 +116,8 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         },
         Command::Backup(args) => client(backup::backup(&global, &args)),
         Command::Restore(args) => backup::restore(&global, &args),
+        Command::Team(args) => client(team::run(&global, &args)),
+        Command::Account(args) => client(account::run(&global, &args)),
         Command::Token(args) => client(token::run(&global, &args)),
         Command::Kubeconfig(args) => kubeconfig::run(&global, &args),
         Command::Login(args) => client(login::login(&global, &args)),

@@ -227,6 +227,7 @@ fn node_header(format: Format) -> Vec<&'static str> {
         "FREE MEMORY",
         "FREE GPU",
         "ADDRESS",
+        "ISOLATES",
     ];
     if format == Format::Wide {
         header.extend(["TAINTS", "LABELS"]);
@@ -275,6 +276,12 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
         share("memory"),
         share("nvidia.com/gpu"),
         text(&node["status"]["addresses"][0]["address"]),
+        if node["metadata"]["labels"][muster_model::ISOLATION_LABEL] == "true" {
+            "yes"
+        } else {
+            "no"
+        }
+        .into(),
     ];
     if format == Format::Wide {
         row.push(joined(taints(node)));

@@ -37,9 +37,18 @@ pub(crate) fn join(errors: &[impl ToString]) -> String {
 
 /// Validates a manifest, and applies its defaults, in the namespace of the reconciled object.
 pub(crate) fn admit(view: &View<'_>, manifest: &Value) -> Result<Admission, AdmissionError> {
+    admit_in(view, &Namespace::new(&*view.key.namespace)?, manifest)
+}
+
+/// Like [`admit`], in another namespace.
+pub(crate) fn admit_in(
+    view: &View<'_>,
+    namespace: &Namespace,
+    manifest: &Value,
+) -> Result<Admission, AdmissionError> {
     let resource = Resource::of_manifest(manifest)?;
     let context = AdmitContext {
-        namespace: Namespace::new(&*view.key.namespace)?,
+        namespace: namespace.clone(),
         name_suffix: String::new(),
         runtimes: known_runtimes(view.state),
         services: BTreeSet::new(),

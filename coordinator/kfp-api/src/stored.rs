@@ -129,7 +129,11 @@ impl Request<'_> {
             return Err(not_found());
         }
         let namespace = super::request::namespace(&key.namespace)?;
-        self.require(resource, verb, &namespace, &key.name)?;
+        self.require(resource, verb, &namespace, &key.name).map_err(|_| {
+            // The usual message names the object and its namespace, which the caller may not know.
+            let message = format!("you may not {verb} the {} with the id {id}", kind.noun);
+            ApiStatus::new(StatusReason::Forbidden, message)
+        })?;
         let object = state.tables().objects.get(key).ok_or_else(not_found)?;
         read(key, object).ok_or_else(not_found)
     }

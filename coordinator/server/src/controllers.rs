@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_controllers::{
-    Answer, Concern, Controller, Experiments, Manager, Namespaces, Question, Recurring, Runs, Task,
-    Trials,
+    Answer, Concern, Controller, Experiments, Manager, Namespaces, Profiles, Question, Recurring,
+    Runs, Task, Trials,
 };
 use muster_driver::{Clock, Driver, DriverError};
 use muster_katib::{stopping_rules, suggest};
@@ -32,6 +32,7 @@ fn controllers(pipeline_root: String) -> Vec<Box<dyn Controller>> {
     let runs = Runs::new(pipeline_root);
     vec![
         Box::new(Namespaces),
+        Box::new(Profiles),
         Box::new(Experiments),
         Box::new(Trials),
         Box::new(runs),

@@ -56,6 +56,7 @@ pub use object::{AdmittedObject, ObjectView, OwnedObject};
 pub use registry::Resource;
 pub use replica::{replica_labels, selector};
 pub use resource::{Access, QuotaResource, Source};
+pub use resources::is_quota_key;
 pub use rfc3339::{rfc3339, timestamp};
 pub use status::{JobView, RoleCounts, show};
 pub use trainjob::Runtimes;

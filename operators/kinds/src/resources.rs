@@ -33,6 +33,7 @@ mod training_runtime;
 mod trial;
 mod unix_account;
 
+pub use self::resource_quota::is_quota_key;
 use crate::queues;
 use crate::queues::Version::{V1Beta1, V1Beta2};
 use crate::resource::Definition;

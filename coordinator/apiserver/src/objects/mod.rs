@@ -15,7 +15,7 @@ pub use job::{job_object, job_ref};
 pub use node::{node_object, node_ref};
 pub use pod::{has_pods, pod_name, replica_pod};
 pub(crate) use stored::{
-    implied_namespace, is_in_use, quota_of, shipped_object, shipped_objects, stored_object,
+    implied_namespace, is_in_use, shipped_object, shipped_objects, stored_object,
 };
 pub use stored::{object_key, objects_of};
 pub use summary::{LeaderView, gang_phase, job_summary, replica_summaries};

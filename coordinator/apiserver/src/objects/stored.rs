@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source};
 use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
-use muster_state::{OwnedIndex, Quota, State, limit_of};
+use muster_state::{OwnedIndex, State, limit_of};
 use serde_json::{Value, json};
 
 use super::version::{set_version, with_version};
@@ -14,22 +14,6 @@ pub fn object_key(resource: Resource, namespace: &str, name: &str) -> ObjectKey 
     let info = resource.info();
     let namespace = if info.namespaced { namespace.to_owned() } else { String::new() };
     ObjectKey { resource: info.qualified(), namespace, name: name.to_owned() }
-}
-
-/// Returns the limits that a manifest sets, if it is a quota.
-pub(crate) fn quota_of(resource: Resource, manifest: &Value) -> Option<Quota> {
-    let mut quota = Quota::default();
-    for (limited, amount) in resource.limits(manifest)? {
-        match limited {
-            QuotaResource::Requests(resource) => _ = quota.requests.insert(resource, amount),
-            QuotaResource::Limits(resource) => {
-                quota.requests.insert(limit_of(&resource), amount);
-            }
-            QuotaResource::Pods => quota.replicas = Some(amount),
-            QuotaResource::Jobs(kind) => _ = quota.jobs.insert(kind, amount),
-        }
-    }
-    Some(quota)
 }
 
 /// Renders a stored object. Returns `None` if it does not exist.

@@ -1,6 +1,6 @@
 //! Builds the command that stores an accepted manifest.
 
-use muster_controllers::{creation, is_held};
+use muster_controllers::{creation, is_held, quota_of};
 use muster_kinds::{Admission, AdmittedObject, Resource, Source};
 use muster_model::{GangSpec, Uid, UserName};
 use muster_state::{Apply, CreateJob, PutObject, UpdateJob};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::existing::Existing;
 use super::owner;
-use crate::objects::{object_key, quota_of};
+use crate::objects::object_key;
 
 /// An object that passed admission and is ready to be stored.
 pub(super) struct Accepted {

@@ -12,6 +12,10 @@ use crate::table::Index;
 
 pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Reason> {
     let key = &put.key;
+    if accounts::is_setting(key) {
+        // An older leader would ignore it.
+        draft.require(Feature::Accounts)?;
+    }
     let old = draft.object(key).cloned();
     let owner = draft.storable_owner(put.owner.as_ref());
     let new = match (old, put.based_on) {

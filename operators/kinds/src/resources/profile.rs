@@ -63,7 +63,15 @@ impl Definition for Profile {
     fn check(&self, profile: &Node<'_>, findings: &mut Findings) {
         let spec = profile.field("spec");
         check_owner(&spec.field("owner"), findings);
-        resource_quota::check_limits(&spec.field("resourceQuotaSpec"), findings);
+        for (name, limit) in spec.field("resourceQuotaSpec").field("hard").entries() {
+            if resource_quota::is_quota_key(name) {
+                resource_quota::check_limit(name, &limit, findings);
+            } else {
+                // Profiles often limit claims or services as well, which must not keep a team from being created.
+                findings
+                    .note(limit.path(), format!("has no effect; {}", resource_quota::KNOWN_KEYS));
+            }
+        }
         for plugin in spec.field("plugins").items() {
             let warning = "has no effect; give jobs their cloud credentials in a Secret";
             findings.note(plugin.path(), warning);

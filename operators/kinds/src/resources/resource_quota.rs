@@ -12,6 +12,7 @@ use crate::resource::{Access, Definition, QuotaResource, Source};
 use crate::schema::Type::{Any, Map as MapOf, Quantity as Amount};
 use crate::schema::{self, Object, unsupported};
 
+pub(super) const KNOWN_KEYS: &str = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, pods and count/KINDS of jobs can be limited";
 const NO_SCOPES_ADVICE: &str = "a quota applies to everything in its namespace";
 
 pub(super) static SPEC: Object = Object {
@@ -59,7 +60,9 @@ impl Definition for ResourceQuota {
     }
 
     fn check(&self, quota: &Node<'_>, findings: &mut Findings) {
-        check_limits(&quota.field("spec"), findings);
+        for (name, value) in quota.field("spec").field("hard").entries() {
+            check_limit(name, &value, findings);
+        }
     }
 
     fn limits(&self, quota: &Value) -> Option<Vec<(QuotaResource, u64)>> {
@@ -90,19 +93,21 @@ impl Definition for ResourceQuota {
     }
 }
 
-/// Validates a `ResourceQuotaSpec`.
-pub(super) fn check_limits(spec: &Node<'_>, findings: &mut Findings) {
-    for (name, value) in spec.field("hard").entries() {
-        let Some(limited) = limited(name) else {
-            let known = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, pods and count/KINDS of jobs can be limited";
-            findings.invalid(value.path(), name, known);
-            continue;
-        };
-        if let Some(given) = value.value()
-            && amount(&limited, given).is_none()
-        {
-            findings.invalid(value.path(), given.clone(), format!("must be a quantity of {name}"));
-        }
+/// Whether a key of `spec.hard` names something that can be limited.
+#[must_use]
+pub fn is_quota_key(name: &str) -> bool {
+    limited(name).is_some()
+}
+
+/// Validates an entry of `spec.hard`.
+pub(super) fn check_limit(name: &str, value: &Node<'_>, findings: &mut Findings) {
+    let Some(limited) = limited(name) else {
+        return findings.invalid(value.path(), name, KNOWN_KEYS);
+    };
+    if let Some(given) = value.value()
+        && amount(&limited, given).is_none()
+    {
+        findings.invalid(value.path(), given.clone(), format!("must be a quantity of {name}"));
     }
 }
 

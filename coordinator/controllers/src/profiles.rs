@@ -1,0 +1,176 @@
+//! The controller of Kubeflow's profiles. It creates a team's namespace with its roles, service accounts, quota and
+//! queue, and restores what is deleted. The profile owns them, so they are collected with it.
+
+mod parts;
+
+use muster_kinds::{Resource, Source};
+use muster_model::{Millis, Namespace, ObjectKey, Severity, Uid};
+use muster_state::{Notice, Owned, PutObject, PutOwned, Step};
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_128;
+
+use self::parts::Part;
+use crate::admission::{AdmissionError, admit_in};
+use crate::controller::{Controller, Outcome, View};
+use crate::jobs::is_held;
+use crate::quotas::quota_of;
+
+pub use self::parts::{OWNER_BINDING, TEAM_GPUS, member_binding};
+
+/// How often a profile looks again at an object that is in its way.
+const RETRY_INTERVAL: Millis = Millis(1_000);
+
+/// The controller of profiles.
+#[derive(Debug)]
+pub struct Profiles;
+
+/// Why a part of a team cannot be created.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{0} is being deleted")]
+    Deleting(ObjectKey),
+    #[error("{0} exists and does not belong to this profile; delete it, and it is replaced")]
+    Foreign(ObjectKey),
+    #[error(transparent)]
+    Invalid(#[from] AdmissionError),
+}
+
+impl Controller for Profiles {
+    fn resource(&self) -> &'static str {
+        "profiles.kubeflow.org"
+    }
+
+    fn reconcile(&self, view: &View<'_>) -> Outcome {
+        let namespace = Namespace::new(view.key.name.as_str()).ok();
+        let (Some(namespace), Some(spec)) = (namespace, view.spec::<Value>()) else {
+            return Outcome::finished();
+        };
+        if view.object.deleting.is_some() {
+            return Outcome::finished();
+        }
+        let parts = parts::of_team(&namespace, &spec, is_older_than_profile(view, &namespace));
+        let (mut step, mut errors) = (Step::default(), Vec::new());
+        for part in &parts {
+            match put(view, &namespace, part) {
+                Ok(object) => {
+                    step.put.extend(object.map(|object| PutOwned { object, status: None }))
+                }
+                Err(error) => errors.push(error),
+            }
+            // Nothing can be created in a namespace that is being deleted, and the namespace comes first.
+            if matches!(&errors[..], [Error::Deleting(key)] if key.resource == "namespaces") {
+                break;
+            }
+        }
+        step.delete = obsolete(view, &parts);
+        if !step.put.is_empty() {
+            let name = |put: &PutOwned| {
+                let ObjectKey { resource, name, .. } = &put.object.key;
+                format!("{}/{name}", resource.split('.').next().unwrap_or_default())
+            };
+            let names: Vec<String> = step.put.iter().map(name).collect();
+            let message = format!("wrote {}", names.join(", "));
+            step.events.push(Notice {
+                severity: Severity::Normal,
+                reason: "Synced".into(),
+                message,
+            });
+        }
+        step.status = Some(status(view, &errors).to_string());
+        let wake = (!errors.is_empty()).then(|| view.now.plus(RETRY_INTERVAL));
+        Outcome { step, wake, ..Outcome::default() }
+    }
+}
+
+/// Whether the namespace was in use before the profile was created. It then outlives the profile.
+fn is_older_than_profile(view: &View<'_>, namespace: &Namespace) -> bool {
+    let created = |item| match item {
+        Owned::Job(id) => view.state.job(id).map(|job| job.created),
+        Owned::Object(key) => view.state.tables().objects.get(&key).map(|object| object.created),
+    };
+    let key = ObjectKey {
+        resource: "namespaces".into(),
+        namespace: String::new(),
+        name: namespace.to_string(),
+    };
+    // A stored namespace is never rewritten, so its contents need no scan.
+    view.state.tables().objects.get(&key).is_some()
+        || *namespace == Namespace::default_namespace()
+        || view.state.in_namespace(namespace).filter_map(created).any(|at| at < view.object.created)
+}
+
+/// Returns the write that creates a part or restores its managed field, if one is needed.
+fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<PutObject>, Error> {
+    let mut manifest = part.manifest.clone();
+    if part.is_owned {
+        manifest["metadata"]["ownerReferences"] =
+            view.owner_references("kubeflow.org/v1", "Profile");
+    }
+    let resource = Resource::of_manifest(&manifest).map_err(AdmissionError::from)?;
+    let mut manifest = admit_in(view, namespace, &manifest)?.manifest().clone();
+    let info = resource.info();
+    let key = ObjectKey {
+        resource: info.qualified(),
+        namespace: if info.namespaced { namespace.to_string() } else { String::new() },
+        name: part.name().to_owned(),
+    };
+    let objects = &view.state.tables().objects;
+    if let Some(old) = objects.get(&key) {
+        if old.deleting.is_some() {
+            return Err(Error::Deleting(key));
+        }
+        if part.managed_field.is_empty() {
+            return Ok(None);
+        }
+        if !view.state.owners_of(&Owned::Object(key.clone())).contains(&view.object.uid) {
+            return Err(Error::Foreign(key));
+        }
+        let mut stored: Value = serde_json::from_str(&old.json).unwrap_or_default();
+        let wanted = part.managed_field.iter().fold(&manifest, |value, name| &value[*name]);
+        let field = part.managed_field.iter().fold(&mut stored, |value, name| &mut value[*name]);
+        if *field == *wanted {
+            return Ok(None);
+        }
+        *field = wanted.clone();
+        manifest = stored;
+    }
+    Ok(Some(PutObject {
+        based_on: objects.version(&key),
+        uid: new_uid(view, &key),
+        json: manifest.to_string(),
+        held: is_held(&manifest) || resource.source() == Source::Namespaces,
+        quota: quota_of(resource, &manifest),
+        owner: None,
+        key,
+    }))
+}
+
+/// Returns a uid that an earlier object with this key cannot have had.
+fn new_uid(view: &View<'_>, key: &ObjectKey) -> Uid {
+    let seed = format!("{} {key} {}", view.object.uid, view.state.applied());
+    let hex = format!("{:032x}", xxh3_128(seed.as_bytes()));
+    Uid([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
+}
+
+/// Returns the quota and queues that the profile has made, and no longer asks for.
+fn obsolete(view: &View<'_>, parts: &[Part]) -> Vec<Owned> {
+    let is_obsolete = |key: &&ObjectKey| {
+        let Some(kind) = Resource::stored_as(&key.resource).map(|found| found.info().kind) else {
+            return false;
+        };
+        parts::is_optional(&view.key.name, kind, &key.name)
+            && !parts.iter().any(|part| part.manifest["kind"] == kind && part.name() == key.name)
+    };
+    let owned = view.owned.into_iter().flat_map(|owned| owned.objects()).filter(is_obsolete);
+    let owned = owned.map(|key| Owned::Object(key.clone()));
+    owned.filter(|item| !crate::namespaces::is_deleting(view.state, item)).collect()
+}
+
+/// Builds the status, with the condition types of Kubeflow.
+fn status(view: &View<'_>, errors: &[Error]) -> Value {
+    let condition = match errors {
+        [] => json!({"type": "Successful", "status": "True"}),
+        _ => json!({"type": "Failed", "status": "True", "message": crate::admission::join(errors)}),
+    };
+    json!({"conditions": [condition], "observedGeneration": view.object.generation})
+}

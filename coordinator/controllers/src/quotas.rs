@@ -1,0 +1,22 @@
+//! Parses quotas, for both the API server and the controllers.
+
+use muster_kinds::{QuotaResource, Resource};
+use muster_state::{Quota, limit_of};
+use serde_json::Value;
+
+/// Returns the limits that a manifest sets, if it is a quota.
+#[must_use]
+pub fn quota_of(resource: Resource, manifest: &Value) -> Option<Quota> {
+    let mut quota = Quota::default();
+    for (limited, amount) in resource.limits(manifest)? {
+        match limited {
+            QuotaResource::Requests(resource) => _ = quota.requests.insert(resource, amount),
+            QuotaResource::Limits(resource) => {
+                quota.requests.insert(limit_of(&resource), amount);
+            }
+            QuotaResource::Pods => quota.replicas = Some(amount),
+            QuotaResource::Jobs(kind) => _ = quota.jobs.insert(kind, amount),
+        }
+    }
+    Some(quota)
+}
