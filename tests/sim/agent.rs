@@ -89,7 +89,10 @@ impl Agent {
     pub(crate) fn new(index: usize, plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed, &format!("agent {index}"));
         let name = NodeName::new(format!("node-{index}")).expect("a label");
-        let capacity = Resources::new().with("cpu", 1000 * rng.between(4, 8));
+        let mut capacity = Resources::new().with("cpu", 1000 * rng.between(4, 8));
+        if plan.competes {
+            capacity = capacity.with("nvidia.com/gpu", crate::queues::GPUS_PER_MACHINE);
+        }
         let programs = Rng::new(plan.seed, &format!("programs of agent {index}"));
         let mut promise_rng = Rng::new(plan.seed, &format!("promise of agent {index}"));
         let promise = plan.cut_off.map_or(FencingPromise::Nothing, |after| {

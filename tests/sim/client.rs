@@ -11,6 +11,7 @@ use muster_state::{
 use crate::controlling;
 use crate::jobs;
 use crate::plan::Plan;
+use crate::queues;
 use crate::rng::Rng;
 use crate::time::{SimTime, Span};
 use crate::wire::{Answer, Ask, Read, Ticket};
@@ -34,6 +35,8 @@ pub(crate) enum Operation {
     /// Starts a series of jobs.
     Series(ObjectKey),
     EndSeries(ObjectKey),
+    /// Creates the queues and priority classes.
+    Configure,
 }
 
 /// A request in progress.
@@ -68,6 +71,7 @@ pub(crate) struct Client {
     pub(crate) index: usize,
     rng: Rng,
     think: Span,
+    competes: bool,
     op: Option<Op>,
     ops: u64,
     next_at: SimTime,
@@ -81,6 +85,7 @@ impl Client {
             index,
             rng,
             think: plan.think,
+            competes: plan.competes,
             op: None,
             ops: 0,
             next_at: SimTime::default(),
@@ -107,7 +112,13 @@ impl Client {
         }
         let key = jobs::key(&mut self.rng);
         match self.rng.between(0, 9) {
-            0..=3 => Operation::Create(key, Box::new(jobs::gang(&mut self.rng))),
+            0..=3 => {
+                let mut gang = jobs::gang(&mut self.rng);
+                if self.competes {
+                    queues::compete(&mut gang, &mut self.rng);
+                }
+                Operation::Create(key, Box::new(gang))
+            }
             4 => Operation::Delete(key),
             5 => Operation::Suspend(key, true, None),
             6 => Operation::Suspend(key, false, None),
@@ -260,6 +271,10 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
         }
         Operation::RemoveMember(id) => Body::RemoveMember(RemoveMember { id }),
         Operation::RemoveNode(name) => Body::RemoveNode(RemoveNode { name }),
+        Operation::Configure => {
+            let objects = queues::configuration().into_iter();
+            Body::Apply(objects.map(|object| Apply::PutObject(Box::new(object))).collect())
+        }
         Operation::Series(key) => Body::PutObject(controlling::put(key, manifest)),
         Operation::EndSeries(key) => Body::DeleteObject(DeleteObject {
             key,
@@ -268,5 +283,5 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
             released: false,
         }),
     };
-    Ask::Command { request, body }
+    Ask::Command { request, body: Box::new(body) }
 }

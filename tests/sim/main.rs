@@ -17,6 +17,7 @@ mod network;
 mod operators;
 mod plan;
 mod processes;
+mod queues;
 mod rng;
 mod run;
 mod scenarios;

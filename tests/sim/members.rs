@@ -8,7 +8,9 @@ use muster_state::{AnnounceMember, Body, Change, Changes};
 
 use crate::coordinator::{CONSENSUS_TICK, Coordinator, Input};
 use crate::history::Applied;
-use crate::invariants::{exactly_once, one_history, one_leader, reports_are_true, state};
+use crate::invariants::{
+    exactly_once, held_room, one_history, one_leader, quotas, reports_are_true, state,
+};
 use crate::machine::{Output, Query, QueryResult, Reply};
 use crate::network::Address;
 use crate::services::ServiceAction;
@@ -219,7 +221,7 @@ impl World {
                 let input = match ask {
                     Ask::Command { request, body } => {
                         member.services.submitted();
-                        Input::Command(request, body, Reply::Client(ticket))
+                        Input::Command(request, *body, Reply::Client(ticket))
                     }
                     Ask::Read(key) => Input::Query(Query::Client(ticket, key)),
                 };
@@ -394,6 +396,10 @@ impl World {
         one_history::continues(&mut self.history, applied)?;
         if self.history.append(applied, self.now) {
             state::hold(&self.history)?;
+            if self.plan.competes {
+                quotas::hold(&self.history.state)?;
+                held_room::holds(&self.history, applied.changes)?;
+            }
             exactly_once::counts(&mut self.history, applied.changes)?;
             reports_are_true::hold(&self.facts, &self.history, &self.agents, applied.changes)?;
             self.trainings.files.hold(applied.changes)?;
@@ -405,6 +411,10 @@ impl World {
     /// Starts members that were added and stops those that were removed.
     fn members_changed(&mut self, changes: &Changes) {
         for change in changes.iter() {
+            if matches!(change, Change::Event(_, Some(event)) if event.reason == "Preempted".into())
+            {
+                self.counts.preemptions += 1;
+            }
             if matches!(change, Change::Event(_, Some(event)) if event.reason == "NodeCutOff".into())
             {
                 self.counts.given_up += 1;

@@ -80,6 +80,8 @@ pub(crate) struct Plan {
     pub(crate) programs: Programs,
     /// Whether programs report steps and save checkpoints.
     pub(crate) trains: bool,
+    /// Whether jobs compete for GPUs, with queues and priorities.
+    pub(crate) competes: bool,
     /// Clients submit nothing but one gang of this size.
     pub(crate) one_gang: Option<u32>,
     /// The length of an agent's lease.
@@ -152,6 +154,7 @@ impl Plan {
             links,
             programs,
             trains: seed % 8 == 7,
+            competes: seed % 3 == 1,
             one_gang: None,
             lease: rng.span(Span::millis(1500), Span::seconds(8)),
             longest_cut: match Rng::new(seed, "cuts").hits(3000) {
@@ -200,6 +203,7 @@ impl Plan {
             links,
             programs,
             trains: false,
+            competes: false,
             one_gang: None,
             lease: Span::seconds(2),
             longest_cut: Span::seconds(15),

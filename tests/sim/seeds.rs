@@ -70,10 +70,12 @@ fn assert_enough_activity(reports: &[Report]) {
         ("machines destroyed", sum(|r| r.counts.destroyed)),
         ("replicas killed at their deadline", sum(|r| r.counts.overdue)),
         ("gangs given up on a node", sum(|r| r.counts.given_up)),
+        ("gangs preempted", sum(|r| r.counts.preemptions)),
         ("simulated seconds", sum(|r| r.ended.0 / 1_000_000)),
     ];
     println!("and {rest:?}");
     if runs >= 20 {
+        assert!(sum(|r| r.counts.preemptions) > 0, "no preemption in {runs} runs");
         for (what, least, found) in work {
             assert!(found >= least * runs, "only {found} {what} in {runs} runs");
         }

@@ -98,7 +98,7 @@ pub(crate) enum AgentOrder {
 /// A client's request.
 #[derive(Debug, Clone)]
 pub(crate) enum Ask {
-    Command { request: Option<RequestId>, body: Body },
+    Command { request: Option<RequestId>, body: Box<Body> },
     Read(Option<JobKey>),
 }
 

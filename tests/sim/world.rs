@@ -77,6 +77,7 @@ pub(crate) struct Counts {
     pub(crate) overdue: u64,
     /// Gangs that were given up on a node without an operator.
     pub(crate) given_up: u64,
+    pub(crate) preemptions: u64,
 }
 
 /// The state of one simulation.
@@ -149,6 +150,9 @@ impl World {
         }
         for client in 0..world.clients.len() {
             world.at(SimTime::default(), Event::ClientBeat(client));
+        }
+        if world.plan.competes {
+            world.operator_queue.push_back(Operation::Configure);
         }
         for _ in 1..world.plan.members {
             world.request_new_member();

@@ -60,6 +60,9 @@ const MUTATIONS: [(&str, &str); 23] = [
         "a survivor that may have entered a failed generation still counts as paused",
     ),
     ("step_before_adoption", "a rank steps before all survivors have adopted its generation"),
+    ("fail_victims", "a preemption fails its victims"),
+    ("forget_nomination", "the room that a preemption frees is not held for the preemptor"),
+    ("forget_running_jobs", "the scheduler does not see what running jobs hold"),
     ("half_steps", "a controller's step is committed in parts"),
     ("render_on_raft_thread", "lists are rendered on the thread that drives Raft"),
 ];

@@ -64,6 +64,7 @@ pub(crate) fn is_done(
             history.state.job(*id).is_none_or(|job| job.deleting.is_some())
         }
         (Operation::AddMember(_) | Operation::RemoveMember(_), Accepted::Member(_))
+        | (Operation::Configure, Accepted::Applied(_))
         | (Operation::Series(_) | Operation::EndSeries(_), Accepted::Done) => true,
         (Operation::RemoveNode(name), Accepted::Done) => {
             history.removals.contains(&(request_id(client, op.number), name.clone()))

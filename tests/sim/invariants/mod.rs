@@ -3,9 +3,11 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod exactly_once;
+pub(crate) mod held_room;
 pub(crate) mod one_history;
 pub(crate) mod one_leader;
 pub(crate) mod one_live_attempt;
+pub(crate) mod quotas;
 pub(crate) mod reads;
 pub(crate) mod reports_are_true;
 pub(crate) mod room;

@@ -9,6 +9,7 @@ mod final_jobs;
 mod indexes;
 mod ledger;
 mod phases;
+mod preemptions;
 mod references;
 mod tallies;
 mod timers;
@@ -47,6 +48,7 @@ pub fn check(state: &State) -> Result<(), Violation> {
     arrays::check(state)?;
     tallies::check(state)?;
     phases::check(state)?;
+    preemptions::check(state)?;
     final_jobs::check(state)?;
     timers::check(state)?;
     contents::check(state)?;

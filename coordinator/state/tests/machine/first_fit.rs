@@ -24,7 +24,9 @@ pub(crate) fn action(state: &State, job: JobId) -> Option<Action> {
     let roles = view.roles.iter().flat_map(|role| (0..role.replicas).map(move |_| role));
     match view.demand {
         Demand::Gang => {
-            Some(Action::Bind(placement(&view, roles.map(take).collect::<Option<_>>()?)))
+            let mut slots: Vec<Slot> = roles.map(&mut take).collect::<Option<_>>()?;
+            slots.extend((0..view.optional).map_while(|_| take(view.roles.last()?)));
+            Some(Action::Bind(placement(&view, slots)))
         }
         Demand::Replicas(count) => {
             let slots: Vec<Slot> = (0..count).map_while(|_| take(&view.roles[0])).collect();

@@ -243,6 +243,7 @@ fn a_gang_between_two_starts_does_not_start_again_where_it_may_not() {
     let gang_node = node(nodes_of(&world, job)[0]);
     world.taint(gang_node, &["odd:NoSchedule"]).unwrap();
     world.advance(Millis::from_secs(60));
+    world.plan();
     assert_eq!(world.gang_phase(job), GangPhase::Preparing);
     assert!(!nodes_of(&world, job).contains(&gang_node.0));
 }
