@@ -9,6 +9,7 @@ mod folders;
 mod frameworks;
 mod module;
 mod pins;
+mod preemption;
 mod restarts;
 mod resuming;
 mod storage;

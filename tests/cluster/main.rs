@@ -37,6 +37,7 @@ mod resources;
 mod running;
 mod same_objects;
 mod shared_images;
+mod slots;
 mod standby;
 mod submitting;
 mod telemetry;

@@ -7,6 +7,10 @@ use std::process::Command;
 use muster_tests::{Instance, Job, Members, Outcome, Role, muster, skip, until};
 use serde_json::Value;
 
+use crate::slots::{
+    allow_preemption, holder, kill_holder, offer_slots, release, submit, urgent, with_slots,
+};
+
 /// Fields that may differ: a version only signals change, and messages are for people.
 const IGNORED_FIELDS: [&str; 2] = ["resourceVersion", "message"];
 
@@ -208,6 +212,64 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let held = Job::shell("held", 0, "true");
     let held = held.with("/metadata/finalizers", serde_json::json!(["muster.dev/test"]));
     members.muster(&["apply", "-f", &held.write(&data).to_string_lossy()]).ok();
+    members.wait_for_agreement(&[0, 1, 2]);
+}
+
+#[test]
+fn jobs_are_placed_and_repaired_during_an_upgrade_and_preempted_after_it() {
+    let Some(earlier) = earlier() else { return };
+    let mut members = Members::start_with_binary(3, Some(&earlier));
+    offer_slots(&mut members.agent, 2);
+    let agent = &members.agent;
+    for name in ["old", "ending", "waiting", "last"] {
+        submit(agent, holder(agent, name, 1));
+    }
+    agent.wait_for_phase("old", "Running");
+    agent.wait_for_phase("ending", "Running");
+    let restart = |member: &mut Instance, binary: Option<&Path>| {
+        member.stop(Role::Coordinator);
+        member.binary = binary.map(Path::to_path_buf);
+        member.start(Role::Coordinator);
+        member.wait_until_ready();
+    };
+    for member in [1, 2] {
+        restart(&mut members.instances[member], None);
+        members.wait_for_agreement(&[0, 1, 2]);
+    }
+    while members.leader() == 0 {
+        restart(&mut members.instances[0], Some(&earlier));
+    }
+
+    release(agent, "ending");
+    agent.wait_for_phase("waiting", "Running");
+    let mut spare = Instance::new();
+    spare.flags =
+        ["--node-name", "spare", "--capacity", "example.com/slot=1"].map(String::from).into();
+    (spare.servers, spare.token) = (agent.servers.clone(), agent.token.clone());
+    agent.muster(&["suspend", "last"]).ok();
+    let node_of = |name: &str| Some(agent.job(name)?["replicas"][0]["node"].as_str()?.to_owned());
+    let first_node = node_of("waiting").expect("it runs");
+    spare.start(Role::Agent);
+    until("the spare is connected", || agent.sessions().filter(|count| *count == 2));
+    agent.muster(&["nodes", "taint", "spare", "muster.dev/spare:NoSchedule"]).ok();
+    agent.muster(&["resume", "last"]).ok();
+    agent.muster(&["nodes", "cordon", &first_node]).ok();
+    kill_holder(agent, "waiting");
+    until("the spare replaces the node", || node_of("waiting").filter(|node| node == "spare"));
+    members.wait_for_agreement(&[0, 1, 2]);
+
+    restart(&mut members.instances[0], None);
+    release(agent, "waiting");
+    agent.muster(&["nodes", "uncordon", &first_node]).ok();
+    agent.wait_for_phase("last", "Running");
+    allow_preemption(agent);
+    submit(agent, urgent(with_slots(Job::shell("urgent", 0, "true"), 2)));
+    agent.wait_for_phase("urgent", "Succeeded");
+    for name in ["old", "last"] {
+        release(agent, name);
+        agent.wait_for_phase(name, "Succeeded");
+        assert_eq!(agent.job(name).expect("it exists")["restarts"], 0);
+    }
     members.wait_for_agreement(&[0, 1, 2]);
 }
 
