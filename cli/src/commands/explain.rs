@@ -96,10 +96,6 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
     if !summary.detail.is_empty() {
         line(format!("  {}", summary.detail));
     }
-    // An array that already runs can wait for room for more of its indexes.
-    if !reply.wait.is_empty() && summary.gang_phase == "Running" {
-        line(format!("  {}", reply.wait));
-    }
     print_outlook(&summary, &reply.ahead);
     if !reply.replicas.is_empty() {
         let rows = reply

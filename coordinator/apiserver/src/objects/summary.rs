@@ -28,7 +28,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         succeeded: tally.succeeded,
         failed: tally.failed,
     });
-    let pending = leader.waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
+    let pending = leader.waits.get(id).filter(|_| state.is_pending(id));
     let pending = pending.as_ref();
     let admission = gang.admission.as_ref();
     let (queue, priority) = match pending {
@@ -109,6 +109,10 @@ fn detail(
             let cause = pending.map_or(&Wait::NotTriedYet, |pending| &pending.cause);
             wait_text(state, cause, Reader::Namespace(&job.key.namespace))
         }
+        // An array runs while some of its indexes wait.
+        (_, GangPhase::Running) => pending.map_or_else(String::new, |pending| {
+            wait_text(state, &pending.cause, Reader::Namespace(&job.key.namespace))
+        }),
         (_, GangPhase::Preparing) => preparation_detail(state, leader, id).unwrap_or_default(),
         (_, GangPhase::Stopping { .. }) => "waiting for all ranks to stop".into(),
         (_, GangPhase::Backoff { .. }) => message_of(ConditionType::Restarting),

@@ -3,7 +3,7 @@
 use muster_apiserver::{
     Caller, LeaderView, Reader, job_ref, job_summary, outlook_text, replica_summaries, wait_text,
 };
-use muster_model::{AccessRole, GangPhase, JobId};
+use muster_model::{AccessRole, JobId};
 use muster_proto::v1 as wire;
 use muster_state::State;
 use tonic::Status;
@@ -51,7 +51,7 @@ fn describe(
             })
             .collect();
         // The summary is written for all readers of the namespace. This caller may see more.
-        if gang.phase == GangPhase::Waiting {
+        if state.is_pending(id) && !gang.is_under_repair() {
             summary.detail.clone_from(&reply.wait);
             summary.outlook = outlook_text(state, &pending, reader);
         }

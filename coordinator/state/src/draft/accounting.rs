@@ -9,6 +9,7 @@ use muster_model::{
 };
 
 use super::{Draft, Overlay};
+use crate::array::{IndexPhase, IndexStop};
 use crate::change::Change;
 use crate::level::Feature;
 use crate::record::{Job, Replica};
@@ -150,12 +151,16 @@ impl<'d> Ledger<'d, '_> {
     fn open(&mut self, key: ReplicaId, job: &Job, holdings: &[Holding]) {
         let draft = self.draft;
         let Some(gang) = draft.gang(job.id).filter(|_| !holdings.is_empty()) else { return };
-        let index = has_independent_replicas(job).then_some(key.rank.0);
+        let replica = draft.replica(key).filter(|_| has_independent_replicas(job));
+        let index = replica.map(|replica| {
+            let options = job.gang.role(replica.role).pod.options();
+            options.array_index(key.rank.0).unwrap_or(key.rank.0)
+        });
         let admission = gang.admission.as_ref();
         let record = UsageRecord {
             job: job.key.clone(),
             uid: job.uid.clone(),
-            attempt: gang.attempt,
+            attempt: replica.map_or(gang.attempt, |replica| replica.fence.attempt),
             index,
             user: job.user(),
             queue: admission.and_then(|admission| admission.queue.clone()),
@@ -211,8 +216,13 @@ impl<'d> Ledger<'d, '_> {
     fn end_reason(&self, key: ReplicaId, record: &UsageRecord) -> EndReason {
         let draft = self.draft;
         let replica = draft.replica(key).filter(|_| record.index.is_some());
+        let stop = match draft.base.replica(key).and_then(Replica::index_phase) {
+            Some(IndexPhase::Stopping { cause, .. }) => Some(cause),
+            _ => None,
+        };
         match replica.and_then(|replica| replica.phase.exit()).filter(|exit| !exit.after_stop) {
             Some(exit) if exit.status.is_success() => return EndReason::Succeeded,
+            _ if stop == Some(IndexStop::Overdue) => return EndReason::TimeLimit,
             Some(_) => return EndReason::Failed,
             None => {}
         }
@@ -221,7 +231,8 @@ impl<'d> Ledger<'d, '_> {
             status.conditions.iter().any(|condition| condition.overdue && condition.status)
         });
         let mut gangs = draft.base.gang(key.job).into_iter().chain(draft.gang(key.job));
-        let is_preempted = gangs.any(|gang| gang.preemption.is_some());
+        let is_preempted =
+            stop == Some(IndexStop::Preempted) || gangs.any(|gang| gang.preemption.is_some());
         let job = draft.job(key.job).filter(|job| job.deleting.is_none());
         let is_placed = draft.gang(key.job).is_some_and(|gang| gang.phase.is_placed());
         match (status.map(|status| status.phase), job) {
