@@ -46,6 +46,7 @@ mod training;
 mod troubles;
 mod trust;
 mod upstream;
+mod usage;
 mod volumes;
 mod warm;
 mod web;

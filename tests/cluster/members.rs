@@ -188,6 +188,9 @@ fn members_come_and_go_while_it_runs() {
 #[test]
 fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
     let mut members = Members::start(3);
+    apply(&members, "earlier");
+    members.agent.wait_for_phase("earlier", "Succeeded");
+    members.muster(&["delete", "earlier"]).ok();
     let (job, count, gate) = counting(&members);
     let file = job.write(members.agent.data());
     members.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
@@ -225,4 +228,7 @@ fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
     members.agent.wait_for_phase("counting", "Succeeded");
     apply(&members, "afterwards");
     members.agent.wait_for_phase("afterwards", "Succeeded");
+    let usage = members.muster(&["usage", "--records", "-o", "json"]).ok().json();
+    let jobs = usage["items"].as_array().expect("a list").iter().map(|record| &record["job"]);
+    assert_eq!(jobs.collect::<Vec<_>>(), ["earlier", "counting", "afterwards"]);
 }

@@ -47,9 +47,11 @@ impl PendingReasons {
 }
 
 fn is_described_alike(old: &Pending, new: &Pending) -> bool {
-    let place = Place::of(new);
-    (&old.cause, &old.queue, old.priority) == (&new.cause, &new.queue, new.priority)
-        && Place::of(old) == place
+    // A message may round what its cause holds exactly.
+    let description = |cause: &Wait| (cause.other_job(), cause.to_string());
+    (old.cause == new.cause || description(&old.cause) == description(&new.cause))
+        && (&old.queue, old.priority) == (&new.queue, new.priority)
+        && Place::of(old) == Place::of(new)
         && estimate(old) == estimate(new)
 }
 

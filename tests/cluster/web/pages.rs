@@ -45,6 +45,7 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
     let tab = log_in(&browser, &instance);
     for (route, text) in [
         ("/queue", "nvidia.com/gpu"),
+        ("/usage", "GPU hours in the last 30 days"),
         ("/nodes", "1 node is ready"),
         ("/submit", "Would it run?"),
         ("/", "2 of 4 GPUs in use, 1 job waits"),

@@ -88,6 +88,7 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
         ("/", "other teams"),
         ("/queue", "2 jobs wait, 1 of other teams"),
         ("/jobs", "There are 2 jobs"),
+        ("/usage?by=team", "In all"),
         ("/PyTorchJob/team/next", "number 2 in the queue"),
         ("/PyTorchJob/team/ours", "hello"),
         ("/nodes", "You may not see this"),
