@@ -128,7 +128,7 @@ impl Planner {
         jobs.extend(new.replicas.changed_since(&old.replicas).map(|id| id.job));
 
         let changed_nodes: Vec<NodeId> = new.nodes.changed_since(&old.nodes).copied().collect();
-        if !changed_nodes.is_empty() {
+        if !changed_nodes.is_empty() || self.connected != *connected {
             jobs.extend(self.dependents.get(&ViewInput::Nodes).into_iter().flatten());
         }
         self.stale.nodes.extend(changed_nodes);

@@ -25,6 +25,8 @@ pub enum Action {
     Grow { job: JobId, attempt: Attempt },
     /// Queues a gang again that cannot be repaired.
     Requeue { job: JobId, attempt: Attempt },
+    /// Stops a job whose queue is being drained, and queues it again.
+    Evict { job: JobId, attempt: Attempt },
     /// Stops the victims, all or none, and holds their room for the job.
     Preempt { job: JobId, attempt: Attempt, victims: Vec<Victim>, nomination: Nomination },
 }

@@ -42,7 +42,7 @@ fn mapping_key(user: &UserName) -> ObjectKey {
     cluster_key(MAPPINGS, &user.0)
 }
 
-pub(crate) fn isolation_policy_key() -> ObjectKey {
+fn isolation_policy_key() -> ObjectKey {
     cluster_key(ISOLATION_POLICIES, "cluster")
 }
 

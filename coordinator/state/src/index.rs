@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use muster_model::{
-    GangPhase, JobId, JobKey, JobName, Namespace, NodeId, ObjectKey, Rank, ReplicaId, RequestId,
-    Resources, Timestamp, Uid,
+    JobId, JobKey, JobName, Namespace, NodeId, ObjectKey, Rank, ReplicaId, RequestId, Resources,
+    Timestamp, Uid,
 };
 
 use crate::array::IndexGroup;
 use crate::owners::Owners;
 use crate::quota::Usage;
 use crate::record::{
-    Gang, Job, JobStatus, Node, Object, Replica, RequestRecord, RequestTime, Timer, TimerKey,
+    Job, JobStatus, Node, Object, Replica, RequestRecord, RequestTime, Timer, TimerKey,
 };
 use crate::shared_gpus::SharedGpus;
 use crate::table::Index;
@@ -34,7 +34,6 @@ pub(crate) struct Indexes {
     pub(crate) reserved: OrdMap<NodeId, Resources>,
     /// The fractions of GPUs that are reserved besides `reserved`.
     pub(crate) shared_gpus: OrdMap<NodeId, SharedGpus>,
-    pub(crate) waiting: OrdSet<JobId>,
     pub(crate) due: OrdSet<(Timestamp, TimerKey)>,
     pub(crate) request_times: OrdSet<RequestTime>,
     pub(crate) object_by_uid: OrdMap<Uid, Arc<ObjectKey>>,
@@ -102,14 +101,6 @@ impl Indexes {
             self.object_by_uid.insert(new.uid.clone(), Arc::clone(&key));
         }
         self.owners.object(&key, old, new);
-    }
-
-    pub(crate) fn gang(&mut self, id: JobId, new: Option<&Gang>) {
-        if new.is_some_and(|gang| gang.phase == GangPhase::Waiting) {
-            self.waiting.insert(id);
-        } else {
-            self.waiting.remove(&id);
-        }
     }
 
     /// `job` is the job that the replica belongs to; it is written before its replicas and deleted

@@ -96,7 +96,6 @@ impl State {
             }
             Change::Gang(key, new) => {
                 replace!(gangs, key, new);
-                self.indexes.gang(*key, new.as_deref());
             }
             Change::Replica(key, new) => {
                 let old = replace!(replicas, key, new).map(|old| old.value);

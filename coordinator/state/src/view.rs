@@ -7,7 +7,6 @@ use muster_model::{
     RoleIndex, RoleSpec, RoleView, Saving, Timestamp, Wait,
 };
 
-use crate::accounts::isolation_policy_key;
 use crate::contents::{KeyCache, missing_refs};
 use crate::draft::Draft;
 use crate::lifecycle;
@@ -18,7 +17,7 @@ use crate::state::State;
 /// Something other than a job's own records on which its view depends.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ViewInput {
-    /// An object that the job's pods refer to, or that restricts its nodes.
+    /// An object that the job's pods refer to.
     Object(ObjectKey),
     /// Any node.
     Nodes,
@@ -75,8 +74,10 @@ impl State {
         let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return BTreeSet::new() };
         let references = job.gang.roles.iter().flat_map(|role| role.pod.references());
         let objects = references.map(|found| found.source.key(&job.key.namespace));
-        let objects = objects.chain([isolation_policy_key()]);
-        let depends_on_nodes = gang.is_under_repair() || self.tables().trainings.get(&id).is_some();
+        // The scheduler sets a nomination aside while one of its nodes is unusable.
+        let depends_on_nodes = gang.is_under_repair()
+            || gang.nomination.is_some()
+            || self.tables().trainings.get(&id).is_some_and(|training| training.settings.replicate);
         objects.map(ViewInput::Object).chain(depends_on_nodes.then_some(ViewInput::Nodes)).collect()
     }
 
@@ -84,12 +85,6 @@ impl State {
     pub(crate) fn is_releasing(&self, id: ReplicaId) -> bool {
         self.gang(id.job).is_some_and(|gang| gang.releases(id.rank))
             || self.replica(id).is_some_and(Replica::is_stopping_index)
-    }
-
-    /// Whether any gang waits for a placement.
-    #[must_use]
-    pub fn has_waiting(&self) -> bool {
-        !self.indexes().waiting.is_empty()
     }
 
     fn saving(&self, id: JobId) -> Saving {

@@ -29,6 +29,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, action: &Action) -> Result<Accepted,
             lifecycle::stop(draft, *job, AfterStop::Requeue);
             Ok(Accepted::Done)
         }
+        Action::Evict { job, attempt } => {
+            current_gang(draft, *job, *attempt)?;
+            lifecycle::evict(draft, *job, "its queue has the stopPolicy HoldAndDrain".into(), None);
+            Ok(Accepted::Done)
+        }
         Action::Preempt { job, attempt, victims, nomination } => {
             current_gang(draft, *job, *attempt)?;
             preempt::decide(draft, *job, victims, nomination)
