@@ -36,10 +36,12 @@ pub(crate) const API_VERSION: &str = "muster.dev/v1";
 const MAX_STEPS_PER_COMMAND: usize = 200;
 
 /// The controller of pipeline runs.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Runs {
     /// The default pipeline root.
     root: String,
+    /// Whether only the coordinator's own account can open `root`.
+    is_root_private: bool,
 }
 
 impl Runs {
@@ -50,7 +52,20 @@ impl Runs {
     /// nodes share.
     #[must_use]
     pub fn new(root: String) -> Self {
-        Self { root }
+        Self { root, is_root_private: false }
+    }
+
+    /// Says whether the default root is in the coordinator's private data directory.
+    #[must_use]
+    pub fn with_private_root(self, is_root_private: bool) -> Self {
+        Self { is_root_private, ..self }
+    }
+
+    /// Returns the root of a run that names none. Jobs with accounts of their own cannot open a private one.
+    fn default_root(&self, view: &View<'_>) -> &str {
+        let mut nodes = view.state.tables().nodes.iter();
+        let isolates = nodes.any(|(_, node)| node.label(muster_model::ISOLATION_LABEL).is_some());
+        if self.is_root_private && isolates { storage::CLAIM_ROOT } else { &self.root }
     }
 }
 
@@ -75,9 +90,10 @@ impl Controller for Runs {
             return stop(view, status, state::CANCELED, "the run was terminated".into());
         }
         if status.pipeline_root.is_empty() {
-            let roots = [&spec.pipeline_root, &pipeline.spec().default_pipeline_root, &self.root];
+            let roots = [&spec.pipeline_root, &pipeline.spec().default_pipeline_root];
             let root = roots.into_iter().find(|root| !root.is_empty());
-            status.pipeline_root = root.cloned().unwrap_or_default();
+            status.pipeline_root =
+                root.cloned().unwrap_or_else(|| self.default_root(view).to_owned());
         }
         let run = describe_run(view.key, view.object, &parsed, &status);
         // The deadline starts again when a run is retried.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -121,7 +122,13 @@ impl Artifacts {
 
 fn folders(parent: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(parent) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        // A folder may belong to the account of a job.
+        Err(error)
+            if [io::ErrorKind::NotFound, io::ErrorKind::PermissionDenied]
+                .contains(&error.kind()) =>
+        {
+            return Ok(Vec::new());
+        }
         entries => entries?,
     };
     let folders =
@@ -198,8 +205,25 @@ fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByFolde
     (runs, reused)
 }
 
+/// Removes `ROOT/PIPELINE/RUN/TASK/STEP`, unless a job has replaced a folder above it by a link since the scan.
+fn remove_step_folder(folder: &Path) -> io::Result<()> {
+    let (Some(name), Some(task), Some(root)) =
+        (folder.file_name(), folder.parent(), folder.ancestors().nth(4))
+    else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let expected = fs::canonicalize(root)?.join(task.strip_prefix(root).map_err(io::Error::other)?);
+    // The trailing dot keeps a FIFO from blocking the call.
+    let opened = fs::File::open(task.join("."))?;
+    let pinned = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+    if fs::read_link(&pinned)? != expected {
+        return Err(io::Error::other("a folder above it has become a link"));
+    }
+    fs::remove_dir_all(pinned.join(name))
+}
+
 fn delete(folder: &Path, reason: &str) {
-    match fs::remove_dir_all(folder) {
+    match remove_step_folder(folder) {
         Ok(()) => info!(folder = %folder.display(), reason, "deleted artifacts"),
         Err(error) => warn!(folder = %folder.display(), %error, "cannot delete artifacts"),
     }
@@ -208,5 +232,24 @@ fn delete(folder: &Path, reason: &str) {
         if fs::remove_dir(parent).is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_folder_is_not_removed_through_a_link() {
+        let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let run = root.path().join("pipeline/run");
+        fs::create_dir_all(run.join("task/step")).unwrap();
+        fs::create_dir(other.path().join("step")).unwrap();
+        std::os::unix::fs::symlink(other.path(), run.join("linked")).unwrap();
+
+        assert!(remove_step_folder(&run.join("linked/step")).is_err());
+        assert!(other.path().join("step").exists());
+        remove_step_folder(&run.join("task/step")).unwrap();
+        assert!(!run.join("task/step").exists());
     }
 }

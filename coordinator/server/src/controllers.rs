@@ -28,8 +28,7 @@ const PAUSE_FACTOR: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns all controllers.
-fn controllers(pipeline_root: String) -> Vec<Box<dyn Controller>> {
-    let runs = Runs::new(pipeline_root);
+fn controllers(runs: Runs) -> Vec<Box<dyn Controller>> {
     vec![
         Box::new(Namespaces),
         Box::new(Profiles),
@@ -40,16 +39,16 @@ fn controllers(pipeline_root: String) -> Vec<Box<dyn Controller>> {
     ]
 }
 
-/// Runs the controllers whenever this member leads, until the coordinator stops. `pipeline_root` is where artifacts go.
+/// Runs the controllers whenever this member leads, until the coordinator stops.
 pub(crate) async fn run(
     driver: Driver,
     agents: Arc<AgentCalls>,
-    pipeline_root: String,
+    runs: Runs,
 ) -> Result<Infallible, DriverError> {
     loop {
         driver.leads().await?;
         let ended = tokio::select! {
-            ended = lead(&driver, &agents, &pipeline_root) => ended,
+            ended = lead(&driver, &agents, &runs) => ended,
             Err(error) = run_preflights(&driver, &agents) => Err(error),
         };
         match ended {
@@ -70,12 +69,8 @@ struct Answered {
 }
 
 /// Runs the controllers until this member loses the leadership.
-async fn lead(
-    driver: &Driver,
-    agents: &Arc<AgentCalls>,
-    pipeline_root: &str,
-) -> Result<(), DriverError> {
-    let mut manager = Manager::new(controllers(pipeline_root.to_owned()));
+async fn lead(driver: &Driver, agents: &Arc<AgentCalls>, runs: &Runs) -> Result<(), DriverError> {
+    let mut manager = Manager::new(controllers(runs.clone()));
     let mut states = driver.states();
     let mut state = driver.snapshot().await?;
     // These are dropped with the leadership. A command in flight is either committed or computed

@@ -11,6 +11,7 @@ use muster_apiserver::{
     AccessLayer, Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Writer,
 };
 use muster_blobs::BlobService;
+use muster_controllers::Runs;
 use muster_driver::{
     AddressBook, Driver, DriverConfig, DriverError, Fatal, Opened, Origin, Outbox, Parts,
 };
@@ -404,7 +405,8 @@ impl Coordinator {
             run_with_driver(controllers::run(
                 driver.clone(),
                 Arc::clone(&calls),
-                self.config.pipeline_root(),
+                Runs::new(self.config.pipeline_root())
+                    .with_private_root(self.config.pipeline_root.is_none()),
             )),
         );
         let artifacts = Artifacts {

@@ -56,7 +56,8 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
     for volume in admitted.gang.roles.iter_mut().flat_map(|role| &mut role.pod.volumes) {
         if let VolumeSource::Claim { of_job, .. } = &mut volume.source {
             // These volumes have no PersistentVolumeClaim object to wait for.
-            *of_job = [claims::VOLUME, storage::WORKSPACE_VOLUME].contains(&&*volume.name);
+            *of_job = [claims::VOLUME, storage::WORKSPACE_VOLUME, storage::ARTIFACT_CLAIM]
+                .contains(&&*volume.name);
         }
     }
     admitted.gang.metrics = Some(StepOutputs::request(step.files.clone()));

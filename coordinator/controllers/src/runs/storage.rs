@@ -13,6 +13,10 @@ use super::job::merge;
 pub(super) const SECRET: &str = "pipeline-storage";
 /// The name of the workspace volume.
 pub(super) const WORKSPACE_VOLUME: &str = "workspace";
+/// The name of the claim, and of its volume, that holds a namespace's artifacts where users are isolated.
+pub(super) const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
+/// The pipeline root that stands for that claim.
+pub(super) const CLAIM_ROOT: &str = "/pipeline-artifacts/";
 /// The prefix of the names of the volumes of input artifacts.
 const INPUT_VOLUME_PREFIX: &str = "input-";
 
@@ -23,22 +27,39 @@ pub(super) fn mount(pod: &mut Value, name: &str, path: &str, mut volume: Value) 
     merge(&mut pod["containers"][0]["volumeMounts"], json!([{"name": name, "mountPath": path}]));
 }
 
+/// Mounts a folder below [`CLAIM_ROOT`] at `path`.
+fn mount_from_claim(pod: &mut Value, folder: &str, path: &str) {
+    let volume =
+        json!({"name": ARTIFACT_CLAIM, "persistentVolumeClaim": {"claimName": ARTIFACT_CLAIM}});
+    if !pod["volumes"].as_array().is_some_and(|volumes| volumes.contains(&volume)) {
+        merge(&mut pod["volumes"], json!([volume]));
+    }
+    let sub_path = folder.strip_prefix(CLAIM_ROOT).unwrap_or_default();
+    let mount = json!({"name": ARTIFACT_CLAIM, "mountPath": path, "subPath": sub_path});
+    merge(&mut pod["containers"][0]["volumeMounts"], json!([mount]));
+}
+
 /// Mounts a step's input artifacts, its output folder and the workspace into its pod.
 pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), StepError> {
     let created_host_path =
         |path: &str| json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}});
     let folder = &step.folder;
     let is_local = folder.starts_with('/');
-    if is_local {
+    let is_in_claim = folder.starts_with(CLAIM_ROOT);
+    if is_in_claim {
+        mount_from_claim(pod, folder, folder);
+    } else if is_local {
         mount(pod, "step", folder, created_host_path(folder));
     } else if !in_bucket(folder) {
         return Err(StepError::InvalidRoot { root: run.root.clone() });
     }
-    if step.uses_workspace {
+    // The workspace is at the same depth as the folders of steps, so it is cleaned up with them.
+    let workspace = format!("{}/_workspace/files", run.folder());
+    if step.uses_workspace && is_in_claim {
+        mount_from_claim(pod, &workspace, WORKSPACE);
+    } else if step.uses_workspace {
         let volume = match is_local {
-            // The workspace is at the same depth as the folders of steps, so it is cleaned up with
-            // them.
-            true => created_host_path(&format!("{}/_workspace/files", run.folder())),
+            true => created_host_path(&workspace),
             false => {
                 json!({"persistentVolumeClaim": {"claimName": format!("workspace-{}", run.id)}})
             }
@@ -50,7 +71,14 @@ pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), Step
     if let Some(image) = inputs.iter().find(|uri| uri.starts_with("oci://")) {
         return Err(StepError::ImageInput { uri: (*image).clone() });
     }
-    for (index, path) in inputs.iter().filter(|uri| uri.starts_with('/')).enumerate() {
+    let in_claim = inputs.iter().filter(|uri| uri.starts_with(CLAIM_ROOT));
+    let producers: BTreeSet<&str> =
+        in_claim.filter_map(|uri| Some(uri.rsplit_once('/')?.0)).collect();
+    for producer in producers {
+        mount_from_claim(pod, producer, producer);
+    }
+    let on_host = inputs.iter().filter(|uri| uri.starts_with('/') && !uri.starts_with(CLAIM_ROOT));
+    for (index, path) in on_host.enumerate() {
         mount(
             pod,
             &format!("{INPUT_VOLUME_PREFIX}{index}"),
