@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use muster_controllers::{known_runtimes, served_algorithms};
 use muster_driver::{Clock, Driver, DriverError};
-use muster_kinds::{AdmitContext, Runtimes};
+use muster_kinds::{AdmitContext, PodGroups, Runtimes};
 use muster_model::{Reason, RequestId, Timestamp};
 use muster_sessions::Hub;
 use muster_state::{Apply, Body, Command, Index, Policy, State, decide};
@@ -196,6 +196,7 @@ fn plan(
             namespace: write.namespace.clone(),
             name_suffix: suffix.clone(),
             runtimes: runtimes.clone(),
+            pod_groups: pod_groups(state, writes, write),
             services: services.clone().unwrap_or_default(),
         };
         match planner.plan(write, &context) {
@@ -230,6 +231,24 @@ fn runtimes(state: &State, writes: &[Write]) -> Runtimes {
         }
         Change::Replace(_) | Change::Patch(_) => known,
     })
+}
+
+/// Returns the PodGroups that a job can refer to: those of its namespace that exist or are in the same request.
+fn pod_groups(state: &State, writes: &[Write], job: &Write) -> PodGroups {
+    if !job.resource.starts_jobs() {
+        return PodGroups::new();
+    }
+    let (namespace, _) = job.namespace_and_name();
+    let mut groups = muster_controllers::known_pod_groups(state, namespace);
+    for write in writes.iter().filter(|write| write.resource.info().kind == "PodGroup") {
+        if let Change::Create(group) | Change::Apply { config: group, .. } = &write.change
+            && let (group_namespace, Some(name)) = write.namespace_and_name()
+            && group_namespace == namespace
+        {
+            groups.insert(name.to_owned(), group["spec"].clone());
+        }
+    }
+    groups
 }
 
 /// Returns whether a rejection means only that the plan was based on an outdated state.

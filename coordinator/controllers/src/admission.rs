@@ -7,7 +7,7 @@ use muster_model::{NameError, Namespace};
 use serde_json::Value;
 
 use crate::controller::View;
-use crate::jobs::known_runtimes;
+use crate::jobs::{has_default_queue, known_pod_groups, known_runtimes};
 
 /// Why a manifest that a controller built is not admitted.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +51,7 @@ pub(crate) fn admit_in(
         namespace: namespace.clone(),
         name_suffix: String::new(),
         runtimes: known_runtimes(view.state),
+        pod_groups: known_pod_groups(view.state, &view.key.namespace),
         services: BTreeSet::new(),
     };
     Ok(resource.admit(manifest, &context)?)
@@ -58,7 +59,10 @@ pub(crate) fn admit_in(
 
 /// Like [`admit`], for a manifest that must be a job.
 pub(crate) fn admit_job(view: &View<'_>, manifest: &Value) -> Result<Admitted, AdmissionError> {
-    match admit(view, manifest)? {
+    let mut manifest = manifest.clone();
+    let has_default_queue = has_default_queue(view.state, &view.key.namespace);
+    Resource::of_manifest(&manifest)?.leave_start_to_queue(&mut manifest, None, has_default_queue);
+    match admit(view, &manifest)? {
         Admission::Job(job) => Ok(*job),
         Admission::Object(_) => Err(AdmissionError::NotAJob {
             kind: manifest["kind"].as_str().unwrap_or_default().into(),

@@ -1,6 +1,6 @@
 //! Creates and renders jobs, for both the API server and the controllers.
 
-use muster_kinds::{Admitted, JobView, RoleCounts, Runtimes, show};
+use muster_kinds::{Admitted, JobView, PodGroups, RoleCounts, Runtimes, show};
 use muster_model::{GangPhase, JobId, RoleSpec, Uid};
 use muster_state::{CreateJob, Gang, Job, RoleTally, State};
 use serde_json::Value;
@@ -16,6 +16,19 @@ pub fn known_runtimes(state: &State) -> Runtimes {
     let created = RUNTIME_RESOURCES.into_iter().flat_map(|resource| state.objects_of(resource));
     // Only objects that parsed are stored.
     Runtimes::with(created.filter_map(|(_, object)| serde_json::from_str(&object.json).ok()))
+}
+
+/// Returns the PodGroups that the jobs of a namespace may refer to.
+#[must_use]
+pub fn known_pod_groups(state: &State, namespace: &str) -> PodGroups {
+    let groups = state.objects_in("podgroups.scheduling.k8s.io", namespace);
+    groups.map(|(key, group)| (key.name.clone(), group.spec().unwrap_or_default())).collect()
+}
+
+/// Whether a namespace has the LocalQueue to which jobs go if they name none.
+#[must_use]
+pub fn has_default_queue(state: &State, namespace: &str) -> bool {
+    state.objects_in("localqueues.kueue.x-k8s.io", namespace).any(|(key, _)| key.name == "default")
 }
 
 /// Returns the command that creates an admitted job. `managed` holds its managed fields.

@@ -36,7 +36,7 @@ mod wakes;
 pub use controller::{Controller, Outcome, View, owner_reference};
 pub use experiment_results::{ExperimentResults, Measured, Trial};
 pub use experiments::Experiments;
-pub use jobs::{creation, is_held, known_runtimes, shown_job};
+pub use jobs::{creation, has_default_queue, is_held, known_pod_groups, known_runtimes, shown_job};
 pub use manager::{Concern, Manager, Task};
 pub use namespaces::Namespaces;
 pub use profiles::{OWNER_BINDING, Profiles, TEAM_GPUS, member_binding};

@@ -16,6 +16,7 @@ use crate::metadata;
 use crate::node::Node;
 use crate::object::{self, AdmittedObject};
 use crate::registry::Resource;
+use crate::scheduling::{self, group};
 use crate::schema::{self, Type, used};
 use crate::trainjob::Runtimes;
 use crate::unknown_kind::UnknownKind;
@@ -30,6 +31,8 @@ pub struct AdmitContext {
     pub name_suffix: String,
     /// The runtimes that a TrainJob may refer to.
     pub runtimes: Runtimes,
+    /// The PodGroups of the manifest's namespace.
+    pub pod_groups: group::PodGroups,
     /// The algorithms that external services provide, as `algorithm/NAME` or `earlyStopping/NAME`.
     pub services: BTreeSet<String>,
 }
@@ -127,6 +130,7 @@ impl Resource {
         let admission = if self.job().is_some()
             && is_unchanged("/spec")
             && is_unchanged("/metadata/annotations/muster.dev~1folder")
+            && !scheduling::metadata_differs(stored, new)
         {
             Admission::Object(object::admit(self, new, context)?)
         } else {
@@ -232,10 +236,12 @@ fn admit_job(
         name: name.as_ref().map_or("", |name| name.as_str()),
         namespace: metadata.namespace.as_ref().map_or("", |namespace| namespace.as_str()),
         metadata: root.field("metadata"),
+        group: group::find(kind, &spec, &context.pod_groups, &mut findings),
         spec,
         policies: &policies,
         runtimes: &context.runtimes,
     };
+    scheduling::check(&job.metadata, &mut findings);
     let mut gang = kind.expand(&job, &mut findings);
     let options = JobOptions::of(manifest);
     if let Some(folder) = options.folder {
@@ -243,6 +249,7 @@ fn admit_job(
     }
     if let Some(gang) = &gang {
         check_launcher(kind, gang, &mut findings);
+        group::warn_about_differences(&job.group, gang, &mut findings);
     }
     if let (Some(gang), Some(name)) = (&gang, &name) {
         check_replica_names(gang, name, &mut findings);

@@ -57,6 +57,8 @@ pub(crate) struct Job<'m> {
     /// `spec`, checked against [`Kind::spec`].
     pub(crate) spec: Node<'m>,
     pub(crate) policies: &'m Policies,
+    /// Kubernetes' gang fields; see [`crate::scheduling::group::find`].
+    pub(crate) group: Node<'m>,
     /// The runtimes that a TrainJob may refer to.
     pub(crate) runtimes: &'m Runtimes,
 }

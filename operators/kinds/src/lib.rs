@@ -32,6 +32,7 @@ mod resources;
 mod rfc3339;
 mod roles;
 mod run_policy;
+mod scheduling;
 mod schema;
 mod status;
 mod suggest;
@@ -58,6 +59,11 @@ pub use replica::{replica_labels, selector};
 pub use resource::{Access, QuotaResource, Source};
 pub use resources::is_quota_key;
 pub use rfc3339::{rfc3339, timestamp};
+pub use scheduling::group::PodGroups;
+pub use scheduling::{
+    PREFERRED_TOPOLOGY_ANNOTATION, PRIORITY_CLASS_LABEL, QUEUE_LABEL, REQUIRED_TOPOLOGY_ANNOTATION,
+    inherit_scheduling,
+};
 pub use status::{JobView, RoleCounts, show};
 pub use trainjob::Runtimes;
 pub use unknown_kind::{Hint, UnknownKind};

@@ -58,6 +58,7 @@ pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings
     let metadata = template.field("metadata");
     check_labels(&metadata.field("labels"), findings);
     check_annotations(&metadata, POD_TEMPLATE, findings);
+    crate::scheduling::check(&metadata, findings);
     let spec = template.field("spec");
     let volumes = volumes::read(&spec, findings);
     check_container_names(&spec, findings);

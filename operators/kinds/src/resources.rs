@@ -16,7 +16,8 @@ mod pipeline;
 mod pipeline_experiment;
 mod pipeline_run;
 mod pipeline_version;
-pub(crate) mod priority_class;
+pub(crate) mod pod_group;
+mod priority_class;
 mod profile;
 mod recurring_run;
 mod resource_quota;
@@ -69,6 +70,7 @@ pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &service_account::ServiceAccount,
     &resource_quota::ResourceQuota,
     &priority_class::PriorityClass,
+    &pod_group::PodGroup,
     &queues::Settings,
     &queues::ClusterQueue(V1Beta2),
     &queues::ClusterQueue(V1Beta1),

@@ -1,9 +1,10 @@
 //! Replica specs: which replicas a job has and what they run. All `kubeflow.org/v1` kinds have the
 //! same map of replica specs, each under its own field name.
 
+pub(crate) use muster_model::MAX_REPLICAS;
 use muster_model::{
     GangSpec, PodSpec, Problem, Rendezvous, RestartPolicy, RoleIndex, RoleName, RoleSpec,
-    SchedulingPolicy, SuccessRule,
+    SuccessRule,
 };
 
 use crate::findings::Findings;
@@ -11,10 +12,7 @@ use crate::injection::Injection;
 use crate::kind::Job;
 use crate::node::Node;
 use crate::pod::{self, DefaultPort, PodRules};
-use crate::run_policy::Policies;
-
-/// The most replicas that one job may have.
-pub(crate) const MAX_REPLICAS: u32 = 100_000;
+use crate::scheduling;
 
 const RESTART_POLICIES: [RestartPolicy; 4] = [
     RestartPolicy::Never,
@@ -47,8 +45,6 @@ pub(crate) struct ReplicaSpec<'m> {
     pub(crate) declared_count: Option<i64>,
     pub(crate) restart: RestartPolicy,
     pub(crate) pod: PodSpec,
-    /// The priority class of its template.
-    pub(crate) priority_class: Option<String>,
 }
 
 impl ReplicaSpec<'_> {
@@ -102,7 +98,6 @@ pub(crate) fn read<'m>(
             declared_count: node.field("replicas").int(),
             restart: restart(&node.field("restartPolicy"), rules.restart, findings),
             pod: pod::read(&template, (rules.pod)(role), findings),
-            priority_class: priority_class(&template.field("spec")),
             node: node.clone(),
         });
         let policy = template.field("spec").field("restartPolicy");
@@ -129,11 +124,6 @@ pub(crate) fn check_not_empty(map: &Node<'_>, advice: &str, findings: &mut Findi
     if map.entries().next().is_none() {
         findings.required(map.path(), advice);
     }
-}
-
-/// The priority class of a pod spec, if it names one.
-pub(crate) fn priority_class(pod: &Node<'_>) -> Option<String> {
-    pod.field("priorityClassName").nonempty().map(str::to_owned)
 }
 
 /// For kinds that allow empty roles: rejects negative counts, and jobs without any replica.
@@ -202,15 +192,13 @@ pub(crate) fn assemble<'m>(
     findings: &mut Findings,
 ) -> Option<GangSpec> {
     let Plan { rendezvous, success, mut injection } = plan;
-    let scheduling = scheduling(job.policies, &replica_specs);
-    let mut roles = Vec::new();
+    let (mut roles, mut pod_specs) = (Vec::new(), Vec::new());
     for replica_spec in replica_specs.into_iter().filter(|replica_spec| replica_spec.count() > 0) {
         let injection = injection(&replica_spec);
-        injection.warn_about_overridden(
-            &replica_spec.node.field("template").field("spec"),
-            replica_spec.pod.main,
-            findings,
-        );
+        let pod_spec = replica_spec.node.field("template").field("spec");
+        injection.warn_about_overridden(&pod_spec, replica_spec.pod.main, findings);
+        // A bare pod is its own template.
+        pod_specs.push(if pod_spec.is_set() { pod_spec } else { replica_spec.node.field("spec") });
         roles.push(RoleSpec {
             name: RoleName(replica_spec.role.to_owned()),
             replicas: replica_spec.count(),
@@ -224,6 +212,7 @@ pub(crate) fn assemble<'m>(
             serves: injection.serves,
         });
     }
+    let scheduling = scheduling::policy(job, &roles, &pod_specs, findings);
     let run_policy = job.policies.run.clone();
     let (success, parallelism) = (success?, None);
     Some(GangSpec {
@@ -236,17 +225,6 @@ pub(crate) fn assemble<'m>(
         metrics: None,
         elastic: None,
     })
-}
-
-/// Returns the scheduling policy of a job. The priority class is the job's own, or else that of the
-/// first template that has one.
-fn scheduling(policies: &Policies, roles: &[ReplicaSpec<'_>]) -> SchedulingPolicy {
-    let mut scheduling = policies.scheduling.clone();
-    if scheduling.priority_class.is_none() {
-        scheduling.priority_class =
-            roles.iter().find_map(|replica_spec| replica_spec.priority_class.clone());
-    }
-    scheduling
 }
 
 /// Parses a `restartPolicy` field.

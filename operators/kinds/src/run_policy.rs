@@ -75,6 +75,7 @@ pub(crate) fn read(node: &PolicyFields<'_, '_>, findings: &mut Findings) -> Poli
         scheduling: SchedulingPolicy {
             queue: text_field("queue"),
             priority_class: text_field("priorityClass"),
+            ..SchedulingPolicy::default()
         },
         managed_by_other: managed_by.text() == Some(MULTI_KUEUE),
     }

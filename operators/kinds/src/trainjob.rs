@@ -379,7 +379,6 @@ fn replicas<'b>(step: &'b Step, rules: PodRules, findings: &mut Findings) -> Rep
         declared_count: Some(step.pods),
         restart,
         pod: pod::read(&template, rules, findings),
-        priority_class: roles::priority_class(&spec),
         node,
     }
 }

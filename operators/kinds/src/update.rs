@@ -1,8 +1,8 @@
 //! Decides which fields of a job may change after its creation.
 //!
 //! Labels and annotations may change, and so may the policies that a running gang can follow:
-//! suspend, deadline, time to live, backoff limit, clean-pod policy, and the Workers of an elastic
-//! job. Everything else describes the running gang and is immutable; upstream accepts such changes
+//! suspend, deadline, time to live, backoff limit, clean-pod policy, queue, priority, gates, and the Workers of an
+//! elastic job. Everything else describes the running gang and is immutable; upstream accepts such changes
 //! but mostly ignores them. While a job is suspended its pods may change too, so that a queue such
 //! as Kueue can decide where they run. An update that resumes a stopped job may change its whole spec.
 
@@ -37,6 +37,14 @@ pub(crate) const TRAINING_SUSPENDED: [&str; 7] = [
     "spec.pytorchReplicaSpecs",
     "spec.tfReplicaSpecs",
     "spec.xgbReplicaSpecs",
+];
+
+/// The ends of the paths of scheduling fields that are mutable in every kind.
+const SCHEDULING: [&str; 4] = [
+    ".priorityClassName",
+    ".schedulingGates",
+    ".schedulingPolicy.priorityClass",
+    ".schedulingPolicy.queue",
 ];
 
 /// Objects for which empty and absent are equivalent.
@@ -150,7 +158,8 @@ fn compare(
     let implied = OPTIONAL.contains(&path.as_str()).then_some(&empty);
     let old = old.filter(|value| !value.is_null()).or(implied);
     let new = new.filter(|value| !value.is_null()).or(implied);
-    if old == new || mutable.contains(&path.as_str()) {
+    let is_scheduling = SCHEDULING.iter().any(|end| path.as_str().ends_with(end));
+    if old == new || is_scheduling || mutable.contains(&path.as_str()) {
         return;
     }
     match (old, new) {

@@ -2,7 +2,7 @@
 
 use muster_controllers::{creation, is_held, quota_of};
 use muster_kinds::{Admission, AdmittedObject, Resource, Source};
-use muster_model::{GangSpec, Uid, UserName};
+use muster_model::{GangSpec, SchedulingPolicy, Uid, UserName};
 use muster_state::{Apply, CreateJob, PutObject, UpdateJob};
 use serde_json::Value;
 
@@ -52,7 +52,9 @@ impl Accepted {
                             let is_elastic =
                                 job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
                             let elastic = new.gang.elastic.filter(|_| is_elastic);
+                            let array = job.gang.scheduling.array;
                             GangSpec {
+                                scheduling: SchedulingPolicy { array, ..new.gang.scheduling },
                                 run_policy: new.gang.run_policy,
                                 elastic,
                                 ..job.gang.clone()

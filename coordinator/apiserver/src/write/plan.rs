@@ -1,6 +1,7 @@
 //! Turns a write into the command that performs it.
 
 use muster_apimachinery::{apply_configuration, json_patch, merge_patch, strategic_patch};
+use muster_controllers::has_default_queue;
 use muster_kinds::{
     Admission, AdmitContext, Admitted, AdmittedObject, Rejection, Resource, Source, Warning,
     WarningKind,
@@ -21,6 +22,9 @@ use crate::random::new_uid;
 
 /// Maximum size of an object as JSON: the largest Secret in base64, plus metadata.
 const MAX_OBJECT_BYTES: usize = 2 * 1024 * 1024;
+
+/// The field manager of `kubectl apply`, which sends a patch.
+const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
 
 /// The planned result of a write.
 pub(super) struct Planned {
@@ -83,6 +87,8 @@ impl Planner<'_> {
             strip_rendered_fields(&mut new["spec"], &json!({"selector": selector}), None);
         }
         self.set_origin(resource, &mut new, None);
+        let has_default_queue = has_default_queue(self.state, write.namespace_and_name().0);
+        resource.leave_start_to_queue(&mut new, None, has_default_queue);
         let managers = Managers::new(resource, &self.options.manager);
         managers.record_new(&mut new, matches!(write.change, Change::Apply { .. }));
         let managed = managers.take(&mut new);
@@ -112,6 +118,15 @@ impl Planner<'_> {
         };
         check_preconditions(&new, old)?;
         check_finalizers(&new, old)?;
+        // Applying a manifest again does not suspend the job. `muster suspend` sends the job as it was read, with its uid.
+        let is_applied_again = match change {
+            Change::Apply { config, .. } => config["metadata"]["uid"].is_null(),
+            _ => self.options.manager == CLIENT_SIDE_APPLY,
+        };
+        if is_applied_again && let Some(job) = &old.job {
+            let has_default_queue = has_default_queue(self.state, job.key.namespace.as_str());
+            resource.leave_start_to_queue(&mut new, Some(&old.manifest), has_default_queue);
+        }
         if let Change::Apply { force, .. } = change {
             self.set_origin(resource, &mut new, Some(old));
             take_managers(&mut new);

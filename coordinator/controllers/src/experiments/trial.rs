@@ -223,6 +223,7 @@ impl Experiment<'_> {
                 job["metadata"]["annotations"][name] = annotations[name].clone();
             }
         }
+        muster_kinds::inherit_scheduling(object, &mut job);
         admit(view, &job).map_err(|error| {
             let values = assignments
                 .iter()

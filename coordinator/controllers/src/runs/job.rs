@@ -27,6 +27,12 @@ const MAX_LABEL_LEN: usize = 63;
 /// replicas.
 const MAX_JOB_NAME_LEN: usize = 52;
 
+/// Reads a run without building the values of its pipeline, which may be large.
+#[derive(Default, serde::Deserialize)]
+struct OnlyMetadata {
+    metadata: Value,
+}
+
 /// Returns the command that creates the job of a step.
 pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob, StepError> {
     if run.retries > 0 {
@@ -51,6 +57,8 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
         manifest["spec"]["activeDeadlineSeconds"] = seconds.into();
     }
     ranks::distribute(&mut manifest, step)?;
+    let OnlyMetadata { metadata } = serde_json::from_str(&view.object.json).unwrap_or_default();
+    muster_kinds::inherit_scheduling(&json!({"metadata": metadata}), &mut manifest);
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for volume in admitted.gang.roles.iter_mut().flat_map(|role| &mut role.pod.volumes) {

@@ -71,6 +71,7 @@ impl World {
 
     fn put(&mut self, experiment: &Value) {
         let context = AdmitContext {
+            pod_groups: [].into(),
             namespace: Namespace::default_namespace(),
             name_suffix: String::new(),
             runtimes: Runtimes::shipped(),
@@ -453,6 +454,7 @@ fn a_trial_waits_while_a_quota_is_full_and_the_experiment_tells() {
         json: "{}".into(),
         held: false,
         quota: Some(muster_state::Quota { replicas: Some(2), ..muster_state::Quota::default() }),
+        owner: None,
     };
     world.member.command(Body::PutObject(quota)).into_result().unwrap();
     world.member.settle();

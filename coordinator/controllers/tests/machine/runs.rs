@@ -254,6 +254,7 @@ fn a_run_reports_a_full_quota_and_continues_without_it() {
         json: "{}".into(),
         held: false,
         quota: Some(Quota { replicas: Some(0), ..Quota::default() }),
+        owner: None,
     };
     member.command(Body::PutObject(put)).into_result().expect("the quota is new");
     member.apply(&run_key("a"), &two_steps());

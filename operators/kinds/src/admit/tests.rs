@@ -113,10 +113,9 @@ fn the_run_policy_is_read() {
         "suspend": true, "schedulingPolicy": {"queue": "q", "priorityClass": "high"},
     });
     let gang = admitted(&with(job(), &[("spec.runPolicy", full)])).gang;
-    insta::assert_snapshot!(format!("{:?}\n{:?}", gang.run_policy, gang.scheduling), @r#"
-    RunPolicy { backoff_limit: Some(4), active_deadline: Some(Millis(60000)), ttl_after_finished: Some(Millis(0)), clean_pod_policy: All, suspend: true }
-    SchedulingPolicy { queue: Some("q"), priority_class: Some("high") }
-    "#);
+    insta::assert_snapshot!(format!("{:?}", gang.run_policy), @"RunPolicy { backoff_limit: Some(4), active_deadline: Some(Millis(60000)), ttl_after_finished: Some(Millis(0)), clean_pod_policy: All, suspend: true }");
+    assert_eq!(gang.scheduling.queue.as_deref(), Some("q"));
+    assert_eq!(gang.scheduling.priority_class.as_deref(), Some("high"));
     let class = [("W.priorityClassName", json!("low"))];
     let gang = admitted(&with(job(), &class)).gang;
     assert_eq!(gang.scheduling.priority_class.as_deref(), Some("low"));

@@ -1,8 +1,8 @@
 //! Job (`batch/v1`): a number of completions of one pod template.
 //!
 //! The contract is that of `k8s.io/api/batch/v1` and its validation; `docs/divergences.md` explains
-//! the differences. Up to `parallelism` pods run at a time, and all unfinished completions restart
-//! together.
+//! the differences. A Job with more completions than `parallelism`, or with the policy `basic`, is an
+//! array, whose pods start and fail one by one. Any other Job is a gang.
 
 mod columns;
 #[cfg(test)]
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 use muster_apimachinery::Column;
 use muster_model::{
-    Condition, ConditionType, GangSpec, JobKey, Naming, Rendezvous, RestartPolicy, RoleIndex,
-    SuccessRule, Template, Variable,
+    ArrayPolicy, Condition, ConditionType, GangSpec, JobKey, Millis, Naming, Rendezvous,
+    RestartPolicy, RoleIndex, SuccessRule, Template, Variable,
 };
 use serde_json::{Map, Value, json};
 
@@ -27,10 +27,11 @@ use crate::replica::Replica;
 use crate::rfc3339::rfc3339;
 use crate::roles::{self, MAX_REPLICAS, Plan, ReplicaSpec};
 use crate::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
+use crate::scheduling::{self, group};
 use crate::schema::{
     Object,
     Type::{Any, Flag, Int32, Int64, Object as Obj, Text},
-    core::POD_TEMPLATE,
+    core::JOB_POD_TEMPLATE,
     ignored, ignored_silently, ignored_with_advice, used,
 };
 use crate::status::{JobView, condition_status, insert_conditions, insert_times};
@@ -55,12 +56,12 @@ static KIND_INFO: KindInfo = KindInfo {
     selector_in_status: false,
 };
 
-const RESTART_TOGETHER_ADVICE: &str = "Muster starts all completions again together";
+const ARRAY_ADVICE: &str = "it applies to an array: a Job with more completions than parallelism, or with the scheduling policy basic";
 
 pub(crate) static SPEC: Object = Object {
     name: "JobSpec",
     fields: &[
-        used("template", Obj(&POD_TEMPLATE)),
+        used("template", Obj(&JOB_POD_TEMPLATE)),
         used("completions", Int32),
         used("parallelism", Int32),
         used("completionMode", Text),
@@ -69,8 +70,9 @@ pub(crate) static SPEC: Object = Object {
         used("ttlSecondsAfterFinished", Int32),
         used("suspend", Flag),
         used("managedBy", Text),
-        ignored_with_advice("backoffLimitPerIndex", Int32, RESTART_TOGETHER_ADVICE),
-        ignored_with_advice("maxFailedIndexes", Int32, RESTART_TOGETHER_ADVICE),
+        used("backoffLimitPerIndex", Int32),
+        used("maxFailedIndexes", Int32),
+        used("scheduling", Obj(&group::JOB_SCHEDULING)),
         ignored_with_advice("podFailurePolicy", Any, "use backoffLimit"),
         ignored("successPolicy", Any),
         ignored_silently("manualSelector", Flag),
@@ -116,7 +118,6 @@ impl Kind for BatchJob {
             // A failed pod is run again, in place or as a new one.
             restart: RestartPolicy::OnFailure,
             pod: pod::read(&template, PodRules::PLAIN, findings),
-            priority_class: roles::priority_class(&template.field("spec")),
             node: spec.clone(),
         };
         if is_indexed {
@@ -132,8 +133,16 @@ impl Kind for BatchJob {
         };
         let success = Some(SuccessRule::All(RoleIndex(0)));
         let plan = Plan { rendezvous: Rendezvous::None, success, injection };
-        let gang = roles::assemble(job, vec![replica_spec], plan, findings)?;
-        Some(GangSpec { parallelism: at_a_time, ..gang })
+        let mut gang = roles::assemble(job, vec![replica_spec], plan, findings)?;
+        gang.parallelism = at_a_time;
+        gang.scheduling.array = array_policy(job, &gang, findings);
+        if let Some(array) = gang.scheduling.array {
+            gang.parallelism.get_or_insert(count);
+            if array.backoff_limit.is_some() && !spec.field("backoffLimit").is_set() {
+                gang.run_policy.backoff_limit = None;
+            }
+        }
+        Some(gang)
     }
 
     fn is_master(&self, _: &GangSpec, _: RoleIndex, index: u32) -> bool {
@@ -168,7 +177,6 @@ impl Kind for BatchJob {
             "spec.template.metadata",
             "spec.template.spec.affinity",
             "spec.template.spec.nodeSelector",
-            "spec.template.spec.schedulingGates",
             "spec.template.spec.tolerations",
         ]
     }
@@ -180,6 +188,48 @@ impl Kind for BatchJob {
     fn columns(&self) -> &'static [Column] {
         columns::COLUMNS
     }
+}
+
+/// Returns the limits of a Job that is an array, and otherwise warns if the Job sets any.
+fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Option<ArrayPolicy> {
+    let spec = &job.spec;
+    let is_independent = group::is_independent(&job.group).unwrap_or(gang.parallelism.is_some());
+    let mut is_array = is_independent && gang.size() > 1;
+    if is_array && scheduling::needs_joint_placement(gang) {
+        let size = gang.places(0);
+        findings.note(spec.path(), format!("because of its topology or preflight check, the job waits until {size} pods fit at once"));
+        is_array = false;
+    }
+    let mut limit = |parent: &Node<'_>, name: &'static str, min: u64| {
+        let field = parent.field(name);
+        let value = u64::try_from(field.int()?).ok().filter(|value| *value >= min);
+        if !is_array {
+            findings.not_acted_on(field.path(), ("JobSpec", name), ARRAY_ADVICE);
+        } else if value.is_none() {
+            findings.not_acted_on(
+                field.path(),
+                ("JobSpec", name),
+                &format!("it must be at least {min}"),
+            );
+        }
+        value
+    };
+    let pod = spec.field("template").field("spec");
+    let count = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+    let policy = ArrayPolicy {
+        time_limit: limit(&pod, "activeDeadlineSeconds", 1).map(Millis::from_secs),
+        backoff_limit: limit(spec, "backoffLimitPerIndex", 0).map(count),
+        max_failed: limit(spec, "maxFailedIndexes", 0).map(count),
+    };
+    if is_array && policy.max_failed.is_some() && policy.backoff_limit.is_none() {
+        let field = spec.field("maxFailedIndexes");
+        findings.not_acted_on(
+            field.path(),
+            ("JobSpec", "maxFailedIndexes"),
+            "set backoffLimitPerIndex too",
+        );
+    }
+    is_array.then_some(policy)
 }
 
 /// Returns the number of pods, and the parallelism if it is lower. Without `completions`, there are
@@ -218,7 +268,9 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
         defaults::default(spec, "completions", 1);
     }
     defaults::default(spec, "parallelism", 1);
-    defaults::default(spec, "backoffLimit", DEFAULT_BACKOFF_LIMIT);
+    if !spec.contains_key("backoffLimitPerIndex") {
+        defaults::default(spec, "backoffLimit", DEFAULT_BACKOFF_LIMIT);
+    }
     defaults::default(spec, "completionMode", "NonIndexed");
     defaults::default(spec, "suspend", false);
     defaults::default(spec, "podReplacementPolicy", "TerminatingOrFailed");

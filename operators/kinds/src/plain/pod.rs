@@ -108,14 +108,8 @@ impl Kind for BarePod {
         let mut pod = pod::read(&template, PodRules::PLAIN, findings);
         pod.labels = job.metadata.field("labels").text_map();
         pod.annotations = canonical(job.metadata.field("annotations").text_map());
-        let replica_spec = ReplicaSpec {
-            role: "Pod",
-            node: template,
-            declared_count: Some(1),
-            restart,
-            pod,
-            priority_class: roles::priority_class(&job.spec),
-        };
+        let replica_spec =
+            ReplicaSpec { role: "Pod", node: template, declared_count: Some(1), restart, pod };
         let plan = Plan {
             rendezvous: Rendezvous::None,
             success: Some(SuccessRule::All(RoleIndex(0))),

@@ -44,6 +44,10 @@ pub(super) fn check(runtime: &Node<'_>, findings: &mut Findings) {
         Some(value) => check_names(value, Obj(&SPEC), spec.path(), findings),
         None => findings.required(spec.path(), "describe the runtime"),
     }
+    for (_, setting) in spec.field("podGroupPolicy").field("volcano").entries() {
+        let advice = "use the annotation kueue.x-k8s.io/podset-required-topology";
+        findings.not_acted_on(setting.path(), ("PodGroupPolicy", "volcano"), advice);
+    }
     for job in spec.field("template").field("spec").field("replicatedJobs").items() {
         let pod = job.field("template").field("spec").field("template");
         annotations::check(&pod.field("metadata"), POD_TEMPLATE, findings);

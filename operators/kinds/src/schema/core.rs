@@ -79,8 +79,8 @@ static POD_FIELDS: [Field; 43] = [
     ignored("readinessGates", List(&Any)),
     ignored_with_advice("resources", Obj(&RESOURCES), "set them on the containers"),
     ignored("runtimeClassName", Text),
-    ignored("schedulingGates", List(&Any)),
-    ignored("schedulingGroup", Any),
+    used("schedulingGates", List(&Any)),
+    used("schedulingGroup", Any),
     used("securityContext", Obj(&POD_SECURITY)),
     ignored("shareProcessNamespace", Flag),
     ignored("subdomain", Text),
@@ -100,6 +100,12 @@ static POD: Object = Object { name: "PodSpec", fields: &POD_FIELDS };
 
 /// The spec of a bare pod, in which `activeDeadlineSeconds` has an effect.
 pub(crate) static BARE_POD: Object = Object { name: "PodSpec", fields: &BARE_POD_FIELDS };
+
+/// The template of a Job, in which `activeDeadlineSeconds` limits each index of an array.
+pub(crate) static JOB_POD_TEMPLATE: Object = Object {
+    name: "PodTemplateSpec",
+    fields: &[used("metadata", Obj(&METADATA)), used("spec", Obj(&BARE_POD))],
+};
 
 static BARE_POD_FIELDS: [Field; 43] = with_deadline(POD_FIELDS);
 

@@ -80,16 +80,6 @@ fn everything_else_is_immutable() {
             "spec.runPolicy.managedBy",
         ),
         (
-            "spec.runPolicy.schedulingPolicy.queue",
-            json!("q"),
-            "spec.runPolicy.schedulingPolicy.queue",
-        ),
-        (
-            "spec.runPolicy.schedulingPolicy.priorityClass",
-            json!("p"),
-            "spec.runPolicy.schedulingPolicy.priorityClass",
-        ),
-        (
             "spec.pytorchReplicaSpecs.Worker.replicas",
             json!(3),
             "spec.pytorchReplicaSpecs.Worker.replicas",
