@@ -10,6 +10,7 @@ mod grpc_status;
 mod node_changes;
 mod objects;
 mod pending;
+pub mod queues;
 mod random;
 mod rest;
 mod write;

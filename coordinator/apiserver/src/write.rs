@@ -11,6 +11,7 @@ mod existing;
 mod managers;
 mod owner;
 mod plan;
+mod queues;
 mod refusal;
 mod request;
 mod virtual_environment;
@@ -25,6 +26,7 @@ use muster_kinds::{AdmitContext, PodGroups, Runtimes};
 use muster_model::{Reason, RequestId, Timestamp};
 use muster_sessions::Hub;
 use muster_state::{Apply, Body, Command, Index, Policy, State, decide};
+use parking_lot::Mutex;
 
 use crate::audit::{self, Effect};
 use crate::objects::object_key;
@@ -34,6 +36,7 @@ pub use delete::{Deletion, Propagation};
 pub use existing::object_at;
 pub use managers::MUSTER_MANAGER;
 use plan::{Planned, Planner};
+use queues::ConfigCache;
 pub use refusal::Refusal;
 pub use request::{
     Change, Outcome, Patch, UnknownFields, Write, WriteError, WriteOptions, WriteSummary,
@@ -49,13 +52,14 @@ pub struct Writer {
     driver: Driver,
     hub: Arc<Hub>,
     cluster: String,
+    scheduler_config: Arc<Mutex<ConfigCache>>,
 }
 
 impl Writer {
     /// Creates a writer for the named cluster.
     #[must_use]
     pub fn new(driver: Driver, hub: Arc<Hub>, cluster: String) -> Self {
-        Self { driver, hub, cluster }
+        Self { driver, hub, cluster, scheduler_config: Arc::default() }
     }
 
     /// Returns the name of the cluster.
@@ -111,11 +115,11 @@ impl Writer {
                 0 if !options.dry_run => self.driver.applied(),
                 _ => self.driver.snapshot().await?,
             };
-            let mut planned = plan(&state, &self.cluster, writes, options, &suffixes);
+            let mut planned = self.plan(&state, writes, options, &suffixes);
             let has_changes = |plan: &Vec<Planned>| plan.iter().any(|item| item.command.is_some());
             if attempt == 0 && !planned.as_ref().is_ok_and(has_changes) {
                 state = self.driver.snapshot().await?;
-                planned = plan(&state, &self.cluster, writes, options, &suffixes);
+                planned = self.plan(&state, writes, options, &suffixes);
             }
             let plan = match planned {
                 Ok(plan) => plan,
@@ -143,6 +147,18 @@ impl Writer {
             }
         }
         Err(WriteError::Contended)
+    }
+
+    fn plan(
+        &self,
+        state: &State,
+        writes: &[Write],
+        options: &WriteOptions,
+        suffixes: &[String],
+    ) -> Result<Vec<Planned>, BTreeMap<usize, Refusal>> {
+        let planned = plan(state, &self.cluster, writes, options, suffixes)?;
+        let config = self.scheduler_config.lock().get(state);
+        queues::review(state, config, planned)
     }
 
     /// Returns the result of a request that was already committed, but whose response was lost.

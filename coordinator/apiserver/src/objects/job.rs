@@ -69,6 +69,9 @@ fn completed_indexes(state: &State, job: JobId) -> String {
 fn add_replica_status(pod: &mut Value, state: &State, job: JobId) {
     let Some(replica) = pod_object(state, ReplicaId { job, rank: Rank(0) }) else { return };
     pod["spec"]["nodeName"] = replica["spec"]["nodeName"].clone();
+    if pod["spec"]["priority"].is_null() {
+        pod["spec"]["priority"] = replica["spec"]["priority"].clone();
+    }
     for field in ["conditions", "containerStatuses", "initContainerStatuses", "hostIP", "podIP"] {
         pod["status"][field] = replica["status"][field].clone();
     }

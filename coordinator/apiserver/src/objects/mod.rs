@@ -13,10 +13,11 @@ pub(crate) use job::job_selector;
 pub(crate) use job::managed_object;
 pub use job::{job_object, job_ref};
 pub use node::{node_object, node_ref};
+pub(crate) use pod::owner_references;
 pub use pod::{has_pods, pod_name, replica_pod};
 pub(crate) use stored::{
     implied_namespace, is_in_use, shipped_object, shipped_objects, stored_object,
 };
 pub use stored::{object_key, objects_of};
 pub use summary::{LeaderView, gang_phase, job_summary, replica_summaries};
-pub(crate) use version::{VERSIONS_PER_INDEX, index_of_version, set_version};
+pub(crate) use version::{VERSIONS_PER_INDEX, index_of_version, set_version, with_version};

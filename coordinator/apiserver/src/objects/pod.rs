@@ -41,7 +41,7 @@ fn pod_uid(job: &Job, rank: Rank, attempt: Attempt) -> String {
     format!("{}-{rank}-{attempt}", job.uid)
 }
 
-fn owner_references(job: &Job) -> Value {
+pub(crate) fn owner_references(job: &Job) -> Value {
     let (api_version, key) = (muster_kinds::api_version_of(&job.key.kind), &job.key);
     json!([muster_controllers::owner_reference(
         api_version,
@@ -63,11 +63,15 @@ pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Opti
     let job = state.job(id.job).filter(|job| has_pods(job))?;
     let pod = pod_object(state, id).or_else(|| {
         let gang = state.gang(id.job).filter(|gang| gang.phase == GangPhase::Waiting)?;
-        let (message, wait) = match waits.get(id.job) {
+        let pending = waits.get(id.job);
+        let priority = pending.as_ref().map_or(0, |pending| pending.priority);
+        let (message, wait) = match pending {
             Some(pending) => (pending_message(state, job, &pending), pending.cause),
             None => (Wait::NotTriedYet.to_string(), Wait::NotTriedYet),
         };
-        pending_pod(job, id, gang.attempt, &wait, &message)
+        let mut pod = pending_pod(job, id, gang.attempt, &wait, &message)?;
+        pod["spec"]["priority"] = priority.into();
+        Some(pod)
     });
     let gang = state.tables().gangs.version(&id.job);
     Some(with_version(pod?, state.tables().replicas.version(&id).max(gang)))
@@ -277,6 +281,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     };
     let stopping = matches!(gang.phase, GangPhase::Stopping { .. });
     let mut spec = spec(role, &job.gang);
+    spec["priority"] = gang.admission.as_ref().map_or(0, |admission| admission.priority).into();
     spec["nodeName"] = node.map(|node| node.name.as_str()).into();
     let is_running = matches!(replica.phase, ReplicaPhase::Running { .. });
     let is_ready = is_ready(role, replica) == Some(true);

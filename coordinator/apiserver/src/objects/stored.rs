@@ -8,6 +8,7 @@ use muster_state::{OwnedIndex, State, limit_of};
 use serde_json::{Value, json};
 
 use super::version::{set_version, with_version};
+use crate::queues::Overview;
 
 /// Returns the key of an object in the state.
 pub fn object_key(resource: Resource, namespace: &str, name: &str) -> ObjectKey {
@@ -123,8 +124,12 @@ pub fn objects_of(
             ((String::new(), name.to_owned()), implied_namespace(resource, name, cluster))
         }));
     }
+    let overview = Overview::has_status(resource).then(|| Overview::of(state));
     for (key, _) in stored {
-        if let Some(object) = stored_object(state, resource, key) {
+        if let Some(mut object) = stored_object(state, resource, key) {
+            if let Some(overview) = &overview {
+                overview.add_status(key, &mut object);
+            }
             objects_by_name.insert((key.namespace.clone(), key.name.clone()), object);
         }
     }

@@ -19,6 +19,7 @@ use super::history::{History, Key};
 use super::render::{self, PodInputs, RenderedObject};
 use crate::objects::implied_namespace;
 use crate::pending::PendingReasons;
+use crate::queues::{Overview, is_config};
 use muster_driver::{Driver, DriverError};
 
 /// The cache of rendered objects that serves gets, lists and watches.
@@ -34,6 +35,8 @@ pub struct Feed {
     reader_waiting: Notify,
     /// The inputs with which each job's pods were last rendered. See [`render::pod_inputs`].
     pod_inputs: Arc<Mutex<BTreeMap<JobId, PodInputs>>>,
+    /// The usage of the queues in the state that was last rendered.
+    queues: Arc<Mutex<Overview>>,
     /// Incremented after each update of the history, to wake up readers.
     updates: watch::Sender<u64>,
 }
@@ -43,6 +46,7 @@ pub struct Feed {
 enum Origin {
     Job(JobId),
     Pod(ReplicaId),
+    Workload(JobId),
     /// The event that explains why a job is waiting.
     Wait(JobId),
     Node(NodeId),
@@ -91,6 +95,7 @@ impl Feed {
             history: Mutex::new(None),
             reader_waiting: Notify::new(),
             pod_inputs: Arc::default(),
+            queues: Arc::default(),
             updates,
         }
     }
@@ -168,12 +173,16 @@ impl Feed {
         updated_jobs: BTreeSet<JobId>,
     ) -> Result<RenderBatch, DriverError> {
         let (waits, pod_inputs) = (Arc::clone(&self.waits), Arc::clone(&self.pod_inputs));
+        let queues = Arc::clone(&self.queues);
         let is_inline = updated_jobs.is_empty()
             && older.as_ref().is_some_and(|older| is_small_change(older, &state));
         let render = move || {
             let mut changed = ChangedRecords::between(older.as_deref(), &state);
             changed.jobs.extend(updated_jobs);
-            let (rendered, namespaces) = render(&state, &waits, changed, &mut pod_inputs.lock());
+            let mut queues = queues.lock();
+            changed.update_queues(&state, &mut queues);
+            let (rendered, namespaces) =
+                render(&state, &waits, &queues, changed, &mut pod_inputs.lock());
             RenderBatch { state, rendered, namespaces }
         };
         if is_inline {
@@ -302,6 +311,7 @@ fn is_small_change(older: &State, state: &State) -> bool {
     let (old, new) = (older.tables(), state.tables());
     new.objects.changed_since(&old.objects).take(MAX_INLINE_OBJECTS + 1).count()
         <= MAX_INLINE_OBJECTS
+        && !new.objects.changed_since(&old.objects).any(is_config)
         && new.jobs.changed_since(&old.jobs).next().is_none()
         && new.statuses.changed_since(&old.statuses).next().is_none()
         && new.gangs.changed_since(&old.gangs).next().is_none()
@@ -371,12 +381,24 @@ impl ChangedRecords {
                 .collect(),
         }
     }
+
+    /// Brings the usage of the queues up to date, and adds the queues whose status has changed.
+    fn update_queues(&mut self, state: &State, queues: &mut Overview) {
+        if self.is_initial {
+            *queues = Overview::of(state);
+            return;
+        }
+        let jobs = self.jobs.iter().copied().chain(self.replicas.iter().map(|id| id.job));
+        let changed = queues.update(state, &self.objects, jobs.collect::<BTreeSet<_>>());
+        self.objects.extend(changed);
+    }
 }
 
 /// Renders the changed records. Also returns the namespaces that they are in.
 fn render(
     state: &State,
     waits: &PendingReasons,
+    queues: &Overview,
     changed: ChangedRecords,
     pod_inputs: &mut BTreeMap<JobId, PodInputs>,
 ) -> (Vec<(Origin, Option<RenderedObject>)>, BTreeSet<String>) {
@@ -410,6 +432,7 @@ fn render(
             pod_inputs.remove(&id);
         }
         rendered.push((Origin::Job(id), object));
+        rendered.push((Origin::Workload(id), render::workload(state, waits, id)));
         rendered.push((Origin::Wait(id), render::waiting(state, waits, id)));
     }
     let pods = replicas.into_iter().map(|id| (Origin::Pod(id), render::pod(state, waits, id)));
@@ -419,7 +442,10 @@ fn render(
     let events = events.into_iter().map(|id| (Origin::Event(id), render::event(state, id)));
     rendered.extend(events);
     for key in objects {
-        let object = render::object(state, &key).or_else(|| render::shipped(&key));
+        let mut object = render::object(state, &key).or_else(|| render::shipped(&key));
+        if let Some(rendered) = &mut object {
+            queues.add_status(&key, &mut rendered.object);
+        }
         if object.is_some() && !key.namespace.is_empty() {
             namespaces.insert(key.namespace.clone());
         }

@@ -1,6 +1,7 @@
 //! Renders each kind of state record as an object with its history key.
 
 use muster_kinds::Resource;
+use muster_kinds::queues::API_VERSION as KUEUE_VERSION;
 use muster_model::{EventId, JobId, NodeId, ObjectKey, Rank, ReplicaId};
 use muster_state::{Job, State};
 use serde_json::Value;
@@ -11,6 +12,7 @@ use crate::objects::{
     stored_object, waiting_event,
 };
 use crate::pending::{PendingReasons, pending_message};
+use crate::queues::workload_object;
 
 /// A rendered object and its key in the history.
 pub(super) struct RenderedObject {
@@ -91,10 +93,18 @@ pub(super) fn node(state: &State, id: NodeId) -> Option<RenderedObject> {
     })
 }
 
-/// Keys an event object by its own namespace and name.
+pub(super) fn workload(state: &State, waits: &PendingReasons, id: JobId) -> Option<RenderedObject> {
+    keyed(Resource::of_kind(KUEUE_VERSION, "Workload")?, workload_object(state, waits, id)?)
+}
+
 fn keyed_event(object: Value) -> Option<RenderedObject> {
+    keyed(core("Event"), object)
+}
+
+/// Keys an object by its own namespace and name.
+fn keyed(resource: Resource, object: Value) -> Option<RenderedObject> {
     let text = |field: &str| object["metadata"][field].as_str().map(str::to_owned);
-    let key = (core("Event"), text("namespace")?, text("name")?);
+    let key = (resource, text("namespace")?, text("name")?);
     Some(RenderedObject { key, object, replica: None })
 }
 

@@ -72,7 +72,7 @@ fn refusal_status(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStat
             let message = format!("{name:?} is larger than {limit} bytes");
             about(StatusReason::RequestEntityTooLarge, message)
         }
-        Refusal::Forbidden(detail) => {
+        Refusal::Forbidden(detail) | Refusal::OverLimit(detail) => {
             let message = format!("{} {name:?} is forbidden: {detail}", info.qualified());
             about(StatusReason::Forbidden, message)
         }

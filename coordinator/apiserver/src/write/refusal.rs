@@ -60,6 +60,9 @@ pub enum Refusal {
     },
     #[error("it is larger than {limit} bytes")]
     TooLarge { limit: usize },
+    /// The user has too many waiting jobs.
+    #[error("{0}")]
+    OverLimit(String),
     /// The operation is not allowed on this object.
     #[error("{0}")]
     Forbidden(String),

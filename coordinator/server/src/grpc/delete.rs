@@ -42,6 +42,10 @@ pub(super) async fn delete(
         let message = "nodes are not deleted; use `muster nodes remove` for a machine that is permanently gone";
         return Err(with_code(Code::FailedPrecondition, ErrorCode::IMMUTABLE_FIELD, message));
     }
+    if resource.source() == Source::Workloads {
+        let message = "a Workload only shows a job; delete the job instead";
+        return Err(with_code(Code::FailedPrecondition, ErrorCode::IMMUTABLE_FIELD, message));
+    }
     let info = resource.info();
     let deletion = Deletion {
         resource,

@@ -1,10 +1,11 @@
 //! Gets and lists objects by type and name, as `muster get` does.
 
 use muster_apimachinery::LabelSelector;
+use muster_apiserver::queues::{Overview, workload_object};
 use muster_apiserver::{
     AccessRequest, Caller, LeaderView, has_pods, job_event, job_object, job_ref, job_summary,
-    node_object, node_ref, object_at, object_event, objects_of, pod_name, replica_pod, status_of,
-    waiting_event, with_code,
+    node_object, node_ref, object_at, object_event, object_key, objects_of, pod_name, replica_pod,
+    status_of, waiting_event, with_code,
 };
 use muster_driver::DriverError;
 use muster_kinds::{Resource, Source};
@@ -182,6 +183,15 @@ impl ApiContext {
         let find = move |state: &State| match (object_type, source) {
             (_, Source::Pods) => context.pod(state, &namespace, &name),
             (_, Source::Nodes) => context.node(state, state.node_id(&name)?),
+            (_, Source::Workloads) => {
+                let jobs = state.tables().jobs.iter();
+                let jobs = jobs.filter(|(_, job)| {
+                    job.key.namespace == namespace && name.contains(job.key.name.as_str())
+                });
+                jobs.filter_map(|(id, _)| workload_object(state, &context.pending_reasons, *id))
+                    .find(|workload| workload["metadata"]["name"] == name)
+                    .map(|workload| to_wire(&workload))
+            }
             (_, Source::Events) => {
                 let events = context.events(state, |job| job.key.namespace == namespace);
                 events
@@ -189,9 +199,13 @@ impl ApiContext {
                     .find(|event| event.r#ref.as_ref().is_some_and(|r| r.name == name))
             }
             (ObjectType::One(resource), _) => {
-                let cluster = &context.cluster;
-                object_at(state, cluster, resource, namespace.as_str(), &name)
-                    .map(|object| to_wire(&object))
+                let namespace = namespace.as_str();
+                let mut object = object_at(state, &context.cluster, resource, namespace, &name)?;
+                if Overview::has_status(resource) {
+                    let key = object_key(resource, namespace, &name);
+                    Overview::of(state).add_status(&key, &mut object);
+                }
+                Some(to_wire(&object))
             }
             (ObjectType::AnyJob, _) => None,
         };
@@ -239,6 +253,10 @@ impl ApiContext {
                 of_kind.filter_map(|(id, _)| self.job(state, *id)).collect()
             }
             Source::Pods => jobs.flat_map(|(id, job)| self.pods(state, *id, job)).collect(),
+            Source::Workloads => jobs
+                .filter_map(|(id, _)| workload_object(state, &self.pending_reasons, *id))
+                .map(|workload| to_wire(&workload))
+                .collect(),
             Source::Nodes => {
                 let nodes = state.tables().nodes.iter();
                 nodes.filter_map(|(id, _)| self.node(state, *id)).collect()

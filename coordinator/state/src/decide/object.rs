@@ -23,6 +23,11 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         (None, Some(_)) => return Err(Reason::ObjectNotFound { object: key.clone() }),
         (None, None) => {
             draft.check_namespace_active(&key.namespace)?;
+            if key.resource.ends_with(".kueue.x-k8s.io")
+                || key.resource.starts_with("schedulerconfigs.")
+            {
+                draft.require(Feature::Scheduling)?;
+            }
             Object {
                 uid: put.uid.clone(),
                 created: draft.now,

@@ -1,5 +1,7 @@
 //! The summary of a queue that `muster queue` and the web page show.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use muster_model::ResourceName;
 use serde::Serialize;
 use serde_json::Value;
@@ -40,6 +42,22 @@ pub struct ResourceRow {
 }
 
 impl QueueRow {
+    /// Summarizes queues, each with the namespaces of the LocalQueues that name it.
+    #[must_use]
+    pub fn all(queues: &[Value], local_queues: &[Value]) -> Vec<Self> {
+        let mut namespaces: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for local in local_queues {
+            let queue = local["spec"]["clusterQueue"].as_str().unwrap_or_default();
+            namespaces.entry(queue).or_default().extend(local["metadata"]["namespace"].as_str());
+        }
+        let row = |queue: &Value| {
+            let row = Self::of(queue);
+            let names = namespaces.get(row.name.as_str()).into_iter().flatten();
+            Self { namespaces: names.map(|name| (*name).to_owned()).collect(), ..row }
+        };
+        queues.iter().map(row).collect()
+    }
+
     /// Summarizes a ClusterQueue or a LocalQueue with its status. `namespaces` is left empty.
     #[must_use]
     pub fn of(queue: &Value) -> Self {

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::Version;
 use crate::resource::{Definition, Source};
+use crate::schema::{Field, Type, used};
 
 pub(crate) struct Workload;
 
@@ -23,6 +24,10 @@ impl Definition for Workload {
 
     fn source(&self) -> Source {
         Source::Workloads
+    }
+
+    fn fields(&self) -> &'static [Field] {
+        const { &[used("spec", Type::Any), used("status", Type::Any)] }
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -1,0 +1,201 @@
+//! What the queues hold and who waits in them. None of this is stored: it is computed from the jobs.
+
+mod status;
+mod workload;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_kinds::Resource;
+use muster_kinds::queues::{
+    CLUSTER_QUEUES, COHORTS, CONFIG_RESOURCES, LOCAL_QUEUES, QueueRow, update_config,
+};
+use muster_model::queues::{FlavorName, QueueName, SchedulerConfig};
+use muster_model::{JobId, ObjectKey, ResourceName};
+use muster_scheduler::quotas::{Claim, Quotas};
+use muster_state::State;
+use serde_json::Value;
+
+use crate::objects::stored_object;
+
+pub use workload::workload_object;
+
+/// The resources whose status depends on jobs.
+const RESOURCES_WITH_STATUS: [&str; 3] = [CLUSTER_QUEUES, LOCAL_QUEUES, COHORTS];
+
+/// The usage and the number of jobs of every queue.
+#[derive(Debug, Default)]
+pub struct Overview {
+    quotas: Quotas,
+    jobs: BTreeMap<JobId, CountedJob>,
+    tallies: BTreeMap<ObjectKey, Tally>,
+}
+
+/// What a job adds to its queues.
+#[derive(Debug, PartialEq)]
+struct CountedJob {
+    /// Its ClusterQueue and its LocalQueue.
+    queues: Vec<ObjectKey>,
+    /// What it holds, or `None` if it waits.
+    claim: Option<Claim>,
+}
+
+#[derive(Debug, Default)]
+struct Tally {
+    waiting: u64,
+    running: u64,
+    /// In thousandths of each resource's base unit.
+    usage: BTreeMap<(FlavorName, ResourceName), u128>,
+}
+
+impl Overview {
+    /// Counts all jobs.
+    #[must_use]
+    pub fn of(state: &State) -> Self {
+        let mut config = SchedulerConfig::default();
+        for (key, object) in CONFIG_RESOURCES.iter().flat_map(|resource| state.objects_of(resource))
+        {
+            update_config(&mut config, key, Some(&object.json));
+        }
+        Self::with_config(state, config)
+    }
+
+    fn with_config(state: &State, config: SchedulerConfig) -> Self {
+        let mut overview = Self { quotas: Quotas::new(config), ..Self::default() };
+        overview.recount(state, state.tables().gangs.iter().map(|(id, _)| *id));
+        overview
+    }
+
+    /// Whether the objects of a resource get their status from an overview.
+    #[must_use]
+    pub fn has_status(resource: Resource) -> bool {
+        RESOURCES_WITH_STATUS.contains(&resource.info().qualified().as_str())
+    }
+
+    /// Follows the changes of these objects and jobs, and returns the objects whose status may differ.
+    pub(crate) fn update(
+        &mut self,
+        state: &State,
+        objects: &BTreeSet<ObjectKey>,
+        jobs: impl IntoIterator<Item = JobId>,
+    ) -> BTreeSet<ObjectKey> {
+        if objects.iter().any(is_config) {
+            let mut config = self.quotas.config().clone();
+            if apply_objects(&mut config, state, objects) {
+                *self = Self::with_config(state, config);
+                let all =
+                    RESOURCES_WITH_STATUS.iter().flat_map(|resource| state.objects_of(resource));
+                return all.map(|(key, _)| key.clone()).collect();
+            }
+        }
+        let mut changed = self.recount(state, jobs);
+        if !changed.is_empty() {
+            changed.extend(state.objects_of(COHORTS).map(|(key, _)| key.clone()));
+        }
+        changed
+    }
+
+    fn recount(
+        &mut self,
+        state: &State,
+        jobs: impl IntoIterator<Item = JobId>,
+    ) -> BTreeSet<ObjectKey> {
+        let mut changed = BTreeSet::new();
+        if !self.quotas.config().has_queues() {
+            return changed;
+        }
+        for id in jobs {
+            let new = self.counted_job(state, id);
+            if self.jobs.get(&id) == new.as_ref() {
+                continue;
+            }
+            if let Some(old) = self.jobs.remove(&id) {
+                self.count(&old, false);
+                changed.extend(old.queues);
+            }
+            if let Some(new) = new {
+                self.count(&new, true);
+                changed.extend(new.queues.iter().cloned());
+                self.jobs.insert(id, new);
+            }
+        }
+        changed
+    }
+
+    fn counted_job(&self, state: &State, id: JobId) -> Option<CountedJob> {
+        let job = state.job_view(id)?;
+        let node = job.placed.last().and_then(|replica| state.node(replica.slot.node));
+        let claim = self.quotas.held(&job, node.map(|node| node.all_labels()).as_ref());
+        let queue = claim.terms.queue.map(|queue| self.quotas.queue_name(queue));
+        let local = self.quotas.config().local_queue(&job.policy, &job.namespace).ok().flatten();
+        let local = local.filter(|(_, local)| queue.is_none_or(|queue| *queue == local.queue));
+        let local = local.map(|(name, _)| ObjectKey {
+            resource: LOCAL_QUEUES.to_owned(),
+            namespace: job.namespace.to_string(),
+            name: name.clone(),
+        });
+        let queues: Vec<_> = queue.map(cluster_queue_key).into_iter().chain(local).collect();
+        let is_running = !job.placed.is_empty();
+        (!queues.is_empty() && (is_running || state.is_pending(id)))
+            .then(|| CountedJob { queues, claim: is_running.then_some(claim) })
+    }
+
+    /// Adds a job to its queues, or subtracts it.
+    fn count(&mut self, job: &CountedJob, is_added: bool) {
+        for key in &job.queues {
+            let tally = self.tallies.entry(key.clone()).or_default();
+            let jobs = if job.claim.is_some() { &mut tally.running } else { &mut tally.waiting };
+            *jobs = if is_added { *jobs + 1 } else { *jobs - 1 };
+            for pool in job.claim.iter().flat_map(|claim| self.quotas.amounts(claim)) {
+                let usage =
+                    tally.usage.entry((pool.flavor.clone(), pool.resource.clone())).or_default();
+                *usage = if is_added { *usage + pool.amount } else { *usage - pool.amount };
+            }
+        }
+        match &job.claim {
+            Some(claim) if is_added => self.quotas.charge(claim),
+            Some(claim) => self.quotas.release(claim),
+            None => {}
+        }
+    }
+
+    /// Summarizes every ClusterQueue of the state for which the overview was made.
+    #[must_use]
+    pub fn rows(&self, state: &State) -> Vec<QueueRow> {
+        let objects = |resource: &str| -> Vec<Value> {
+            let render = |key: &ObjectKey| {
+                let mut object = stored_object(state, Resource::stored_as(resource)?, key)?;
+                self.add_status(key, &mut object);
+                Some(object)
+            };
+            state.objects_of(resource).filter_map(|(key, _)| render(key)).collect()
+        };
+        QueueRow::all(&objects(CLUSTER_QUEUES), &objects(LOCAL_QUEUES))
+    }
+}
+
+fn cluster_queue_key(name: &QueueName) -> ObjectKey {
+    ObjectKey {
+        resource: CLUSTER_QUEUES.to_owned(),
+        namespace: String::new(),
+        name: name.0.clone(),
+    }
+}
+
+/// Whether an object is part of the scheduler's configuration.
+pub(crate) fn is_config(key: &ObjectKey) -> bool {
+    CONFIG_RESOURCES.contains(&key.resource.as_str())
+}
+
+/// Applies the current versions of these objects, and returns whether the configuration has changed.
+pub(crate) fn apply_objects<'k>(
+    config: &mut SchedulerConfig,
+    state: &State,
+    keys: impl IntoIterator<Item = &'k ObjectKey>,
+) -> bool {
+    let mut has_changed = false;
+    for key in keys {
+        let object = state.tables().objects.get(key);
+        has_changed |= update_config(config, key, object.map(|object| object.json.as_str()));
+    }
+    has_changed
+}
