@@ -15,6 +15,7 @@ mod argument_order;
 mod checkpoints;
 mod nodes;
 mod pipeline;
+mod queue;
 mod registries;
 mod run;
 mod teams;
@@ -29,6 +30,7 @@ pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCo
 pub(crate) use pipeline::{
     Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,
 };
+pub(crate) use queue::{CreateQueue, Queue, QueueCommand};
 pub(crate) use registries::Registries;
 pub(crate) use run::{Export, Program, Run};
 pub(crate) use teams::{Account, AccountCommand, Team, TeamCommand, TeamMembers, user};
@@ -57,6 +59,9 @@ impl Cli {
         let is_explicit = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
         if let Command::Usage(usage) = &mut cli.command {
             usage.all_namespaces |= !is_explicit("namespace");
+        }
+        if let Command::Queue(queue) = &mut cli.command {
+            queue.has_namespace = is_explicit("namespace");
         }
         // These commands need both a server and a data directory.
         let needs_both = matches!(
@@ -126,6 +131,8 @@ pub(crate) enum Command {
     Logs(Logs),
     /// Show the current CPU, memory and GPU usage of nodes and jobs.
     Top(Top),
+    /// List, create or delete the queues of teams.
+    Queue(Queue),
     /// Show the GPU hours of users, teams and queues.
     Usage(Usage),
     /// Open the web page in your browser.

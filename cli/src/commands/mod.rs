@@ -34,6 +34,7 @@ mod nodes;
 mod objects;
 mod pipeline;
 mod printed;
+mod queue;
 mod reopen;
 mod rsh;
 mod run;
@@ -97,6 +98,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Cp(args) => client(cp::run(&global, &args)),
         Command::Logs(args) => client(logs::run(&global, &args)),
         Command::Top(args) => client(top::run(&global, &args)),
+        Command::Queue(args) => queue::run(&global, &args),
         Command::Usage(args) => client(usage::run(&global, &args)),
         Command::Web(args) => client(web::run(&global, &args)),
         Command::Delete(args) => client(delete::run(&global, &args)),
