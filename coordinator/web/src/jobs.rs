@@ -3,13 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use muster_apiserver::{Reader, job_summary, wait_text};
+use muster_apiserver::queues::Overview;
+use muster_apiserver::{Reader, job_summary, objects_of, wait_text};
+use muster_kinds::queues::QueueRow;
 use muster_model::{GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, Timestamp, Uid};
 use muster_state::{TimerKey, TimerKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::subject::{Subject, is_allowed};
+use super::subject::{Subject, is_allowed, resource};
 use super::view::{View, milli_gpus, truncate_text};
 use super::{nodes, usage};
 
@@ -147,6 +149,7 @@ pub(super) fn queue(view: View<'_>) -> Value {
         "allWaiting": lists.all_waiting,
         "waiting": view.rows(&lists.waiting, |id| row(view, *id)),
         "quotas": quotas(view),
+        "queues": queues(view),
         "shares": usage::shares(view),
     })
 }
@@ -170,6 +173,25 @@ pub(super) fn all(view: View<'_>) -> Value {
         _ => running.into_iter().chain(waiting).chain(suspended).chain(ended).collect(),
     };
     json!({"jobs": view.rows(&ids, |id| row(view, *id))})
+}
+
+/// Returns the ClusterQueues, or else the parts of them that belong to the LocalQueues that the user may list.
+fn queues(view: View<'_>) -> Vec<QueueRow> {
+    let View { state, caller, .. } = view;
+    if is_allowed(caller, "list", "ClusterQueue", None) {
+        let mut rows = Overview::of(state).rows(state);
+        rows.iter_mut().for_each(|row| row.namespaces.retain(|name| caller.views(name)));
+        return rows;
+    }
+    let local_queues =
+        resource("LocalQueue").into_iter().flat_map(|kind| objects_of(state, "", kind, None));
+    let rows = local_queues.filter_map(|queue| {
+        let namespace = Namespace::new(queue["metadata"]["namespace"].as_str()?).ok()?;
+        let namespaces = vec![namespace.to_string()];
+        is_allowed(caller, "list", "LocalQueue", Some(&namespace))
+            .then(|| QueueRow { namespaces, ..QueueRow::of(&queue) })
+    });
+    rows.collect()
 }
 
 fn quotas(view: View<'_>) -> Vec<Value> {

@@ -85,7 +85,7 @@ function waitingList(rows, totals, buttons) {
   const needs = (job) => (job.gpus ? count(job.gpus, 'GPU') : count(job.ranks, 'rank'));
   const terms = (job) => [
     job.namespace,
-    job.user,
+    job.user && `by ${job.user}`,
     job.queue && `queue ${job.queue}`,
     job.priority && `priority ${job.priority}`,
     needs(job),
@@ -161,22 +161,51 @@ const QUOTA_COLUMNS = [
   { title: 'Used', cell: (quota) => `${quota.used} of ${quota.limit}` },
 ];
 
+/** The use of a queue's GPUs, or of all its resources if it has no GPUs. */
+function queueUse({ resources }) {
+  const gpus = resources.filter(({ resource }) => resource.endsWith('/gpu'));
+  const line = ({ flavor, resource, used, nominal, borrowed }) => {
+    const amount = (value) => (resource === 'memory' ? `${rounded(value / 2 ** 30)} GiB` : value);
+    const of = nominal === null ? '' : ` of ${amount(nominal)}`;
+    const kind = [gpus.length ? 'GPUs' : resource, flavor !== 'default' && `(${flavor})`];
+    const text = `${amount(used)}${of} ${kind.filter(Boolean).join(' ')}`;
+    const all = borrowed ? `${text}, ${amount(borrowed)} borrowed` : text;
+    return nominal === null ? html`<div>${all}</div>` : meter(used, nominal, all);
+  };
+  return (gpus.length ? gpus : resources).map(line);
+}
+
+const queueName = ({ name, namespaces, problem }) =>
+  html`${name}<small class="detail">${namespaces.join(', ')}</small
+    ><small class="detail phase Failed">${sentence(problem)}</small>`;
+
+const QUEUE_COLUMNS = [
+  { title: 'Queue', cell: queueName },
+  { title: 'Cohort', cell: (one) => one.cohort ?? '–', look: 'short wide' },
+  { title: 'Share', cell: (one) => (one.cohort ? rounded(one.share) : '–'), look: 'number wide' },
+  { title: 'Running', cell: (one) => one.running, look: 'number wide' },
+  { title: 'Waiting', cell: (one) => one.waiting, look: 'number amount' },
+  { title: 'In use', cell: queueUse, look: 'long' },
+];
+
 const SHARE_COLUMNS = [
   { title: 'User', cell: (one) => one.user },
   { title: 'GPUs now', cell: (one) => one.gpus || '–', look: 'number amount' },
   { title: 'Share of recent usage', cell: (one) => meter(one.percent, 100), look: 'long' },
 ];
 
-export function queue({ totals, allWaiting, waiting, quotas, shares }) {
+export function queue({ totals, allWaiting, waiting, quotas, queues, shares }) {
   const hidden = allWaiting - waiting.total;
   const answer = allWaiting ? count(allWaiting, 'job waits', 'jobs wait') : 'Nobody waits';
+  const order = `${queues.length ? 'In each queue, higher' : 'Higher'} priorities go first,`;
   return [
     heading(
       hidden ? `${answer}, ${hidden} of other teams` : answer,
-      `${freeGpus(totals)} Higher priorities go first, then the users who have used the least lately.`,
+      `${freeGpus(totals)} ${order} then the users who have used the least lately.`,
     ),
     waitingList(waiting.rows, totals, jobButtons),
     pager(waiting),
+    section('Queues', queues.length, () => table(QUEUE_COLUMNS, queues)),
     section('Users', shares.length, () => table(SHARE_COLUMNS, shares)),
     section('Quotas', quotas.length, () => table(QUOTA_COLUMNS, quotas)),
   ];

@@ -44,7 +44,7 @@ function chart({ unit, periods, sums, groups }, range) {
       series: all.map((one, index) => ({ ...one, colour: colour(index) })),
       format: amount,
     },
-    document.querySelector('main').clientWidth,
+    Math.max(280, document.querySelector('main').clientWidth),
   );
 }
 
