@@ -40,6 +40,7 @@ mod shared_images;
 mod slots;
 mod standby;
 mod submitting;
+mod teams;
 mod telemetry;
 mod torchft;
 mod training;

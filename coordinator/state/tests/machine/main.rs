@@ -1,5 +1,6 @@
 //! Tests of the state machine: scenarios, and random histories with shrinking.
 
+mod accounts;
 mod checkpoints;
 mod contents;
 mod cut_off;

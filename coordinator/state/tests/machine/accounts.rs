@@ -1,0 +1,125 @@
+//! The accounts that jobs run as, and the requirement of isolation.
+
+use muster_model::{
+    GangPhase, ISOLATION_LABEL, Identity, JobAccount, JobId, NAMESPACE_IDS, Namespace, ObjectKey,
+    Rank, Reason, ReplicaId, RunAs, Uid, UserName,
+};
+use muster_state::{Accepted, Apply, Body, DeleteObject, Order, PutObject};
+use serde_json::{Value, json};
+
+use crate::world::{Shape, World};
+
+const MAPPINGS: &str = "unixaccounts.muster.dev";
+const POLICIES: &str = "isolationpolicies.muster.dev";
+
+fn key(resource: &str, name: &str) -> ObjectKey {
+    ObjectKey { resource: resource.into(), namespace: String::new(), name: name.into() }
+}
+
+fn put(world: &mut World, key: ObjectKey, manifest: &Value) -> Result<Accepted, Reason> {
+    let put = PutObject {
+        based_on: world.state.tables().objects.version(&key),
+        uid: Uid(format!("uid of {key}")),
+        key,
+        json: manifest.to_string(),
+        held: false,
+        quota: None,
+        owner: None,
+    };
+    world.command(Body::PutObject(put)).into_result()
+}
+
+fn remove(world: &mut World, key: ObjectKey) {
+    let delete = DeleteObject { key, uid: None, unchanged_since: None, released: false };
+    world.command(Body::DeleteObject(delete)).into_result().unwrap();
+}
+
+fn map_ada(world: &mut World) -> Result<Accepted, Reason> {
+    put(world, key(MAPPINGS, "ada"), &json!({"spec": {"account": "ada1", "uid": 1001}}))
+}
+
+/// Submits and places a job of the user ada.
+fn submit(world: &mut World, namespace: &str, name: &str) -> JobId {
+    let Body::Apply(mut all) = world.create(name, &Shape::ddp(1)) else { unreachable!() };
+    let Apply::Create(job) = &mut all[0] else { unreachable!() };
+    job.key.namespace = Namespace::new(namespace).unwrap();
+    job.owner = Some(UserName("ada".into()));
+    let Ok(Accepted::Applied(ids)) = world.command(Body::Apply(all)).into_result() else {
+        panic!("the job is accepted");
+    };
+    world.plan();
+    ids[0]
+}
+
+fn account(world: &World, job: JobId) -> Option<JobAccount> {
+    let (_, order) = world.state.order(ReplicaId { job, rank: Rank(0) }).expect("it is placed");
+    let Order::Prepare(launch) = order.order else { panic!("{order:?}") };
+    launch.account
+}
+
+#[test]
+fn no_two_namespaces_ever_have_the_same_id() {
+    let mut world = World::with_scheduler(&[64], "0.3.0");
+    let id = |world: &mut World, namespace, name| {
+        let job = submit(world, namespace, name);
+        account(world, job).unwrap().namespace_id - NAMESPACE_IDS.start
+    };
+    assert_eq!([id(&mut world, "a", "j1"), id(&mut world, "b", "j2")], [0, 1]);
+    assert_eq!(id(&mut world, "a", "j3"), 0);
+
+    put(&mut world, key("namespaces", "b"), &json!({})).unwrap();
+    remove(&mut world, key("namespaces", "b"));
+    assert_eq!(id(&mut world, "b", "j4"), 2);
+}
+
+#[test]
+fn a_job_never_changes_to_another_kind_of_account() {
+    let mut world = World::with_scheduler(&[64], "0.3.0");
+    let earlier = submit(&mut world, "a", "earlier");
+    map_ada(&mut world).unwrap();
+    let later = submit(&mut world, "a", "later");
+    let user = UserName("ada".into());
+    let mapped = Identity::User { user: user.clone(), account: "ada1".into(), uid: 1001 };
+    assert_eq!(account(&world, earlier).unwrap().identity, Identity::Namespace);
+    assert_eq!(account(&world, later).unwrap().identity, mapped);
+
+    remove(&mut world, key(MAPPINGS, "ada"));
+    assert_eq!(account(&world, later).unwrap().identity, Identity::Unmapped { user });
+}
+
+#[test]
+fn only_the_namespace_with_the_annotation_may_use_other_accounts() {
+    let mut world = World::with_scheduler(&[64], "0.3.0");
+    for (namespace, value, expected) in [
+        ("a", "root", RunAs::Root),
+        ("b", "manifest-user", RunAs::ManifestUser),
+        ("c", "rooot", RunAs::OwnAccount),
+    ] {
+        let manifest = json!({"metadata": {"annotations": {"muster.dev/run-as": value}}});
+        put(&mut world, key("namespaces", namespace), &manifest).unwrap();
+        let job = submit(&mut world, namespace, namespace);
+        assert_eq!(account(&world, job).unwrap().run_as, expected, "{value}");
+    }
+}
+
+#[test]
+fn a_job_that_needs_isolation_waits_for_a_node_that_has_it() {
+    let mut world = World::with_scheduler(&[64], "0.3.0");
+    put(&mut world, key(POLICIES, "cluster"), &json!({"spec": {"namespaces": ["a"]}})).unwrap();
+    let (strict, other) = (submit(&mut world, "a", "strict"), submit(&mut world, "b", "other"));
+    assert_eq!(world.gang_phase(strict), GangPhase::Waiting);
+    assert!(!account(&world, other).unwrap().requires_isolation);
+
+    let node = *world.state.tables().nodes.iter().next().unwrap().0;
+    world.label(node, &[&format!("{ISOLATION_LABEL}=true")]).unwrap();
+    world.plan();
+    assert!(account(&world, strict).unwrap().requires_isolation);
+}
+
+#[test]
+fn accounts_wait_for_the_end_of_an_upgrade() {
+    let mut world = World::with_scheduler(&[64], "0.2.0");
+    assert!(matches!(map_ada(&mut world), Err(Reason::MembersTooOld { .. })));
+    let job = submit(&mut world, "a", "job");
+    assert_eq!(account(&world, job), None);
+}

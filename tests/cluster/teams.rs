@@ -1,0 +1,224 @@
+//! Teams, the limits that belong to admins, the mapping of accounts, and the audit log.
+
+mod audit;
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use muster_tests::{Instance, Job, Outcome, until};
+use serde_json::{Value, json};
+
+use crate::kubernetes::Clients;
+
+/// Starts a cluster with four GPUs, and users whose tokens grant nothing.
+fn cluster(users: &[&str]) -> Instance {
+    let instance = Instance::up_with(&["--capacity", "nvidia.com/gpu=4"]);
+    for user in users {
+        let token = instance.muster(&["token", "create", "--user", user]).ok().stdout;
+        let path = instance.data().join(user);
+        std::fs::write(&path, token).expect("the file system is writable");
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))
+            .expect("the permissions can be set");
+    }
+    instance
+}
+
+/// Runs a command as a user, in the namespace `vision`.
+fn as_user(instance: &Instance, user: &str, arguments: &[&str]) -> Outcome {
+    let mut command = instance.command(arguments);
+    command.env("MUSTER_TOKEN_FILE", instance.data().join(user)).env("MUSTER_NAMESPACE", "vision");
+    Outcome::of(command.output().expect("muster runs"))
+}
+
+/// Waits until a role has been granted, which takes effect just after its commit.
+fn wait_for_role(instance: &Instance, user: &str, role: &str) {
+    until("the role takes effect", || {
+        as_user(instance, user, &["whoami"]).stdout.contains(role).then_some(())
+    });
+}
+
+fn write(instance: &Instance, manifest: &Value) -> String {
+    let path = instance.data().join("manifest.json");
+    std::fs::write(&path, manifest.to_string()).expect("the file system is writable");
+    path.to_string_lossy().into_owned()
+}
+
+fn submit(instance: &Instance, user: &str, name: &str, gpus: u32) {
+    let job = Job::shell(name, 0, "exec sleep 3000").each_template(|template| {
+        template["spec"]["containers"][0]["resources"] =
+            json!({"limits": {"nvidia.com/gpu": gpus}});
+    });
+    let file = job.write(instance.data());
+    as_user(instance, user, &["apply", "-f", &file.to_string_lossy()]).ok();
+}
+
+fn wait_for_explanation(instance: &Instance, name: &str, text: &str) {
+    until(&format!("the explanation of {name} has {text:?}"), || {
+        instance.muster(&["explain", "-n", "vision", name]).stdout.contains(text).then_some(())
+    });
+}
+
+fn wait_until_running(instance: &Instance, name: &str) {
+    let job = format!("pytorchjob/{name}");
+    instance.muster(&["wait", "-n", "vision", &job, "--for", "condition=Running"]).ok();
+}
+
+#[track_caller]
+fn assert_fails(outcome: &Outcome, text: &str) {
+    assert!(outcome.code != 0 && outcome.stderr.contains(text), "{text}: {outcome:?}");
+}
+
+#[test]
+fn a_team_gets_its_namespace_roles_and_queue_and_loses_them_again() {
+    let instance = cluster(&["ada", "bob"]);
+    let admin = |arguments: &[&str]| instance.muster(arguments);
+    admin(&["team", "create", "vision", "--owner", "ada", "--gpus", "1"]).ok();
+    assert_fails(&admin(&["team", "create", "vision", "--owner", "bob"]), "exists");
+    for object in ["serviceaccount/default-editor", "quota/kf-resource-quota", "localqueue/default"]
+    {
+        admin(&["get", "-n", "vision", object]).ok();
+    }
+
+    // The owner manages the members.
+    wait_for_role(&instance, "ada", "admin");
+    assert_fails(&as_user(&instance, "bob", &["get"]), "cannot");
+    as_user(&instance, "ada", &["team", "add", "vision", "bob", "eve", "--role", "viewer"]).ok();
+    as_user(&instance, "ada", &["team", "add", "vision", "bob"]).ok();
+    let members = admin(&["team", "members", "vision", "-o", "json"]).ok().json();
+    let expected = json!([
+        {"name": "ada", "roles": ["owner"]},
+        {"name": "bob", "roles": ["editor"]},
+        {"name": "eve", "roles": ["viewer"]},
+    ]);
+    assert_eq!(members["items"], expected);
+    wait_for_role(&instance, "bob", "editor");
+    assert_fails(&as_user(&instance, "bob", &["team", "add", "vision", "max"]), "admin");
+    assert_fails(&as_user(&instance, "ada", &["team", "update", "vision", "--gpus", "4"]), "admin");
+
+    // Jobs beyond the team's GPUs wait.
+    submit(&instance, "bob", "first", 1);
+    wait_until_running(&instance, "first");
+    submit(&instance, "bob", "second", 1);
+    wait_for_explanation(&instance, "second", "quota");
+    admin(&["team", "update", "vision", "--gpus", "2"]).ok();
+    wait_until_running(&instance, "second");
+
+    assert_fails(&admin(&["team", "remove", "vision", "bob", "ada"]), "owns team");
+    admin(&["team", "remove", "vision", "bob", "eve"]).ok();
+    until("bob has no role", || (as_user(&instance, "bob", &["get"]).code != 0).then_some(()));
+    let list = admin(&["team", "list"]).ok().stdout;
+    let row: Vec<&str> = list.lines().nth(1).expect("a team").split_whitespace().collect();
+    assert_eq!(row, ["vision", "ada", "2", "1", "Successful"]);
+
+    admin(&["team", "delete", "vision"]).ok();
+    assert_fails(&admin(&["get", "namespace", "vision"]), "not found");
+    until("the queue is gone", || {
+        (admin(&["get", "clusterqueue", "vision"]).code != 0).then_some(())
+    });
+}
+
+#[test]
+fn a_profile_restores_its_objects_and_leaves_an_older_namespace_behind() {
+    let instance = cluster(&["bob"]);
+    let admin = |arguments: &[&str]| instance.muster(&[arguments, &["-n", "vision"]].concat());
+    let binding = json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "bob"},
+        "roleRef": {"kind": "ClusterRole", "name": "kubeflow-edit"},
+        "subjects": [{"kind": "User", "name": "bob"}],
+    });
+    admin(&["apply", "-f", &write(&instance, &binding)]).ok();
+    let profile = json!({
+        "apiVersion": "kubeflow.org/v1beta1", "kind": "Profile", "metadata": {"name": "vision"},
+        "spec": {
+            "owner": {"kind": "User", "name": "ada@example.com"},
+            "resourceQuotaSpec": {"hard": {"cpu": "2", "persistentvolumeclaims": "1"}},
+        },
+    });
+    let warnings = admin(&["apply", "-f", &write(&instance, &profile)]).ok().stderr;
+    assert!(warnings.contains("nobody can log in") && warnings.contains("no effect"), "{warnings}");
+    let quota = || {
+        let found = admin(&["get", "quota", "kf-resource-quota", "-o", "json"]);
+        (found.code == 0).then(|| found.json())
+    };
+    let first = until("the quota exists", quota);
+    assert_eq!(first["spec"]["hard"], json!({"cpu": "2"}));
+    admin(&["delete", "quota/kf-resource-quota"]).ok();
+    assert_ne!(until("the quota is back", quota)["metadata"]["uid"], first["metadata"]["uid"]);
+    wait_for_role(&instance, "bob", "editor");
+
+    assert!(admin(&["team", "delete", "vision"]).ok().stderr.contains("stays"));
+    until("the quota is gone", || quota().is_none().then_some(()));
+    admin(&["get", "rolebinding", "bob"]).ok();
+}
+
+#[test]
+fn only_admins_of_the_cluster_change_limits_and_accounts() {
+    let Some(clients) = Clients::of(cluster(&["ada"])) else { return };
+    let instance = &clients.instance;
+    instance.muster(&["team", "create", "vision", "--owner", "ada", "--gpus", "1"]).ok();
+    wait_for_role(instance, "ada", "admin");
+    // Ada gives herself everything that a namespace has to give.
+    let ada =
+        |arguments: &[&str]| clients.run(&[&["--as", "ada", "-n", "vision"], arguments].concat());
+    let role = json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "all"},
+        "rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}],
+    });
+    ada(&["create", "-f", &write(instance, &role)]).ok();
+    ada(&["create", "rolebinding", "rules", "--role=all", "--user=ada"]).ok();
+    ada(&["create", "rolebinding", "role", "--clusterrole=cluster-admin", "--user=ada"]).ok();
+    clients.run(&["create", "clusterrolebinding", "edit", "--clusterrole=edit", "--user=ada"]).ok();
+    wait_for_role(instance, "ada", "editor");
+
+    for object in
+        ["quota/kf-resource-quota", "localqueue/default", "clusterqueue/vision", "namespace/vision"]
+    {
+        ada(&["get", object]).ok();
+        assert_fails(&ada(&["label", object, "a=b"]), "forbidden");
+        assert_fails(&as_user(instance, "ada", &["delete", object]), "in the whole cluster");
+    }
+    assert_fails(&ada(&["create", "priorityclass", "mine", "--value=9"]), "forbidden");
+    for arguments in [
+        &["account", "map", "ada", "--to", "bob", "--uid", "1002"][..],
+        &["account", "allow", "vision", "root"],
+        &["account", "require-isolation", "--off"],
+        &["team", "create", "other", "--owner", "ada"],
+    ] {
+        assert_fails(&as_user(instance, "ada", arguments), "in the whole cluster");
+    }
+}
+
+#[test]
+fn a_teammate_cannot_use_a_personal_account_and_isolation_can_be_required() {
+    let Some(clients) = Clients::of(cluster(&["ada", "bob"])) else { return };
+    let instance = &clients.instance;
+    let admin = |arguments: &[&str]| instance.muster(arguments);
+    admin(&["team", "create", "vision", "--owner", "ada"]).ok();
+    admin(&["team", "add", "vision", "bob"]).ok();
+    wait_for_role(instance, "bob", "editor");
+    assert_fails(&admin(&["account", "map", "bob", "--to", "root"]), "cannot be mapped to root");
+    assert_fails(&admin(&["account", "map", "bob", "--uid", "0"]), "cannot be mapped to root");
+    assert_fails(&admin(&["account", "map", "bob", "--to", "no-such-account"]), "--uid");
+    admin(&["account", "map", "bob", "--uid", "1002"]).ok();
+    assert!(admin(&["account", "list"]).ok().stdout.contains("1002"));
+
+    admin(&["account", "require-isolation", "vision"]).ok();
+    let nodes = admin(&["nodes"]).ok().stdout;
+    assert!(nodes.contains("ISOLATES") && nodes.trim_end().ends_with("no"), "{nodes}");
+    submit(instance, "bob", "personal", 0);
+    wait_for_explanation(instance, "personal", "isolation of users");
+    admin(&["account", "require-isolation", "--off"]).ok();
+    wait_until_running(instance, "personal");
+
+    let exec = ["exec", "personal", "--", "true"];
+    as_user(instance, "bob", &exec).ok();
+    let refusal = "the Unix account of bob";
+    assert_fails(&as_user(instance, "ada", &exec), refusal);
+    let copy = instance.data().join("copy");
+    assert_fails(
+        &as_user(instance, "ada", &["cp", "personal:file", &copy.to_string_lossy()]),
+        refusal,
+    );
+    let exec = ["--as", "ada", "-n", "vision", "exec", "personal-master-0", "--", "true"];
+    clients.assert_refused(&exec, refusal);
+    as_user(instance, "ada", &["suspend", "personal"]).ok();
+}
