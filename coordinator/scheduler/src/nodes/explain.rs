@@ -8,7 +8,7 @@ use super::Nodes;
 use super::domains::path;
 use super::eligibility::Access;
 use super::fit::{Partial, group};
-use super::room::{CPU, Headroom, MEMORY, MILLIS};
+use super::room::{CPU, GPU, Headroom, MEMORY};
 use super::shape::Shape;
 use super::trial::{Basis, Trial};
 
@@ -197,11 +197,11 @@ impl Trial<'_> {
         let need = self.shape.need(role);
         let mut amounts = need.amounts.clone();
         let mut request = self.shape.roles()[role].request.clone();
-        let has_gpu = |row: usize| self.room(row).largest_gpu_block >= need.gpu_share.min(MILLIS);
+        let has_gpu = |row: usize| self.room(row).largest_gpu_block >= need.gpu_share;
         let mut rows: Vec<usize> = self.matching(role).filter(|row| has_gpu(*row)).collect();
         if rows.is_empty() && need.gpu_share > 0 {
             // No GPU has room for the share, so the replica lacks a whole one.
-            amounts.insert(0, (super::room::GPU, 1));
+            amounts.insert(0, (GPU, 1));
             request.set(ResourceName::nvidia_gpu(), 1);
             rows = self.matching(role).collect();
         }

@@ -17,6 +17,10 @@ const MAX_TYPICAL_REQUESTS: usize = 64;
 /// The typical requests are chosen again once this fraction of the replicas has changed.
 const REFRESH_DIVISOR: u64 = 16;
 
+/// The weight of GPUs that replicas of a typical request would leave without CPU or memory if they
+/// filled a node. The paper's measure only notices them once not even one more replica fits.
+const STRANDED_WEIGHT: f64 = 0.25;
+
 /// How well a node suits some replicas. The lowest score is best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Score {
@@ -45,8 +49,17 @@ pub(super) struct Workload {
     counts: BTreeMap<Request, u64>,
     replicas: u64,
     changes: u64,
-    /// The most frequent requests, with their counts.
-    typical: Vec<(Request, u64)>,
+    typical: Vec<Typical>,
+}
+
+/// One of the most frequent requests.
+#[derive(Debug)]
+struct Typical {
+    request: Request,
+    count: u64,
+    /// The thousandths of GPUs that one unit of CPU or memory is enough for.
+    gpu_per_cpu: Option<f64>,
+    gpu_per_byte: Option<f64>,
 }
 
 impl Workload {
@@ -69,8 +82,8 @@ impl Workload {
             return;
         }
         self.changes = 0;
-        self.typical = self.counts.iter().map(|(request, count)| (*request, *count)).collect();
-        self.typical.sort_by_key(|(_, count)| Reverse(*count));
+        self.typical = self.counts.iter().map(Typical::new).collect();
+        self.typical.sort_by_key(|typical| Reverse(typical.count));
         self.typical.truncate(MAX_TYPICAL_REQUESTS);
     }
 
@@ -122,16 +135,17 @@ impl Workload {
     }
 
     fn best_gpu(&self, room: &Room, share: u64) -> Option<u16> {
-        let mut gpus = room.gpus_for(share);
-        let (first, Some(_)) = (gpus.next()?, gpus.next()) else {
-            return room.gpus_for(share).next().map(|gpu| gpu.number);
-        };
-        let best = room.gpus_for(share).min_by_key(|gpu| {
+        let mut gpus: Vec<_> = room.gpus_for(share).collect();
+        gpus.sort_by_key(|gpu| gpu.left);
+        gpus.dedup_by_key(|gpu| gpu.left);
+        if let [only] = gpus[..] {
+            return Some(only.number);
+        }
+        gpus.iter().map(|gpu| gpu.number).min_by_key(|number| {
             let mut after = room.clone();
-            after.subtract_share(gpu.number, share);
-            (self.fragmentation(&after), gpu.left)
-        });
-        Some(best.unwrap_or(first).number)
+            after.subtract_share(*number, share);
+            self.fragmentation(&after)
+        })
     }
 
     /// Sums, over the typical replicas, the free thousandths of GPUs that each could not use.
@@ -140,18 +154,33 @@ impl Workload {
         if free == 0 {
             return 0;
         }
-        let (cpu, memory) = (room.amount(CPU), room.amount(MEMORY));
-        let unusable = |request: &Request| {
-            if request.gpu_millis > room.largest_gpu_block
-                || request.cpu > cpu
-                || request.memory > memory
-            {
-                return free;
-            }
-            room.shared.iter().map(|gpu| gpu.left).filter(|left| *left < request.gpu_millis).sum()
-        };
-        let weighted =
-            |(request, count): &(Request, u64)| i128::from(unusable(request)) * i128::from(*count);
-        self.typical.iter().map(weighted).sum()
+        let weighted = |typical: &Typical| typical.unusable(room, free) * typical.count as f64;
+        self.typical.iter().map(weighted).sum::<f64>() as i128
+    }
+}
+
+impl Typical {
+    fn new((request, count): (&Request, &u64)) -> Self {
+        let per = |amount: u64| (amount > 0).then(|| request.gpu_millis as f64 / amount as f64);
+        let (gpu_per_cpu, gpu_per_byte) = (per(request.cpu), per(request.memory));
+        Self { request: *request, count: *count, gpu_per_cpu, gpu_per_byte }
+    }
+
+    /// Returns how many of the `free` thousandths of GPUs are of no use to such replicas.
+    fn unusable(&self, room: &Room, free: u64) -> f64 {
+        let (request, cpu, memory) = (&self.request, room.amount(CPU), room.amount(MEMORY));
+        if request.gpu_millis > room.largest_gpu_block
+            || request.cpu > cpu
+            || request.memory > memory
+        {
+            return free as f64;
+        }
+        let rests = room.shared.iter().map(|gpu| gpu.left);
+        let too_small: u64 = rests.filter(|left| *left < request.gpu_millis).sum();
+        let usable = (free - too_small) as f64;
+        let fed_by =
+            |amount: u64, ratio: Option<f64>| ratio.map_or(usable, |ratio| ratio * amount as f64);
+        let fed = usable.min(fed_by(cpu, self.gpu_per_cpu)).min(fed_by(memory, self.gpu_per_byte));
+        too_small as f64 + STRANDED_WEIGHT * (usable - fed)
     }
 }
