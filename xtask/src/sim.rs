@@ -32,7 +32,7 @@ const RARE_SCENARIOS: [&str; 6] = [
 ];
 
 /// Every seeded bug in the pure crates: its name in `muster_model::seeded_bug`, and a description.
-const MUTATIONS: [(&str, &str); 23] = [
+const MUTATIONS: [(&str, &str); 26] = [
     ("answer_before_commit", "the leader replies before the entry is committed"),
     ("persist_without_sync", "a member does not wait for its disk"),
     ("keep_lost_flight", "a leader that lost an entry keeps it in its state"),

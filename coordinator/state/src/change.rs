@@ -134,7 +134,7 @@ tables! {
     /// The usage of older days, by month.
     25 monthly_usage: MonthlyUsage(SummaryKey => UsageSummary);
     /// The Unix id that is reserved for each namespace, by its name.
-    25 namespace_accounts: NamespaceAccount(String => NamespaceAccount);
+    26 namespace_accounts: NamespaceAccount(String => NamespaceAccount);
 }
 
 /// The id of the table that stores the outcomes of requests.

@@ -8,8 +8,9 @@ use muster_model::{
     Severity, Slot, Timestamp,
 };
 
+use super::evict::set_eviction_timer;
 use super::restart::CLOCK_TOLERANCE;
-use super::{evict, failures, finish, run_time, set_gang_phase, set_job_phase};
+use super::{failures, finish, run_time, set_gang_phase, set_job_phase};
 use crate::array::{IndexGroup, IndexPhase, IndexRun, IndexStop, index_time_limit};
 use crate::draft::Draft;
 use crate::messages;
@@ -101,7 +102,7 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
         set_gang_phase(draft, job, GangPhase::Running);
     }
     run_time::update(draft, job);
-    evict::set_eviction_timer(draft, job);
+    set_eviction_timer(draft, job);
 }
 
 /// Preempts some indexes. They run again later, and this does not count as a failure.
@@ -144,7 +145,7 @@ fn stop_indexes(
         set_index_run(draft, *id, IndexRun { phase, ..run });
     }
     if let Some(id) = ids.first() {
-        evict::set_eviction_timer(draft, id.job);
+        set_eviction_timer(draft, id.job);
     }
     stopped
 }
@@ -191,7 +192,7 @@ pub(super) fn on_exit(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     if draft.gang(job).is_some() {
         run_time::update(draft, job);
         if draft.timer(TimerKey { job, kind: TimerKind::Evict }).is_some() {
-            evict::set_eviction_timer(draft, job);
+            set_eviction_timer(draft, job);
         }
     }
 }
