@@ -29,6 +29,7 @@ mod nodes;
 mod packages;
 mod pipeline_commands;
 mod pipelines;
+mod placement;
 mod pods;
 mod programs;
 mod readme;

@@ -167,6 +167,18 @@ impl Ord for Shape {
     }
 }
 
+impl Spec {
+    /// Several roles communicate with each other too, so they prefer to share a domain of the level
+    /// that any of them requests, unless they request different levels.
+    fn implied_request(&self) -> Option<TopologyRequest> {
+        let mut labels = self.roles.iter().filter_map(|role| match role.topology.as_ref()? {
+            TopologyRequest::Required(label) | TopologyRequest::Preferred(label) => Some(label),
+        });
+        let first = labels.next().filter(|_| self.roles.len() > 1)?;
+        labels.all(|label| label == first).then(|| TopologyRequest::Preferred(first.clone()))
+    }
+}
+
 impl PartialOrd for Spec {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
@@ -272,7 +284,8 @@ impl Interner {
 
     fn compile(&mut self, spec: Arc<Spec>) -> Compiled {
         let needs: Vec<Need> = spec.roles.iter().map(|role| self.need(role)).collect();
-        let layout = Layout::new(spec.topology.as_ref(), &spec.levels);
+        let request = spec.topology.clone().or_else(|| spec.implied_request());
+        let layout = Layout::new(request.as_ref(), &spec.levels);
         let role_layout = |role: &RoleView| match &role.topology {
             Some(request) => Layout::new(Some(request), &spec.levels),
             None => Layout::new(None, &layout.levels),

@@ -87,6 +87,15 @@ fn all_roles_share_the_domain_of_the_gang_and_each_has_its_own_within_it() {
 }
 
 #[test]
+fn roles_that_name_one_level_share_a_domain_if_one_has_room() {
+    let master =
+        RoleView { name: RoleName("Master".into()), ..workers(1, Required("rack".into())) };
+    let roles = [master, workers(2, Required("rack".into()))];
+    assert_eq!(start(&["a/1", "a/2", "a/2", "a/3", "a/3", "a/3"], &roles, None), [3, 4, 5]);
+    assert_eq!(start(&["a/1", "a/2", "a/2"], &roles, None), [0, 1, 2]);
+}
+
+#[test]
 fn an_elastic_gang_grows_only_within_its_domain() {
     let mut nodes = cluster(racked(&["a/1", "a/2", "a/2", "a/2", "a/1"]));
     let shape = nodes.shape(&[workers(2, Required("rack".into()))], None);
