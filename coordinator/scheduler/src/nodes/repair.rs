@@ -65,7 +65,10 @@ impl Trial<'_> {
         for replica in repair.kept {
             places[replica.rank.0 as usize] = Some(replica.slot);
         }
-        for role in self.shape.roles_by_size().iter().copied() {
+        let mut roles = self.shape.roles_by_size().to_vec();
+        // Optional replicas must not take the room of a role that cannot shrink.
+        roles.sort_by_key(|role| *role == last && repair.min_size < repair.max_size);
+        for role in roles {
             let start = first_ranks[role];
             let end = first_ranks.get(role + 1).copied().unwrap_or(ranks);
             let count = |size: u32| match role == last {
@@ -105,11 +108,11 @@ impl Trial<'_> {
         });
         let mut choices = BTreeSet::from_iter(choices);
         for rank in gap.ranks.clone() {
+            if rank == gap.replaceable {
+                choices.retain(|choice| choice.is_regular);
+            }
             if places[rank].is_some() {
                 continue;
-            }
-            if rank >= gap.replaceable {
-                choices.retain(|choice| choice.is_regular);
             }
             let best = choices.pop_first().filter(|best| best.crowd == 0 || count < gap.minimum);
             let Some(mut best) = best.filter(|_| count < gap.desired) else { break };

@@ -92,3 +92,14 @@ fn a_repair_keeps_a_required_domain_and_stays_close_to_a_preferred_one() {
     assert_eq!(repair(&["a/1", "a/2", "a/1"], TopologyRequest::Preferred), Some(vec![0, 2]));
     assert_eq!(repair(&["a/1", "a/2", "a/3"], TopologyRequest::Preferred), Some(vec![0, 1]));
 }
+
+#[test]
+fn optional_replicas_leave_room_for_a_lost_master() {
+    let mut nodes = sized([cpu(2), cpu(4)]);
+    let shape = nodes.shape(&[role("Master", 1, cpu(1)), role("Worker", 1, cpu(2))], None);
+    let (rank, role, slot) = (Rank(1), RoleIndex(1), NodeId(0).into());
+    nodes.take(&shape, role, slot);
+    let kept = [PlacedReplica { rank, role, slot, since: Timestamp(0), is_releasing: false }];
+    let request = Repair { kept: &kept, min_size: 2, max_size: 4, replaceable: 2 };
+    assert_eq!(ids(&nodes.repair(&shape, &request, FOREVER).unwrap()), [1, 0, 1]);
+}
