@@ -51,6 +51,9 @@ impl Cluster {
             let name = format!("n{number}");
             let data = cluster.data(&name);
             let mut arguments = vec!["agent", "--node-name", &name];
+            if rustix::process::geteuid().is_root() {
+                arguments.extend(["--run-as", "root"]);
+            }
             if !capacity.is_empty() {
                 arguments.extend(["--capacity", capacity]);
             }

@@ -446,9 +446,12 @@ pub(crate) struct Agent {
     /// The address at which other nodes reach the ranks on this node. [default: detected]
     #[arg(long, value_name = "IP")]
     pub(crate) address: Option<IpAddr>,
-    /// The user to run the agent and all ranks as, if the agent is started by root.
+    /// Run the agent and all jobs as this user, if the agent is started by root. Users are then not isolated.
     #[arg(long, value_name = "USER")]
     pub(crate) run_as: Option<String>,
+    /// Run each job as its own account, or refuse to start. [default: for root without --run-as]
+    #[arg(long, conflicts_with = "run_as")]
+    pub(crate) isolate_users: bool,
     /// A file with a join token for the role agent. Only needed until the agent has a certificate.
     #[arg(long, value_name = "FILE")]
     pub(crate) join_token_file: Option<PathBuf>,

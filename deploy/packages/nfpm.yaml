@@ -10,6 +10,7 @@ contents:
   - {src: "${BINARY}", dst: /usr/bin/muster, expand: true, file_info: {mode: 0755}}
   - {src: deploy/systemd/muster-coordinator.service, dst: /usr/lib/systemd/system/}
   - {src: deploy/systemd/muster-agent.service, dst: /usr/lib/systemd/system/}
+  - {src: deploy/systemd/shared-account.conf, dst: /usr/lib/muster/}
   - {src: deploy/systemd/muster.service, dst: /usr/lib/systemd/user/}
   - {src: deploy/systemd/users.conf, dst: /usr/lib/sysusers.d/muster.conf}
   - {src: LICENSE, dst: /usr/share/doc/muster/copyright}

@@ -79,9 +79,13 @@ fn a_wheel_and_a_deb_are_all_that_training_needs() {
     // Every user that a unit refers to must be created.
     run("systemd-sysusers", &["--root", &root.to_string_lossy(), "muster.conf"]);
     let users = fs::read_to_string(root.join("etc/passwd")).expect("users");
-    for unit in ["muster-coordinator", "muster-agent"] {
-        let unit = root.join(format!("usr/lib/systemd/system/{unit}.service"));
-        let unit = fs::read_to_string(unit).expect("it is in the package");
+    let read = |path: &str| fs::read_to_string(root.join(path)).expect("it is in the package");
+    // The agent starts as root, so that it isolates users.
+    assert!(!read("usr/lib/systemd/system/muster-agent.service").contains("\nUser="));
+    for unit in
+        ["usr/lib/systemd/system/muster-coordinator.service", "usr/lib/muster/shared-account.conf"]
+    {
+        let unit = read(unit);
         let user = unit.lines().find_map(|line| line.strip_prefix("User=")).expect("a user");
         assert!(users.contains(&format!("\n{user}:")) || users.starts_with(&format!("{user}:")));
     }

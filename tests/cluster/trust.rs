@@ -292,22 +292,18 @@ fn ranks_run_as_the_user_that_root_names_and_not_as_root() {
         .expect("the permissions can be set");
     let data = folder.path().join("agent");
     let token = secure.token("join", &["--role", "agent"]);
-    let start = |as_whom: Option<&str>| {
+    let start = |as_whom: &str| {
         let mut command = muster();
         command.env("MUSTER_DATA_DIR", &data).env("MUSTER_SERVER", secure.instance.server());
         command.args(["agent", "--node-name", "second", "--address", "127.0.0.1"]);
         command.arg("--join-token-file").arg(&token);
-        command.args(as_whom.into_iter().flat_map(|user| ["--run-as", user]));
+        command.args(["--run-as", as_whom]);
         command.stderr(
             fs::File::create(folder.path().join("log")).expect("the file system is writable"),
         );
         command.spawn().expect("muster runs")
     };
-    let refused = start(None).wait().expect("the child can be awaited");
-    assert_eq!(refused.code(), Some(2));
-    let log = fs::read_to_string(folder.path().join("log")).expect("it exists");
-    assert!(log.contains("--run-as"), "{log}");
-    let mut agent = start(Some("nobody"));
+    let mut agent = start("nobody");
     secure.instance.muster(&["nodes", "cordon", &secure.own_node()]).ok();
     let job = Job::shell("who", 0, "id -un; echo home $HOME; cat /etc/shadow || echo closed");
     let outcome = secure.instance.muster(&["run", &job.write(folder.path()).to_string_lossy()]);

@@ -238,7 +238,12 @@ impl Instance {
             }
             Role::Agent => {
                 let server = ["agent", "--server", &self.server(), "--address", "127.0.0.1"];
-                command.args(server).args(&self.flags)
+                // Jobs that run as other accounts cannot enter a test's temporary directories.
+                let has_choice = |flag: &String| flag == "--run-as" || flag == "--isolate-users";
+                let stays_root =
+                    rustix::process::geteuid().is_root() && !self.flags.iter().any(has_choice);
+                command.args(server).args(&self.flags);
+                command.args(["--run-as", "root"].into_iter().filter(|_| stays_root))
             }
         };
         if let Some(token) = &self.token {

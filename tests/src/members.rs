@@ -65,9 +65,6 @@ impl Members {
         members.agent.servers = Some(addresses.join(","));
         let token = members.join_token("agent").to_string_lossy().into_owned();
         members.agent.flags = vec!["--join-token-file".into(), token];
-        if rustix::process::geteuid().is_root() {
-            members.agent.flags.extend(["--run-as".into(), "root".into()]);
-        }
         members.agent.start(Role::Agent);
         until("the agent is connected", || {
             members.instances.iter().find_map(Instance::sessions).filter(|count| *count == 1)

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use muster_agent::agent::{Access, Agent, EnrolError, Error, MissingCertificate};
+use muster_agent::agent::{Access, Agent, EnrolError, Error, MissingCertificate, isolation};
 use muster_model::ErrorCode;
 use muster_service::{OnEnd, OnStop, Signals, Supervisor, TaskKind};
 use muster_trust::{JoinToken, UserToken};
 
 use super::coordinator::start_logging;
-use super::node_options::{Membership, agent_config};
+use super::node_options::{AGENT_DIRECTORY, Membership, agent_config};
 use super::run_as;
 use super::up::{run_daemon, supervise};
 use crate::args::{Agent as Args, Global};
@@ -74,20 +74,35 @@ fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> 
 
 pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
     let _telemetry = start_logging(global);
-    let data = data_dir(global)?;
+    let mut data = data_dir(global)?;
     let Some(coordinator) = global.server.clone() else {
         return Err(Failure::usage("set the coordinator with --server https://HOST:PORT"));
     };
     let membership =
         Membership { access: access(global, &args, &data)?, coordinator, address: args.address };
     let is_shared = membership.coordinator.starts_with("https://");
-    let user = run_as::target_user(args.run_as.as_deref(), is_shared)?;
+    let user = run_as::target_user(args.run_as.as_deref())?;
+    let isolates_users = run_as::isolates_users(&args, &data.join(AGENT_DIRECTORY), is_shared)?;
+    if isolates_users {
+        data =
+            isolation::prepare_directory(&data, &data.join(AGENT_DIRECTORY)).map_err(|error| {
+                let message = format!("the agent cannot isolate users: {error}");
+                Failure::unreachable(ErrorCode::AGENT_START_FAILED, message)
+            })?;
+        if args.node.engine.is_some() {
+            tracing::warn!("--engine applies only to namespaces whose jobs may run as root");
+        }
+    }
     let mut config = agent_config(&data, &args.node, membership)?;
+    config.isolates_users = isolates_users;
+    // The default is root's own store, whose environments may use Pythons that only root can run.
+    if (isolates_users || user.is_some())
+        && std::env::var_os("MUSTER_ENVIRONMENTS").is_none_or(|root| root.is_empty())
+    {
+        config.environments.root = data.join("environments");
+    }
     if let Some(user) = &user {
         config.variables = run_as::variables_of(user, config.variables);
-        if std::env::var_os("MUSTER_ENVIRONMENTS").is_none_or(|root| root.is_empty()) {
-            config.environments.root = data.join("environments");
-        }
         run_as::become_user(user, &data)?;
     }
     run_daemon(async {

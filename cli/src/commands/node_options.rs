@@ -13,7 +13,7 @@ use crate::args::{Node, Registries};
 use crate::exit::Failure;
 
 /// The agent's part of the data directory.
-const AGENT_DIRECTORY: &str = "agent";
+pub(super) const AGENT_DIRECTORY: &str = "agent";
 
 /// How an agent reaches and authenticates to its coordinator.
 pub(super) struct Membership {
@@ -56,6 +56,7 @@ pub(super) fn agent_config(
         registries: registry_config(&node.registries),
         claims: node.claims_dir.as_deref().map(absolute).transpose()?,
         cgroups: CgroupOptions { disabled: node.no_cgroups, ..CgroupOptions::default() },
+        isolates_users: false,
         shim: ShimCommand::own(),
         cut_off: node.cut_off_after.unwrap_or_default(),
         witness_port: node.witness_port,

@@ -1,28 +1,54 @@
-//! Switches permanently to another user before an agent starts.
+//! Decides as whom an agent runs its jobs: each as its own account, or all as one user.
 //!
-//! This applies to the whole agent, not only to ranks, because installing packages for environments runs their code.
+//! In the second case the whole agent switches to that user, because installing packages for environments runs their code.
 
 use std::ffi::CString;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use muster_agent::agent::isolation;
 use muster_model::ErrorCode;
 use nix::unistd::{Uid, User, chown, geteuid, initgroups, setgid, setuid};
 
+use crate::args::Agent as Args;
 use crate::exit::Failure;
 
-/// Returns the user that an agent must switch to, if any.
-pub(super) fn target_user(named: Option<&str>, is_shared: bool) -> Result<Option<User>, Failure> {
-    let current_uid = geteuid();
-    let Some(name) = named else {
-        if current_uid.is_root() && is_shared {
-            return Err(Failure::usage(
-                "an agent that is started by root would run all jobs as root; set another user with --run-as USER, or use \
-                 --run-as root if that is what you want",
-            ));
+/// Whether the agent with the directory `agent` isolates users. `is_shared` is true if its
+/// coordinator uses TLS, and can therefore have several users.
+pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Result<bool, Failure> {
+    let is_root = geteuid().is_root();
+    if args.run_as.is_some() || (!is_root && !args.isolate_users) {
+        return Ok(false);
+    }
+    if !is_root {
+        return Err(Failure::usage("--isolate-users: only root can run jobs as other accounts"));
+    }
+    let is_required = is_shared || args.isolate_users;
+    if !isolation::is_possible() {
+        let problem = "root cannot isolate users here: it may not mount file systems, or is in a user namespace";
+        if is_required {
+            return Err(Failure::usage(format!(
+                "{problem}; start the agent outside a container or in a privileged one, or run all jobs as one user with \
+                 --run-as USER"
+            )));
         }
-        return Ok(None);
-    };
+        tracing::warn!("{problem}; all jobs run as root");
+        return Ok(false);
+    }
+    if !is_required && isolation::was_used_without(agent) {
+        tracing::warn!(
+            "all jobs run as root, as they have with this data directory before; start the agent with --isolate-users to \
+             change that, or with --run-as root to keep it"
+        );
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+/// Returns the user that an agent must switch to, if any.
+pub(super) fn target_user(named: Option<&str>) -> Result<Option<User>, Failure> {
+    let current_uid = geteuid();
+    let Some(name) = named else { return Ok(None) };
     let user = User::from_name(name)
         .map_err(|error| Failure::usage(format!("--run-as {name}: {error}")))?;
     let user = user.ok_or_else(|| {

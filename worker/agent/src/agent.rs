@@ -19,6 +19,7 @@ mod files;
 mod gpus;
 mod identity;
 mod image_puller;
+pub mod isolation;
 mod leader_probe;
 mod lighthouse;
 mod link;

@@ -15,6 +15,7 @@ use muster_disk::FileSystem;
 use crate::cancel::Cancel;
 use crate::check::{Check, CheckResult};
 use crate::error::{Error, Output};
+use crate::installer::Installer;
 use crate::interpreter::Interpreter;
 use crate::inventory::discard;
 use crate::lock::BuildLock;
@@ -106,6 +107,8 @@ pub(crate) struct Build<'a> {
     pub(crate) interpreter: &'a Interpreter,
     pub(crate) uv: Option<&'a Uv>,
     pub(crate) notices: Vec<String>,
+    /// The account that the tools run as, if not this process's user.
+    pub(crate) installer: Option<Installer>,
 }
 
 impl Build<'_> {
@@ -126,6 +129,7 @@ impl Build<'_> {
         reporter.watch(&folder);
         let built = self.run_steps(&folder, reporter);
         if built.is_err() {
+            let _ = self.installer.as_ref().map(Installer::stop);
             // Report the build error. If the cleanup fails, the next build repeats it.
             let _ = discard(self.store_context.root, &folder);
         }
@@ -134,6 +138,7 @@ impl Build<'_> {
 
     fn run_steps(&mut self, folder: &Path, reporter: &mut Reporter<'_>) -> Result<Marker, Error> {
         let start = reporter.elapsed();
+        self.installer.as_ref().map_or(Ok(()), Installer::create_folder)?;
         let builder = match self.uv {
             Some(uv) => self.build_with_uv(uv, folder, reporter)?,
             None => self.build_with_pip(folder, reporter)?,
@@ -142,12 +147,17 @@ impl Build<'_> {
             folder,
             requirements: self.requirements,
             modules: self.check,
-            cuda: self.cuda,
-            variables: &self.store_context.machine.for_tools(),
+            // An installer cannot open GPUs.
+            cuda: self.cuda && self.installer.is_none(),
+            variables: &self.tool_variables(&self.store_context.machine.for_tools()),
+            confinement: self.installer.as_ref().map(Installer::confinement),
             cancel: self.store_context.cancel,
             lock: self.lock,
         }
         .run(reporter)?;
+        if let Some(installer) = &self.installer {
+            installer.publish(&self.interpreter.program)?;
+        }
         if let Some(notice) = notice {
             reporter.phase(Phase::Notice(notice.clone()));
             self.notices.push(notice);
@@ -181,6 +191,9 @@ impl Build<'_> {
         reporter.phase(Phase::Creating);
         let mut create: Vec<OsString> =
             ["venv", "--no-project", "--python"].map(Into::into).to_vec();
+        if self.installer.is_some() {
+            create.insert(1, "--allow-existing".into());
+        }
         create.push(self.interpreter.program.clone().into());
         create.push(folder.into());
         let step = "creating the environment";
@@ -212,6 +225,7 @@ impl Build<'_> {
             // The only requirement is pip, which Python bundles.
             Err(Error::NoNetwork { .. }) if self.needs_only_pip() && self.interpreter.has_venv => {
                 discard(self.store_context.root, folder)?;
+                self.installer.as_ref().map_or(Ok(()), Installer::create_folder)?;
                 self.build_with_pip(folder, reporter)
             }
             Err(error) => Err(error),
@@ -261,6 +275,13 @@ impl Build<'_> {
         Ok(file)
     }
 
+    fn tool_variables(&self, variables: &Variables) -> Variables {
+        match &self.installer {
+            Some(installer) => installer.variables(variables),
+            None => variables.clone(),
+        }
+    }
+
     fn run_tool(
         &self,
         step: &'static str,
@@ -273,11 +294,12 @@ impl Build<'_> {
         let exit: ToolExit = Tool {
             program,
             arguments,
-            variables,
+            variables: &self.tool_variables(variables),
             folder: self.store_context.root,
             cancel: self.store_context.cancel,
             lock: Some(self.lock),
             timeout: None,
+            confinement: self.installer.as_ref().map(Installer::confinement),
         }
         .run(&mut |event| match event {
             Event::Line(line) => match output.parse_line(line) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use muster_privileges::Confinement;
 use serde::{Deserialize, Serialize};
 
 use crate::cancel::Cancel;
@@ -116,6 +117,7 @@ pub(crate) struct Check<'a> {
     pub(crate) variables: &'a Variables,
     pub(crate) cancel: &'a Cancel,
     pub(crate) lock: &'a BuildLock,
+    pub(crate) confinement: Option<&'a Confinement>,
 }
 
 /// The result of a successful check.
@@ -151,6 +153,7 @@ impl Check<'_> {
             cancel: self.cancel,
             lock: Some(self.lock),
             timeout: Some(CHECK_TIMEOUT),
+            confinement: self.confinement,
         }
         .run(&mut |event| match event {
             Event::Line(line) => {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::error::Error;
 use crate::layer::Layer;
 use crate::marker::Marker;
+use crate::python_download;
 use crate::recipe::EnvironmentKey;
 use crate::usage::Lease;
 use crate::users::Users;
@@ -75,6 +76,12 @@ impl Environment {
     #[must_use]
     pub fn users(&self) -> Users {
         Users::of(&self.path, self.lease.state())
+    }
+
+    /// Returns the folders that its programs need: its own, and that of downloaded Pythons.
+    #[must_use]
+    pub fn folders(&self) -> [PathBuf; 2] {
+        [self.path.clone(), python_download::folder(self.path.parent().unwrap_or(&self.path))]
     }
 
     /// Creates a layer over this environment in a new directory. Packages that the layer's

@@ -239,6 +239,7 @@ impl Search<'_> {
             cancel: self.cancel,
             lock: None,
             timeout: Some(PROBE_TIMEOUT),
+            confinement: self.machine.confinement().as_ref(),
         }
         .run(&mut |event| {
             if let Event::Line(line) = event

@@ -10,6 +10,7 @@ mod check;
 mod environment;
 mod error;
 mod image;
+mod installer;
 mod interpreter;
 mod inventory;
 mod layer;

@@ -6,6 +6,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use muster_privileges::{Account, Confinement};
 use rustix::fs::{Access, access};
 
 /// Environment variables by name.
@@ -15,6 +16,8 @@ pub type Variables = BTreeMap<OsString, OsString>;
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     variables: Variables,
+    /// The store's folder for tools, if installers run under accounts of their own.
+    confined_tools: Option<PathBuf>,
 }
 
 /// Variables that are hidden from Python, pip and uv, because they would direct them away from the
@@ -62,7 +65,18 @@ impl Machine {
     {
         let variables =
             variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        Self { variables }
+        Self { variables, confined_tools: None }
+    }
+
+    /// Makes installers run under accounts of their own, which can reach the folder `tools`.
+    pub(crate) fn confine_installers(&mut self, tools: PathBuf) {
+        self.confined_tools = Some(tools);
+    }
+
+    /// Returns how the installers that this thread starts are confined, if they are.
+    pub(crate) fn confinement(&self) -> Option<Confinement> {
+        let tools = self.confined_tools.clone()?;
+        Some(Confinement::new(Account::of_this_thread(), vec![tools]))
     }
 
     /// Returns a variable's value if it is set and not empty.

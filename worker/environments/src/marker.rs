@@ -3,17 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_disk::{Durability, sync_file_system, write_atomic};
+use muster_privileges::TEMPORARY_IDS;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::interpreter::Interpreter;
 use crate::recipe::{EnvironmentKey, Recipe};
 
-const MARKER_FILE: &str = "complete.json";
+pub(crate) const MARKER_FILE: &str = "complete.json";
 
 /// The metadata of a built environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,13 +39,16 @@ pub(crate) struct Marker {
 impl Marker {
     /// Reads the marker of a folder. `None` if there is none, or none that this version can read.
     pub(crate) fn read(folder: &Path) -> Option<Self> {
-        let text = fs::read(folder.join(MARKER_FILE)).ok()?;
+        let file = Self::exists(folder).then(|| folder.join(MARKER_FILE))?;
+        let text = fs::read(file).ok()?;
         serde_json::from_slice(&text).ok()
     }
 
     /// Whether the folder has a marker, readable or not.
     pub(crate) fn exists(folder: &Path) -> bool {
-        folder.join(MARKER_FILE).exists()
+        // An installer could write one while the folder is still its own.
+        fs::metadata(folder).is_ok_and(|found| !TEMPORARY_IDS.contains(&found.uid()))
+            && folder.join(MARKER_FILE).exists()
     }
 
     /// Flushes the environment to disk and then writes the marker.

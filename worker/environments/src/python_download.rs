@@ -106,6 +106,7 @@ fn install(
         cancel: store_context.cancel,
         lock: Some(lock),
         timeout: Some(DOWNLOAD_TIMEOUT),
+        confinement: None,
     }
     .run(&mut |_| reporter.tick())?;
     Ok(if exit.success() {

@@ -22,6 +22,7 @@ use crate::build::{Build, StoreContext, UvSetup};
 use crate::cancel::Cancel;
 use crate::environment::Environment;
 use crate::error::Error;
+use crate::installer::Installer;
 use crate::interpreter::{InterpreterFinder, SelectedPython};
 use crate::lock::BuildLock;
 use crate::machine::Machine;
@@ -86,6 +87,12 @@ impl EnvironmentStore {
         let root = fs::canonicalize(root).map_err(Error::io("find", root))?;
         let interpreters = InterpreterFinder::new(python_download::folder(&root));
         Ok(Self { root, machine, interpreters })
+    }
+
+    /// Makes each build run under an account of its own, and gives the result to root. Only root
+    /// may do this.
+    pub fn confine_installers(&mut self) {
+        self.machine.confine_installers(self.root.join(".tools"));
     }
 
     /// Returns the default location of a user's store: `muster/environments` under `$XDG_DATA_HOME`
@@ -311,6 +318,10 @@ impl EnsureCall<'_> {
             interpreter: &self.choice.interpreter,
             uv,
             notices,
+            installer: Installer::of(
+                self.store_context.machine,
+                self.store_context.root.join(recipe.name()),
+            ),
         };
         let marker = match build.run(reporter) {
             Ok(marker) => marker,

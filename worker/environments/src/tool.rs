@@ -4,12 +4,14 @@
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use muster_privileges::{Confinement, spawn_group};
 
 use crate::cancel::Cancel;
 use crate::error::{Error, Output};
@@ -35,6 +37,8 @@ pub(crate) struct Tool<'a> {
     /// A lock that the tool inherits and holds until it exits.
     pub(crate) lock: Option<&'a BuildLock>,
     pub(crate) timeout: Option<Duration>,
+    /// The account to run as, if not this process's user.
+    pub(crate) confinement: Option<&'a Confinement>,
 }
 
 /// An event of a running tool.
@@ -78,7 +82,9 @@ impl Tool<'_> {
         self.cancel.check()?;
         let failed = |error| Error::io("run", self.program)(error);
         let (reader, writer) = io::pipe().map_err(failed)?;
-        let stdin = match self.lock {
+        // A confined tool must not write to the lock, which names a process to kill. If it outlives
+        // its builder, it reaches only the folder that the next build discards.
+        let stdin = match self.lock.filter(|_| self.confinement.is_none()) {
             Some(lock) => Stdio::from(lock.share().map_err(failed)?),
             None => Stdio::null(),
         };
@@ -90,9 +96,8 @@ impl Tool<'_> {
             .current_dir(self.folder)
             .stdin(stdin)
             .stdout(writer.try_clone().map_err(failed)?)
-            .stderr(writer)
-            .process_group(0);
-        let mut child = command.spawn().map_err(failed)?;
+            .stderr(writer);
+        let mut child = spawn_group(&mut command, self.confinement).map_err(failed)?;
         // The command holds the write ends of the pipe, which would keep the reader from seeing
         // EOF.
         drop(command);
@@ -185,6 +190,7 @@ mod tests {
             cancel,
             lock: None,
             timeout,
+            confinement: None,
         }
         .run(&mut |event| {
             if let Event::Line(line) = event {
@@ -233,6 +239,7 @@ mod tests {
             cancel: &cancel,
             lock: None,
             timeout: None,
+            confinement: None,
         }
         .run(&mut |event| {
             if matches!(event, Event::Line("started")) {
@@ -253,6 +260,7 @@ mod tests {
             cancel: &Cancel::default(),
             lock: None,
             timeout: None,
+            confinement: None,
         }
         .run(&mut |_| {})
         .expect_err("no such program");

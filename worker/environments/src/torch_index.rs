@@ -65,6 +65,7 @@ pub(crate) fn is_reachable(
         cancel: uv.cancel,
         lock: None,
         timeout: Some(PROBE_TIMEOUT),
+        confinement: None,
     }
     .run(&mut |_| reporter.tick())?;
     tracing::debug!(reachable = exit.success(), output = %exit.output, "PyTorch's index");

@@ -151,6 +151,7 @@ impl UvFinder<'_> {
                 cancel: self.cancel,
                 lock: Some(lock),
                 timeout: Some(FETCH_TIMEOUT),
+                confinement: None,
             }
             .run(&mut |_| reporter.tick())
         };
@@ -162,7 +163,8 @@ impl UvFinder<'_> {
                 output: created.output,
             }));
         }
-        let install = ["-m", "pip", "install", "--progress-bar", "off", "uv"];
+        let install =
+            ["-m", "pip", "install", "--progress-bar", "off", "--only-binary=:all:", "uv"];
         let installed = run(&scratch.join("bin/python"), &install.map(OsStr::new))?;
         if !installed.success() {
             return Ok(Err(Unavailable::CommandFailed {
@@ -202,6 +204,7 @@ impl UvFinder<'_> {
             cancel: self.cancel,
             lock: None,
             timeout: Some(VERSION_CHECK_TIMEOUT),
+            confinement: self.machine.confinement().as_ref(),
         }
         .run(&mut |event| {
             if let Event::Line(line) = event

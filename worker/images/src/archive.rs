@@ -84,16 +84,19 @@ struct RootFs {
 
 impl Archive {
     /// Opens an archive. A compressed archive is first decompressed into an unlinked temporary file
-    /// in `folder`.
-    pub(crate) fn open(path: &Path, folder: &Path) -> Result<Self, Error> {
-        if path.is_dir() {
+    /// in `folder`. If the archive is already `opened`, its path is only used in messages.
+    pub(crate) fn open(path: &Path, opened: Option<&File>, folder: &Path) -> Result<Self, Error> {
+        if opened.is_none() && path.is_dir() {
             return Ok(Self {
                 path: path.to_owned(),
                 files: Files::Folder,
                 pull_alive: Arc::default(),
             });
         }
-        let file = open_decompressed(path, folder).map_err(|error| match error.kind() {
+        let file = opened.map_or_else(|| File::open(path), File::try_clone);
+        let file = file.and_then(|file| decompressed(file, folder)).map_err(|error| match error
+            .kind()
+        {
             io::ErrorKind::NotFound => {
                 let problem = "there is no such file on this machine".to_owned();
                 Error::Archive { path: path.to_owned(), problem }
@@ -250,8 +253,7 @@ impl Archive {
 }
 
 /// Opens a file, decompressing it into an unlinked temporary file if it is compressed.
-fn open_decompressed(path: &Path, folder: &Path) -> io::Result<File> {
-    let file = File::open(path)?;
+fn decompressed(file: File, folder: &Path) -> io::Result<File> {
     let mut start = [0; 4];
     let _ = file.read_at(&mut start, 0)?;
     if !is_compressed(start) {

@@ -17,6 +17,7 @@ use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -50,6 +51,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone)]
 pub struct Store {
     pub(crate) root: PathBuf,
+    /// The file that is read in place of an archive's path.
+    archive: Option<Arc<File>>,
 }
 
 /// The progress of a pull, in bytes of the layers as they are transferred.
@@ -90,7 +93,13 @@ impl Store {
             private.create(&folder).map_err(Error::io("create", &folder))?;
         }
         let root = fs::canonicalize(root).map_err(Error::io("find", root))?;
-        Ok(Self { root })
+        Ok(Self { root, archive: None })
+    }
+
+    /// Makes a pull from an archive read this file, which was opened with another user's rights.
+    #[must_use]
+    pub fn with_archive(self, file: File) -> Self {
+        Self { archive: Some(Arc::new(file)), ..self }
     }
 
     /// Returns the image that the source resolved to when it was last pulled, if it is still
@@ -121,7 +130,9 @@ impl Store {
             }
             Source::Archive { path, .. } => {
                 let (path, parts) = (path.clone(), self.root.join("parts"));
-                Origin::Archive(run_blocking(move || Archive::open(&path, &parts)).await?)
+                let opened = self.archive.clone();
+                let open = move || Archive::open(&path, opened.as_deref(), &parts);
+                Origin::Archive(run_blocking(open).await?)
             }
         };
         let content = origin.resolve(source).await?;

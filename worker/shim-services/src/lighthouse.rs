@@ -42,7 +42,9 @@ const MAX_REQUEST_BYTES: usize = 1 << 20;
 /// Serves on a new thread until the process exits. Returns the address.
 pub(crate) fn serve(launch: &Launch, settings: LighthouseSettings) -> io::Result<SocketAddr> {
     let rank_socket = value_of(&launch.node.agent, AGENT_SOCKET).map(Path::new);
-    let data_dir = rank_socket.and_then(|socket| socket.ancestors().nth(2));
+    // A confined shim reaches only the directory of the ranks' socket.
+    let levels = if launch.isolation.is_some() { 1 } else { 2 };
+    let data_dir = rank_socket.and_then(|socket| socket.ancestors().nth(levels));
     let data_dir = data_dir.ok_or_else(|| io::Error::other("the agent has no socket"))?.to_owned();
     let runtime = muster_service::current_thread_runtime()?;
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;

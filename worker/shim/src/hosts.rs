@@ -60,8 +60,12 @@ pub(super) fn write_names(
         return Ok(());
     }
     let names = launch::hosts(&launch.spec, &launch.node.address, opened);
-    write(launch, directory, metrics, &format!("\n# {}\n{names}", launch.spec.job))
+    write(launch, directory, metrics, &format!("{}{names}", names_header(launch)))
         .map_err(write_failure)
+}
+
+fn names_header(launch: &Launch) -> String {
+    format!("\n# {}\n", launch.spec.job)
 }
 
 /// Returns a notice for the job's owner if host names that the job needs do not resolve. Replica
@@ -96,6 +100,8 @@ fn write(
 ) -> io::Result<()> {
     let path = directory.join(HOSTS_FILE);
     let host_entries = fs::read_to_string(HOSTS_PATH).unwrap_or_else(|_| DEFAULT_HOSTS.into());
+    // A shim that shares its containers' mount namespace reads its own file here.
+    let host_entries = host_entries.split(&names_header(launch)).next().unwrap_or_default();
     let entry = node_entry(&launch.node.address).unwrap_or_default();
     let metrics =
         metrics.map(|address| format!("{address} {KATIB_HOST_NAMES}\n")).unwrap_or_default();

@@ -82,6 +82,22 @@ pub(super) fn user(image: &str, security: &SecurityContext) -> Result<User, User
 pub(super) fn security_context_notice(launch: &Launch) -> Option<String> {
     let pod = &launch.spec.role.pod;
     let mut containers = pod.init_containers.iter().chain(&pod.containers).zip(&launch.containers);
+    if let Some(isolation) = &launch.isolation {
+        let account = &isolation.confinement.account;
+        let (container, _) = containers
+            .find(|(container, _)| {
+                let security = &container.security;
+                let mut groups = security.group.iter().chain(&security.groups);
+                security.user.is_some_and(|user| user != account.uid)
+                    || groups.any(|group| !account.groups.contains(group))
+            })
+            .filter(|_| launch.spec.index_in_role == 0)?;
+        return Some(format!(
+            "container {} runs as {} with that account's groups, not as its securityContext says: node {} isolates \
+             users (see `muster account allow`)",
+            container.name, account.name, launch.node.name
+        ));
+    }
     let (container, _) = containers
         .find(|(container, plan)| {
             !container.security.is_empty() && plan.image.is_none() && plan.engine.is_none()

@@ -33,10 +33,13 @@ use nix::sched::{CloneFlags, setns, unshare};
 use crate::failure::Failure;
 use crate::files::Folders;
 use crate::hosts;
+use crate::keeper;
 use crate::monitor::Bind;
 use crate::record::{ContainerPlan, FILES_DIR, ImagePlan, Launch, MOUNTS_DIR, VOLUMES_DIR};
 use crate::spawn::PidNamespace;
-pub(super) use scratch::Scratch;
+pub(super) use gpus::{gang_gpus, number_cards};
+pub(super) use image::overlay;
+pub(super) use scratch::{Scratch, names_shared_memory};
 use table::MountTable;
 use volumes::Volumes;
 
@@ -94,6 +97,8 @@ struct NamespaceRequest<'a> {
     container: &'a ContainerSpec,
     mounts: Vec<&'a VolumeMount>,
     image: Option<&'a ImagePlan>,
+    /// Where the replica's keeper has mounted the image.
+    mounted_image: Option<PathBuf>,
 }
 
 /// Whether a mount needs a namespace.
@@ -135,8 +140,18 @@ impl Namespaces {
             mounts.sort_by_key(|mount| Path::new(&mount.path).components().count());
             let image = launch.containers[index].image.as_ref();
             if image.is_some() || strongest_need(&mounts, &volumes)? > Need::None {
-                requests.push(NamespaceRequest { index, container, mounts, image });
+                let mounted_image =
+                    launch.isolation.as_ref().map(|_| keeper::root_of(directory, index));
+                requests.push(NamespaceRequest { index, container, mounts, image, mounted_image });
             }
+        }
+        if launch.isolation.is_some() && !keeper::has_user_namespace(launch) {
+            // The shim will not be able to enter another namespace, so it shares its own.
+            enter_mount_namespace().map_err(creation_failure)?;
+            namespaces.mount_common(common, &directory.join(MOUNTS_DIR));
+            let _ = rustix::process::chdir("/");
+            namespaces.volumes = volumes;
+            return Ok(namespaces);
         }
         let possible = match (requests.is_empty(), need) {
             (true, Need::None) => {
@@ -212,7 +227,10 @@ impl Namespaces {
                     let namespace = open_mount_namespace()?;
                     let backing = backing.join(request.index.to_string());
                     let begin = || match request.image {
-                        Some(image) => image::enter(image, &common.for_images, directory, &backing),
+                        Some(image) => {
+                            let mounted = request.mounted_image.as_deref();
+                            image::enter(image, mounted, &common.for_images, directory, &backing)
+                        }
                         None => MountTable::new(&backing),
                     };
                     Ok((namespace, mount_all(request, volumes, begin)?))
@@ -368,7 +386,7 @@ fn enter_user_namespace() -> nix::Result<()> {
 }
 
 /// Moves this thread to a new mount namespace, to which the machine's mounts propagate but not back.
-fn enter_mount_namespace() -> nix::Result<()> {
+pub(super) fn enter_mount_namespace() -> nix::Result<()> {
     unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
     mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)

@@ -134,7 +134,7 @@ fn locate(
                     )));
                 }
                 if !is_root {
-                    // The program keeps the agent's user, which has no home directory in the image.
+                    // The program keeps the shim's user, which has no home directory in the image.
                     user.home = work_dir.to_string_lossy().into_owned();
                     for name in ["USER", "LOGNAME"] {
                         if let Some(value) = value_of(&launch.node.portable, name) {
@@ -272,8 +272,17 @@ fn directory(
         ))),
         StartDirectory::Submitted(path) if Path::new(&path).is_dir() => Ok((path, None)),
         StartDirectory::Submitted(path) => {
+            let problem = match &launch.isolation {
+                Some(isolation) => {
+                    format!(
+                        "does not have, or {} may not enter,",
+                        isolation.confinement.account.name
+                    )
+                }
+                None => "does not have".to_owned(),
+            };
             let notice = format!(
-                "node {node} does not have {path}, from where the job was submitted; container {} starts in an empty \
+                "node {node} {problem} {path}, from where the job was submitted; container {} starts in an empty \
                  directory instead: set workingDir, or share the directory between the nodes",
                 container.name
             );

@@ -15,6 +15,10 @@
 //! | `reports/` | shim | | what a program needs to report its progress |
 //! | `training/` | shim | at its start | the Python module and its socket |
 //! | `volumes/`, `work/`, `mounts/` | shim | | what is mounted in the containers |
+//! | `passwd`, `group`, `roots/`, `overlays/` | keeper | before the shim exists | what only root can mount |
+//!
+//! On a node that isolates users, the directory is sticky. The job can add entries, but cannot change the first four or
+//! `shim.log`, which belong to root. The agent trusts no other entry.
 //!
 //! Files appear complete: they are written under another name and renamed. They are not synced to disk: when the machine
 //! stops, the processes are gone, too, and the agent finds no shim.
@@ -28,6 +32,7 @@ use std::path::{Path, PathBuf};
 use muster_agent_core::launch::{NodeFacts, ProgressEndpoint, Toolbox};
 use muster_environments::Users;
 use muster_model::{Exit, LaunchSpec, Metric, StepOutputs};
+use muster_privileges::{Confinement, untrusted};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::cgroup::Groups;
@@ -58,6 +63,9 @@ pub(crate) const HOSTS_FILE: &str = "hosts";
 pub(crate) const REPORTS_DIR: &str = "reports";
 pub(crate) const MOUNTS_DIR: &str = "mounts";
 
+/// Far more than a launch specification, which fits into one message of the coordinator.
+const MAX_RECORD_BYTES: u64 = 256 << 20;
+
 /// Everything that a shim needs to know.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Launch {
@@ -82,6 +90,21 @@ pub struct Launch {
     /// The directory with the directories of PersistentVolumeClaims.
     #[serde(default)]
     pub claims: PathBuf,
+    /// How the replica is confined, unless it runs as the agent's user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
+}
+
+/// How a replica is confined to its account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Isolation {
+    pub confinement: Confinement,
+    /// Whether the account is missing from the node's user database.
+    pub is_numeric: bool,
+    /// The group of the job's namespace, which is one of the account's groups.
+    pub namespace_group: u32,
+    /// The control group of the account's shims and fork servers.
+    pub helpers: Option<PathBuf>,
 }
 
 /// A card with one GPU, or with slices.
@@ -186,6 +209,12 @@ impl Launch {
     pub fn gpus(&self) -> Vec<u32> {
         self.containers.iter().flat_map(|plan| plan.gpus.iter().copied()).collect()
     }
+
+    /// The minor numbers of the cards that have these GPUs.
+    #[must_use]
+    pub fn minors(&self, gpus: &[u32]) -> Vec<u32> {
+        gpus.iter().filter_map(|gpu| self.cards.get(gpu)).map(|card| card.minor).collect()
+    }
 }
 
 /// Writes a file atomically, readable by its owner only.
@@ -194,12 +223,10 @@ impl Launch {
 /// When it cannot be written.
 pub fn write<T: Serialize>(directory: &Path, name: &str, value: &T) -> io::Result<()> {
     let temporary = directory.join(format!(".{name}.new"));
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
+    // A job may have left a link under this name.
+    let _ = fs::remove_file(&temporary);
+    let mut file =
+        fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
     file.write_all(&bytes)?;
     fs::rename(&temporary, directory.join(name))
@@ -211,7 +238,7 @@ pub fn write<T: Serialize>(directory: &Path, name: &str, value: &T) -> io::Resul
 /// When it cannot be read, or holds something else.
 pub fn read<T: for<'de> Deserialize<'de>>(directory: &Path, name: &str) -> io::Result<Option<T>> {
     let path = directory.join(name);
-    let bytes = match fs::read(&path) {
+    let bytes = match untrusted::read(&path, MAX_RECORD_BYTES) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::ExitCode;
 
+use muster_model::Exit;
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{
     Resource, Rlimit, chdir, getpid, getrlimit, set_child_subreaper, setrlimit, setsid,
@@ -14,12 +15,16 @@ use rustix::process::{
 use crate::control::Control;
 use crate::events::Events;
 use crate::exec::Execs;
+use crate::failure::Failure;
+use crate::keeper::{self, Side};
 use crate::lease::Lease;
 use crate::log_file::LogFile;
 use crate::machine::processes;
 use crate::network::Network;
 use crate::output::Output;
-use crate::record::{self, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess, WORK_DIR};
+use crate::record::{
+    self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess, WORK_DIR,
+};
 use crate::signals::Signals;
 use crate::spawn;
 use crate::supervisor::{Supervisor, SupervisorParts};
@@ -52,7 +57,6 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     let listener = fcntl_dupfd_cloexec(io::stdin(), 3)?;
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     let signals = Signals::listen()?;
-    set_child_subreaper(Some(getpid()))?;
     raise_open_files();
     reset_oom_score();
     // Do not keep any file system busy.
@@ -61,9 +65,26 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     let launch: Launch = record::read(directory, LAUNCH_FILE)?.ok_or_else(|| {
         io::Error::new(io::ErrorKind::NotFound, format!("{LAUNCH_FILE} does not exist"))
     })?;
-    let pid = getpid().as_raw_pid();
-    let started = processes::start_ticks(pid).unwrap_or_default();
-    record::write(directory, SHIM_FILE, &ShimProcess { pid, started })?;
+    // The socket is created before any change of user, so that the job cannot replace it.
+    let execs = Execs::listen(directory);
+    let isolation = launch.isolation.as_ref();
+    let keeper = match isolation.map(|isolation| keeper::start(directory, &launch, isolation)) {
+        None => {
+            let pid = getpid().as_raw_pid();
+            let started = processes::start_ticks(pid).unwrap_or_default();
+            record::write(directory, SHIM_FILE, &ShimProcess { pid, started })?;
+            None
+        }
+        Some(Ok(Side::Shim(link))) => Some(link),
+        Some(Ok(Side::Keeper(keeper))) => {
+            // A socket that accepts connections would show that the shim is alive.
+            drop((listener, execs));
+            keeper.run(&launch);
+            return Ok(());
+        }
+        Some(Err(failure)) => return record_failure(directory, failure),
+    };
+    set_child_subreaper(Some(getpid()))?;
     fs::create_dir_all(directory.join(WORK_DIR))?;
     let log = LogFile::open(&launch.log.file, launch.log.limit)?;
     Supervisor::new(SupervisorParts {
@@ -74,10 +95,17 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
         lease: Lease::new()?,
         output: Output::new(log),
         events: Events::new()?,
-        execs: Execs::listen(directory),
+        execs,
+        keeper,
         network,
     })
     .run()
+}
+
+/// Records that the replica could not be started. The agent reads this when the connection ends.
+fn record_failure(directory: &Path, failure: Failure) -> io::Result<()> {
+    let exit = Exit { status: failure.into(), after_stop: false, message: None };
+    record::write(directory, EXIT_FILE, &ExitRecord { exit, metrics: Vec::new(), outputs: None })
 }
 
 /// The cap on the open file limit. It is not higher because some programs try to close every

@@ -148,10 +148,6 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
     let guard = options.pid_namespace.map(PidNamespace::enter).transpose();
     let guard = guard.map_err(|error| (Step::Namespace, error))?;
     let mut forked = child.fork(group.as_ref());
-    let cannot_make_in_group = |error: &io::Error| {
-        let errno = error.raw_os_error().unwrap_or_default();
-        [libc::ENOSYS, libc::EINVAL, libc::E2BIG, libc::EPERM].contains(&errno)
-    };
     let procs_file;
     if let (Some(unified), Err(error)) = (&options.join.unified, &forked)
         && cannot_make_in_group(error)
@@ -177,6 +173,26 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
             let _ = waitpid(Some(pid), WaitOptions::empty());
             Err(failure)
         }
+    }
+}
+
+fn cannot_make_in_group(error: &io::Error) -> bool {
+    let errno = error.raw_os_error().unwrap_or_default();
+    [libc::ENOSYS, libc::EINVAL, libc::E2BIG, libc::EPERM].contains(&errno)
+}
+
+/// Forks a child that continues this program, in the given group of the v2 tree. Returns `None` in
+/// the child. The process must have only one thread.
+pub(super) fn fork_self(group: Option<&Path>) -> io::Result<Option<Pid>> {
+    let directory = group.map(File::open).transpose()?;
+    // SAFETY: no other thread exists that could hold a lock, so the child may call any function.
+    let forked = unsafe { fork_into(directory.as_ref().map(|directory| directory.as_raw_fd())) };
+    match (forked, group) {
+        (Err(error), Some(group)) if cannot_make_in_group(&error) => {
+            std::fs::write(group.join("cgroup.procs"), "0")?;
+            fork_self(None)
+        }
+        (forked, _) => forked.map(Pid::from_raw),
     }
 }
 
@@ -212,7 +228,8 @@ const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 /// fork(2), with the child created in a group of the v2 tree.
 ///
 /// # Safety
-/// As for fork(2): the child may only call async-signal-safe functions, and must not return.
+/// As for fork(2): if other threads exist, the child may only call async-signal-safe functions, and
+/// must not return.
 unsafe fn fork_into(group: Option<RawFd>) -> io::Result<i32> {
     let result = match group {
         // SAFETY: see above; the C library's own fork.

@@ -25,13 +25,11 @@ mod stop;
 mod survival;
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use muster_environments::User;
 use muster_model::{ExitStatus, GenerationContext, Millis, Recovery};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -42,7 +40,9 @@ use crate::collector::Collector;
 use crate::control::Control;
 use crate::events::Events;
 use crate::exec::Execs;
+use crate::keeper::KeeperLink;
 use crate::lease::{Lease, LeaseAction};
+use crate::leases::CacheLeases;
 use crate::log_error;
 use crate::machine::processes;
 use crate::mounts::Namespaces;
@@ -114,10 +114,9 @@ pub(super) struct Supervisor {
     monitors: BTreeMap<i32, Monitor>,
     /// The number of exec sessions in engine containers so far. Used to name their task files.
     container_execs: u64,
-    /// Registrations that keep the containers' environments from being pruned.
-    environments: Vec<User>,
-    /// Locks that keep the containers' images from being pruned.
-    images: Vec<File>,
+    /// Empty if the replica has a keeper, which holds them.
+    _cache_leases: CacheLeases,
+    keeper: Option<KeeperLink>,
     namespaces: Namespaces,
     free_port: Option<FreePort>,
     store: Option<Store>,
@@ -146,6 +145,7 @@ pub(super) struct SupervisorParts {
     pub(super) output: Output,
     pub(super) events: Events,
     pub(super) execs: Execs,
+    pub(super) keeper: Option<KeeperLink>,
     pub(super) network: &'static dyn Network,
 }
 
@@ -174,8 +174,8 @@ impl Supervisor {
             children: Children::default(),
             monitors: BTreeMap::new(),
             container_execs: 0,
-            environments: Vec::new(),
-            images: Vec::new(),
+            _cache_leases: CacheLeases::default(),
+            keeper: parts.keeper,
             namespaces: Namespaces::default(),
             free_port: None,
             store: None,

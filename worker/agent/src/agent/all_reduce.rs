@@ -6,15 +6,16 @@ mod process;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, io};
 
-use muster_agent_core::launch::value_of;
+use muster_agent_core::launch::{host_variables, portable_variables, value_of};
 use muster_model::all_reduce::{Listening, NCCL_TIMEOUT, Plan, Reply, Round};
-use muster_model::{JobId, Millis, Uid};
+use muster_model::{JobId, Millis, Topology, Uid};
 use muster_nccl::Setup;
+use muster_privileges::{Account, Confinement, ownership};
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use parking_lot::Mutex;
@@ -23,7 +24,7 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
-use crate::machine::Machine;
+use crate::machine::{GpuOffer, Machine};
 use crate::runtime::Runtime;
 use job::JobSettings;
 use process::{Channel, Process};
@@ -58,6 +59,7 @@ pub(super) struct AllReduces {
     pub(super) machine: watch::Receiver<Machine>,
     pub(super) lost_gpus: watch::Receiver<BTreeSet<u32>>,
     pub(super) runtime: Arc<dyn Runtime>,
+    pub(super) isolates_users: bool,
     pub(super) active: Mutex<BTreeMap<Uid, Active>>,
 }
 
@@ -197,16 +199,45 @@ impl AllReduces {
         // NCCL flushes its log after each line only if it has opened the file itself.
         let log = value_of(&self.variables, "NCCL_DEBUG_FILE").unwrap_or("/dev/stdout");
         let mut command = Command::new("/proc/self/exe");
+        let confinement =
+            self.isolates_users.then(|| self.confine(&selection.uuids, job, links.path()));
+        let confinement = confinement.transpose()?;
+        match confinement {
+            // The agent's other variables may hold credentials.
+            Some(_) => command
+                .env_clear()
+                .envs(portable_variables(&self.variables))
+                .envs(host_variables(&self.variables)),
+            None => command.envs(self.variables.iter().cloned()),
+        };
         command
             .args(["all-reduce", &self.address])
-            .envs(self.variables.iter().chain(&job.variables).cloned())
+            .envs(job.variables.iter().cloned())
             .env("NCCL_DEBUG_FILE", log)
             // It would replace the address in the ncclUniqueId.
             .env_remove("NCCL_COMM_ID")
             .env("LD_LIBRARY_PATH", search_path)
             .env("CUDA_VISIBLE_DEVICES", Vec::from_iter(selection.uuids.into_values()).join(","));
-        let (process, channel) = Process::spawn(command, links, tasks)?;
+        let (process, channel) = Process::spawn(command, confinement.as_ref(), links, tasks)?;
         Ok((process, channel, setup))
+    }
+
+    /// Confines a process to the job's account, or else to one that owns nothing, because it loads
+    /// NCCL from packages that users have chosen.
+    fn confine(
+        &self,
+        gpus: &BTreeMap<u32, String>,
+        job: &JobSettings,
+        links: &Path,
+    ) -> io::Result<Confinement> {
+        let anonymous = || Confinement::new(Account::anonymous(), Vec::new());
+        let mut confinement = job.confinement.clone().unwrap_or_else(anonymous);
+        ownership::give(links, &confinement.account)?;
+        confinement.paths.extend([links.to_owned(), fs::canonicalize(&self.environments)?]);
+        let cards = GpuOffer::new(&self.machine.borrow(), Topology::default(), true).cards;
+        let selected = gpus.keys().filter_map(|gpu| cards.get(gpu));
+        confinement.cards = selected.map(|card| card.minor).collect();
+        Ok(confinement)
     }
 
     async fn run(&self, plan: &Plan) -> String {

@@ -118,6 +118,8 @@ pub struct Config {
     pub claims: Option<PathBuf>,
     /// Where control groups are created.
     pub cgroups: CgroupOptions,
+    /// Whether each job runs as its own account. See [`super::isolation`] for the preconditions.
+    pub isolates_users: bool,
     /// How shims are started.
     pub shim: ShimCommand,
     /// The agent's environment variables. Replicas inherit some of them.

@@ -96,11 +96,15 @@ impl Containers {
             RuntimeChoice::Auto if !is_unmapped && request.has_command && !request.has_script => {
                 RunFrom::Environment
             }
-            RuntimeChoice::Auto if self.engine_socket().is_some() => RunFrom::Image,
+            RuntimeChoice::Auto if self.engine_for(request).is_some() => RunFrom::Image,
             RuntimeChoice::Auto if self.puller.is_none() => RunFrom::Environment,
             RuntimeChoice::Auto if request.has_command => RunFrom::ImageIfPossible,
             RuntimeChoice::Auto => RunFrom::Image,
         })
+    }
+
+    fn engine_for(&self, request: &ImageRequest<'_>) -> Option<&Path> {
+        request.allows_engine.then(|| self.engine_socket()).flatten()
     }
 
     fn engine_socket(&self) -> Option<&Path> {
@@ -116,7 +120,7 @@ impl Containers {
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, ImageError> {
         let logins = || login::all(request.image, request.logins.0, self.logins.as_deref());
-        let Some(socket) = self.engine_socket() else {
+        let Some(socket) = self.engine_for(request) else {
             if let Some(puller) = &self.puller {
                 return puller.fetch(request, &logins(), is_needed, progress);
             }

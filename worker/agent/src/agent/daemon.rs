@@ -12,6 +12,7 @@ use muster_agent_core::{
     Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, PULSE_INTERVAL, Replicas, Update,
 };
 use muster_blobs::BlobService;
+use muster_model::account::ISOLATION_LABEL;
 use muster_model::{Fence, Millis, ReplicaId, Topology, Uid};
 use muster_proto::legacy;
 use muster_proto::v1 as wire;
@@ -175,6 +176,9 @@ impl Agent {
         if !containers.can_run() {
             machine.labels.insert(NO_CONTAINERS.0.into(), NO_CONTAINERS.1.into());
         }
+        if config.isolates_users {
+            machine.labels.insert(ISOLATION_LABEL.into(), "true".into());
+        }
         let link = Link::new(&config.coordinator, credentials)?;
         let caches = NodeCaches {
             data: config.data.clone(),
@@ -183,7 +187,10 @@ impl Agent {
         };
         caches.save();
         let folders = SentFolders::new(caches.clone(), link.clone());
-        let images = MappedImages::open(&config.environments, gpu_target(&machine))?;
+        let mut images = MappedImages::open(&config.environments, gpu_target(&machine))?;
+        if config.isolates_users {
+            images.confine_installers();
+        }
         let images =
             Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
         // This also removes partial builds and deletions left by a killed agent.
@@ -210,8 +217,9 @@ impl Agent {
             runtime_config.claims.clone_from(claims);
         }
         runtime_config.node.agent = exec::variables(&config.data);
-        let isolates_gpus =
-            matches!(value_of(&variables, "MUSTER_ISOLATE_GPUS"), Some("1" | "true"));
+        runtime_config.isolates_users = config.isolates_users;
+        let isolates_gpus = config.isolates_users
+            || matches!(value_of(&variables, "MUSTER_ISOLATE_GPUS"), Some("1" | "true"));
         runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
         runtime_config.cgroups = config.cgroups.clone();
         runtime_config.shim = config.shim.clone();
@@ -260,8 +268,10 @@ impl Agent {
                 Err(error) => warn!(%error, "no listener for watching other nodes"),
             }
         }
-        exec::listen_for_ranks(&config.data, &link, &tasks);
-        lighthouse::listen_for_shims(&config.data, &link, &tasks);
+        let runtime: Arc<dyn Runtime> = Arc::new(runtime);
+        let isolated = config.isolates_users.then(|| Arc::clone(&runtime));
+        exec::listen_for_ranks(&config.data, &link, isolated.clone(), &tasks);
+        lighthouse::listen_for_shims(&config.data, &link, isolated, &tasks);
         if let Some(certificate) = certificate {
             let (renewing, data) = (link.clone(), config.data.clone());
             tasks.spawn(RENEW_CERTIFICATE, async move {
@@ -280,7 +290,6 @@ impl Agent {
             watch_address: watcher.as_ref().map(Watcher::announcement),
             ..hello(&config, address, &machine)
         };
-        let runtime: Arc<dyn Runtime> = Arc::new(runtime);
         let (data, overrides) = (config.data.clone(), config.overrides.clone());
         let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
         let libraries = config.data.join("libraries");
@@ -294,6 +303,7 @@ impl Agent {
             machine: gpus.machine.clone(),
             lost_gpus: gpus.lost.clone(),
             runtime: Arc::clone(&runtime),
+            isolates_users: config.isolates_users,
             active: Mutex::default(),
         });
         Ok(Self {

@@ -104,6 +104,11 @@ impl MappedImages {
         Self { folders: Some(folders), caches: Some(caches), ..self }
     }
 
+    /// Builds each environment under an account of its own.
+    pub fn confine_installers(&mut self) {
+        self.store.confine_installers();
+    }
+
     /// Lets containers run from their images.
     #[must_use]
     pub fn with_containers(self, containers: Containers) -> Self {
@@ -154,8 +159,12 @@ impl MappedImages {
         let ImageRequest { image, annotations, directory, .. } = *request;
         let origin = PodOptions::new(annotations).origin();
         let permanent = |reason: String| ImageError { reason, permanent: true };
-        let wishes = EnvironmentRequest::from_annotations(annotations, directory.map(Path::new))
-            .map_err(|error| permanent(error.describe(origin)))?;
+        let read = || EnvironmentRequest::from_annotations(annotations, directory.map(Path::new));
+        let options = PodOptions::new(annotations);
+        // A list of packages may name files.
+        let has_packages = options.packages().or(options.process_packages()).is_some();
+        let wishes = if has_packages { request.access_files(read)? } else { read() };
+        let wishes = wishes.map_err(|error| permanent(error.describe(origin)))?;
         let resolved =
             self.map.resolve(image, &wishes).map_err(|error| permanent(error.describe(origin)))?;
         let mut warning = resolved.warning;
@@ -184,7 +193,7 @@ impl MappedImages {
                 let mut variables: Vec<(String, String)> = variables.into_iter().collect();
                 let mut path_prefix = Vec::new();
                 if let Some(active) = PodOptions::new(annotations).virtual_environment() {
-                    if Path::new(active).join("bin/python").exists() {
+                    if request.access_files(|| Path::new(active).join("bin/python").exists())? {
                         path_prefix.push(Path::new(active).join("bin"));
                         variables.push(("VIRTUAL_ENV".into(), active.to_owned()));
                     } else {

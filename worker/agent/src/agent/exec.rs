@@ -13,6 +13,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_model::Uid;
 use muster_proto::v1 as wire;
 use muster_proto::v1::exec_end::How;
 use muster_proto::v1::exec_output::Body;
@@ -37,7 +38,7 @@ use crate::runtime::Runtime;
 
 /// The directory of the ranks' socket. It contains nothing else because it is mounted into
 /// containers.
-const RANKS_DIRECTORY: &str = "ranks";
+pub(super) const RANKS_DIRECTORY: &str = "ranks";
 const RANKS_SOCKET: &str = "agent.sock";
 
 /// How long the coordinator may keep sending after the local socket has closed.
@@ -103,8 +104,14 @@ fn exec_inputs(
 
 /// Opens the socket on which this node's ranks request programs in other replicas of their gang.
 /// The socket is world-writable because containers may run as any user. Other users of the machine
-/// cannot reach it because they cannot enter the data directory.
-pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
+/// cannot reach it because they cannot enter the data directory. If the node isolates users, a
+/// caller can speak only for the jobs of its account, which `isolated` knows.
+pub(super) fn listen_for_ranks(
+    data: &Path,
+    link: &Link,
+    isolated: Option<Arc<dyn Runtime>>,
+    tasks: &Tasks,
+) {
     let folder = data.join(RANKS_DIRECTORY);
     let listen = || {
         let allow = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
@@ -130,11 +137,15 @@ pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
         loop {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
             let (stream, _) = listener.accept().await?;
-            let mut client = link.client();
+            let (mut client, isolated) = (link.client(), isolated.clone());
+            let caller = stream.peer_cred().ok().map(|peer| peer.uid());
             connection_tasks.spawn(PROGRAM, async move {
                 let _permit = permit;
                 let (outbound, inputs) = mpsc::channel(CHANNEL_CAPACITY);
-                let response = client.exec_in_peer(ReceiverStream::new(inputs));
+                let inputs = ReceiverStream::new(inputs).take_while(move |input| {
+                    isolated.as_deref().is_none_or(|runtime| may_send(runtime, caller, input))
+                });
+                let response = client.exec_in_peer(inputs);
                 let _ = relay(stream, Frames::default(), outbound, response, refusal_message).await;
                 Ok::<(), Infallible>(())
             });
@@ -142,6 +153,14 @@ pub(super) fn listen_for_ranks(data: &Path, link: &Link, tasks: &Tasks) {
         #[expect(unreachable_code, reason = "it names the type of the errors")]
         Ok::<(), io::Error>(())
     });
+}
+
+/// Whether the process with the uid `caller` may send this message on the ranks' socket.
+fn may_send(runtime: &dyn Runtime, caller: Option<u32>, input: &wire::ExecInput) -> bool {
+    let Some(wire::exec_input::Body::Open(open)) = &input.body else { return true };
+    let source = open.target.as_ref().and_then(|target| target.from.as_ref());
+    let account = source.and_then(|source| runtime.account(&Uid(source.job_uid.clone())));
+    caller == Some(0) || account.is_some_and(|account| caller == Some(account.uid))
 }
 
 fn into_async(stream: std::os::unix::net::UnixStream) -> io::Result<UnixStream> {

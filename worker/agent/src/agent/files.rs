@@ -33,7 +33,8 @@ pub(super) async fn send(
         runtime.working_folder(&query, Path::new(&wanted.directory)).map_err(io::Error::other)?;
     let archiving = tokio::task::spawn_blocking(move || {
         let sent = folder.sent.as_ref().and_then(|name| folders.list(name));
-        write_archive(&folder, sent.as_ref(), &wanted, &outputs)
+        let write = || write_archive(&folder, sent.as_ref(), &wanted, &outputs);
+        muster_privileges::access_files(folder.rights.as_ref(), write)?
     });
     archiving.await?
 }
@@ -160,7 +161,11 @@ mod tests {
     #[test]
     fn files_next_to_a_copy_are_archived_after_its_list_was_evicted() {
         let job = tempfile::tempdir().unwrap();
-        let folder = WorkingFolder { path: job.path().join("copy"), sent: Some("evicted".into()) };
+        let folder = WorkingFolder {
+            path: job.path().join("copy"),
+            sent: Some("evicted".into()),
+            rights: None,
+        };
         fs::create_dir(&folder.path).unwrap();
         fs::write(job.path().join("model.pt"), "weights").unwrap();
         let wanted = wire::FilesWanted { name: "out".into(), written: true, ..Default::default() };

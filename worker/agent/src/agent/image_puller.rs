@@ -2,6 +2,7 @@
 //! root file systems.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use muster_images::{
 };
 use muster_model::PullPolicy;
 use muster_model::annotations::PodOptions;
+use muster_privileges::{Confinement, untrusted};
 use muster_trust::Credentials;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -154,11 +156,15 @@ impl ImagePuller {
         retry_fully: bool,
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, Error> {
-        let store = Store::open(&self.root)?;
+        let mut store = Store::open(&self.root)?;
         let source = request
             .image
             .parse::<Source>()?
             .resolve_relative_to(request.directory.map(Path::new))?;
+        // This comes first, because a neighbour's archive may be in the store.
+        if let (Source::Archive { path, .. }, Some(rights)) = (&source, request.rights) {
+            store = store.with_archive(open_archive(path, rights)?);
+        }
         let cached = store.find(&source)?;
         let policy = request.pull.unwrap_or_else(|| PullPolicy::default_for(request.image));
         let always_pull = policy == PullPolicy::Always;
@@ -210,6 +216,18 @@ impl ImagePuller {
         failed.retain(|_, at| at.elapsed() < UNREACHABLE_RETRY_INTERVAL);
         failed.insert(image.to_owned(), Instant::now());
     }
+}
+
+/// Opens an archive with the rights of the job that names it.
+fn open_archive(path: &Path, rights: &Confinement) -> Result<File, Error> {
+    let opened = rights.access_files(|| untrusted::open(&std::fs::canonicalize(path)?));
+    opened.flatten().map_err(|error| Error::Archive {
+        path: path.to_owned(),
+        problem: format!(
+            "{} cannot open it ({error}); a node that isolates users needs a tar file that the job's account may read",
+            rights.account.name
+        ),
+    })
 }
 
 fn pull_with_progress(

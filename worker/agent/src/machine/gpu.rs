@@ -129,7 +129,7 @@ pub(super) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
         Ok((gpu.index, Card { index: gpu.card, minor }))
     };
     gpus.iter().map(card).collect::<Result<_, NvmlError>>().unwrap_or_else(|error| {
-        warn!(%error, "the driver does not name the device files of GPUs; they are not isolated");
+        warn!(%error, "the driver does not name the device files of GPUs; they are not isolated, and confined jobs cannot open any");
         BTreeMap::new()
     })
 }

@@ -7,6 +7,8 @@
 //! * The states of a replica are reported in the order `Ready`, `Running`, `Exited`, each at most
 //!   once, and no event follows `Exited`. When `Exited` is reported, the replica has no processes
 //!   left, its GPUs are free, and its log is complete.
+//! * On a node that isolates users, all processes of a replica run as its account, or it does not
+//!   start.
 //! * Replicas outlive the agent. A reopened runtime knows every replica that was not removed, and
 //!   reports the state of each before any other event.
 
@@ -20,6 +22,7 @@ use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
     TrainingOrder, Uid,
 };
+use muster_privileges::{Account, Confinement};
 use muster_shim::record::Launch;
 use tokio::sync::mpsc;
 
@@ -81,6 +84,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns how the replicas of a job were prepared, for those that have not exited.
     fn launches(&self, job: JobId) -> Vec<Launch>;
 
+    /// Returns the account that a job last ran as on this node, if the node isolates users.
+    fn account(&self, _job: &Uid) -> Option<Account> {
+        None
+    }
+
     /// Reads a replica's log.
     ///
     /// # Errors
@@ -97,7 +105,8 @@ pub trait Runtime: Send + Sync + 'static {
         query: &LogQuery,
         submitted: &Path,
     ) -> Result<WorkingFolder, LogError> {
-        self.logs(query).map(|_| WorkingFolder { path: submitted.to_owned(), sent: None })
+        self.logs(query)?;
+        Ok(WorkingFolder { path: submitted.to_owned(), sent: None, rights: None })
     }
 }
 
@@ -107,6 +116,8 @@ pub struct WorkingFolder {
     pub path: PathBuf,
     /// The name of the sent folder, if this is a copy of one.
     pub sent: Option<String>,
+    /// The rights with which it must be read, if not the agent's.
+    pub rights: Option<Confinement>,
 }
 
 /// The resource usage of a replica.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use muster_agent_core::launch::Toolbox;
 use muster_environments::{Cancel, Environment, Users};
 use muster_images::Image;
 use muster_model::{LaunchSpec, PullPolicy};
+use muster_privileges::{Confinement, ownership};
 use muster_shim::record::{EnginePlan, ImagePlan};
 use thiserror::Error;
 use tokio::sync::Mutex;
@@ -66,6 +68,10 @@ pub struct ImageRequest<'a> {
     pub gang: Option<Gang<'a>>,
     /// Cancelled when no replica is waiting for the image any more.
     pub cancel: Option<&'a Cancel>,
+    /// The rights with which files that the job names are opened, if not the agent's.
+    pub rights: Option<&'a Confinement>,
+    /// Whether a container engine may run the image. Its containers are not confined.
+    pub allows_engine: bool,
 }
 
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -83,7 +89,20 @@ impl<'a> ImageRequest<'a> {
             logins: Logins::default(),
             gang: None,
             cancel: None,
+            rights: None,
+            allows_engine: true,
         }
+    }
+
+    /// Runs `work` with the job's access to files.
+    pub(crate) fn access_files<T: Send>(
+        &self,
+        work: impl FnOnce() -> T + Send,
+    ) -> Result<T, ImageError> {
+        muster_privileges::access_files(self.rights, work).map_err(|error| ImageError {
+            reason: format!("cannot open files as the job's account: {error}"),
+            permanent: false,
+        })
     }
 
     /// Waits until the request is cancelled.
@@ -166,12 +185,14 @@ pub struct ImageError {
 
 impl Source {
     /// Returns the search path and variables for a container. If the container needs its own layer,
-    /// this creates it at `layer`, which must not exist yet, with the packages of `sent_folder`.
+    /// this creates it at `layer`, which must not exist yet, with the packages of `sent_folder`,
+    /// which are read with `rights`.
     pub(crate) fn toolbox(
         &self,
         layer: &Path,
         sent_folder: Option<&Path>,
-    ) -> Result<Toolbox, muster_environments::Error> {
+        rights: Option<&Confinement>,
+    ) -> io::Result<Toolbox> {
         let text = |path: &PathBuf| path.to_string_lossy().into_owned();
         Ok(match self {
             Self::Machine { path_prefix, variables } => Toolbox {
@@ -190,9 +211,16 @@ impl Source {
                 }
             }
             Self::Shared(environment) => {
-                let layer = environment.layer(layer)?;
+                let layer = environment.layer(layer).map_err(io::Error::other)?;
                 if let Some(folder) = sent_folder {
-                    layer.add_local_packages(folder)?;
+                    let mut rights = rights.cloned();
+                    if let Some(rights) = &mut rights {
+                        ownership::give(&layer.path, &rights.account)?;
+                        rights.paths.push(layer.path.clone());
+                    }
+                    let add = || layer.add_local_packages(folder);
+                    muster_privileges::access_files(rights.as_ref(), add)?
+                        .map_err(io::Error::other)?;
                 }
                 Toolbox {
                     path_prefix: layer.bin.iter().map(text).collect(),

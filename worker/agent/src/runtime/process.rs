@@ -4,11 +4,13 @@
 //! replica has one task, which prepares it, communicates with its shim and emits its events. The
 //! trait's methods only change the replica's desired state.
 
+mod account;
 mod adopt;
 mod config;
 mod devices;
 mod directory;
 mod folder;
+mod isolation;
 mod prepare;
 mod replica;
 mod shared;
@@ -29,6 +31,7 @@ use muster_model::{
     Fence, GenerationContext, JobId, LaunchSpec, Millis, Rank, ReplicaId, ResourceName, Stack,
     TrainingOrder, Uid,
 };
+use muster_privileges::Account;
 use muster_service::Tasks;
 use muster_shim::record::{self, LAUNCH_FILE, Launch};
 
@@ -38,6 +41,7 @@ use super::logs::{LogError, LogQuery, LogStream};
 use crate::machine::GpuOffer;
 pub use adopt::Error;
 pub use config::{Config, ShimCommand};
+pub(crate) use directory::ACCOUNTS_DIR;
 use replica::Origin;
 use shared::Shared;
 
@@ -134,6 +138,10 @@ impl Runtime for ProcessRuntime {
         replicas.filter_map(|(_, path)| record::read(&path, LAUNCH_FILE).ok().flatten()).collect()
     }
 
+    fn account(&self, job: &Uid) -> Option<Account> {
+        isolation::recorded_account(&self.shared.data, job)
+    }
+
     fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError> {
         self.shared.logs(query)
     }
@@ -144,6 +152,11 @@ impl Runtime for ProcessRuntime {
         submitted: &Path,
     ) -> Result<WorkingFolder, LogError> {
         self.shared.logs(query)?;
-        Ok(folder::working_folder(&self.shared.data.folder_of(&query.job), submitted))
+        let data = &self.shared.data;
+        // A job that ran before the node began to isolate users has no account.
+        let account = self.account(&query.job).unwrap_or_else(Account::anonymous);
+        let is_confined = self.shared.config.isolates_users && account.uid != 0;
+        let rights = is_confined.then(|| isolation::file_rights(data, &query.job, account));
+        Ok(WorkingFolder { rights, ..folder::working_folder(data, &query.job, submitted) })
     }
 }

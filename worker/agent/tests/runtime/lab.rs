@@ -52,6 +52,7 @@ impl Lab {
                 log_limit: 64 << 20,
                 cgroups: true,
                 stop_timeout: 60_000,
+                isolates_users: false,
             },
             job: crate::replica::fresh_uid(),
             podman: None,

@@ -34,6 +34,7 @@ pub(crate) struct Options {
     pub(crate) cgroups: bool,
     /// In milliseconds.
     pub(crate) stop_timeout: u64,
+    pub(crate) isolates_users: bool,
 }
 
 impl Options {
@@ -64,6 +65,7 @@ impl Options {
             log_limit: self.log_limit,
             cgroups: CgroupOptions { disabled: !self.cgroups, parent: None },
             stop_timeout: Duration::from_millis(self.stop_timeout),
+            isolates_users: self.isolates_users,
         }
     }
 }

@@ -11,6 +11,7 @@
 //! `<parent>/muster/<agent>/<replica>/<container>`, so that several agents can share a machine. See
 //! `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/` of Linux.
 
+mod accounts;
 mod groups;
 mod mounts;
 
@@ -149,6 +150,7 @@ impl Cgroups {
 
     /// Removes the agent's directories, except those that contain groups of replicas.
     pub fn remove_unused(&self) {
+        self.remove_unused_accounts();
         for tree in &self.trees {
             let _ = fs::remove_dir(&tree.dir);
         }
@@ -162,6 +164,7 @@ impl Cgroups {
             .iter()
             .flat_map(|tree| children(&tree.dir))
             .filter_map(|dir| Some(dir.file_name()?.to_str()?.to_owned()))
+            .filter(|name| accounts::is_replica(name))
             .collect();
         names.sort();
         names.dedup();

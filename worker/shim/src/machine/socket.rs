@@ -26,6 +26,22 @@ pub fn connect(directory: &Path, name: &str) -> io::Result<UnixStream> {
     UnixStream::connect(short_path(&directory, name))
 }
 
+/// Connects to a socket in a subdirectory that a job controls. Neither `subdirectory` nor `name`
+/// may be a link.
+///
+/// # Errors
+/// As for connect(2).
+pub fn connect_untrusted(
+    directory: &Path,
+    subdirectory: &str,
+    name: &str,
+) -> io::Result<UnixStream> {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let inner = openat(open(directory)?, subdirectory, flags | OFlags::DIRECTORY, Mode::empty())?;
+    let socket = openat(inner, name, flags, Mode::empty())?;
+    UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd()))
+}
+
 fn open(directory: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(openat(CWD, directory, flags, Mode::empty())?)

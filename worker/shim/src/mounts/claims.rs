@@ -1,7 +1,7 @@
 //! PersistentVolumeClaims: directories below one root on each node, which may be a shared file system.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{self, DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::statfs;
@@ -43,7 +43,12 @@ pub(super) fn directory(
         )));
     }
     let path = root.join(launch.spec.job.namespace.as_str()).join(claim);
+    let is_new = !path.exists();
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+    if is_new && launch.isolation.is_some() {
+        // The accounts of a namespace share its claims. Another one may have created this claim.
+        let _ = fs::set_permissions(&path, Permissions::from_mode(0o2770));
+    }
     created.map_err(|error| {
         Failure::transient(format!(
             "cannot create the directory {} of PersistentVolumeClaim {claim} on node {node}: {error}",

@@ -11,7 +11,8 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 
 use super::{Namespaces, table};
-use crate::record::{self, LAUNCH_FILE, Launch};
+use crate::machine::processes;
+use crate::record::{self, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess};
 
 impl Namespaces {
     /// Blocks access to the GPUs of other jobs, and returns whether that was possible. Must be
@@ -29,36 +30,53 @@ impl Namespaces {
         if containers.clone().any(|index| self.of(index).is_none()) {
             return Ok(false);
         }
-        let gpus = gang_gpus(launch, directory)?;
-        let cards: BTreeSet<_> = gpus.iter().filter_map(|gpu| launch.cards.get(gpu)).collect();
-        let open: Vec<u32> = cards.iter().map(|card| card.minor).collect();
+        let gpus = gang_gpus(launch, directory.parent().unwrap_or(directory))?;
+        let open = launch.minors(&gpus);
         for index in containers {
             self.within(index, || close_all_but(&open))??;
         }
-        for (number, card) in cards.into_iter().enumerate() {
-            let name = launch.node.slices.entry(card.index).or_default();
-            // A UUID does not depend on which cards are open.
-            if !name.starts_with("GPU-") {
-                *name = number.to_string();
-            }
-        }
+        number_cards(launch, &gpus);
         Ok(true)
     }
 }
 
-fn gang_gpus(launch: &Launch, directory: &Path) -> io::Result<Vec<u32>> {
+/// Names the cards as CUDA does if it can open only those that have `gpus`.
+pub(crate) fn number_cards(launch: &mut Launch, gpus: &[u32]) {
+    let cards: BTreeSet<_> = gpus.iter().filter_map(|gpu| launch.cards.get(gpu)).collect();
+    for (number, card) in cards.into_iter().enumerate() {
+        let name = launch.node.slices.entry(card.index).or_default();
+        // A UUID does not depend on which cards are open.
+        if !name.starts_with("GPU-") {
+            *name = number.to_string();
+        }
+    }
+}
+
+/// Returns the GPUs of the gang on this node. `replicas` holds the directories of all replicas.
+pub(crate) fn gang_gpus(launch: &Launch, replicas: &Path) -> io::Result<Vec<u32>> {
     let mut gpus = Vec::new();
-    for entry in fs::read_dir(directory.parent().unwrap_or(directory))?.flatten() {
+    for entry in fs::read_dir(replicas)?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(&launch.spec.job_uid.0)
             && let Some(other) = record::read::<Launch>(&entry.path(), LAUNCH_FILE)?
             && other.spec.id.job == launch.spec.id.job
-            // A replica that survived an earlier generation has an older fence.
-            && (other.spec.fence == launch.spec.fence || !entry.path().join(record::EXIT_FILE).exists())
+            && holds_gpus(&entry.path(), &other, launch)
         {
             gpus.extend(other.gpus());
         }
     }
     Ok(gpus)
+}
+
+/// Whether the replica `other` in `directory` still has the GPUs of its launch record.
+fn holds_gpus(directory: &Path, other: &Launch, launch: &Launch) -> bool {
+    if other.isolation.is_none() {
+        // A replica that survived an earlier generation has an older fence.
+        return other.spec.fence == launch.spec.fence
+            || !directory.join(record::EXIT_FILE).exists();
+    }
+    // The job could delete its exit record, but cannot change the record of its shim.
+    let shim = record::read::<ShimProcess>(directory, SHIM_FILE).ok().flatten();
+    shim.is_some_and(|shim| processes::start_ticks(shim.pid) == Some(shim.started))
 }
 
 fn close_all_but(open: &[u32]) -> io::Result<()> {

@@ -39,9 +39,11 @@ impl HostMount {
 
 /// Replaces the root of this thread's namespace with an image. `directory` is the replica's
 /// directory, and `backing` a subdirectory for the container's writes. Returns the table for
-/// further mounts, in which any mount point may be created.
+/// further mounts, in which any mount point may be created. `mounted` is the image's root if it is
+/// already mounted.
 pub(super) fn enter(
     image: &ImagePlan,
+    mounted: Option<&Path>,
     binds: &[monitor::Bind],
     directory: &Path,
     backing: &Path,
@@ -65,7 +67,13 @@ pub(super) fn enter(
         )?);
     }
     let root = backing.join("root");
-    overlay(image, &root, backing)?;
+    match mounted {
+        // A user namespace cannot make an inherited mount its root, only a copy of it.
+        Some(mounted) => fs::create_dir_all(&root)
+            .and_then(|()| muster_privileges::bind(mounted, &root))
+            .map_err(|error| Failure::transient(format!("cannot mount the image: {error}")))?,
+        None => overlay(image, &root, backing, MsFlags::empty())?,
+    }
     let replaced = mount_proc(&root).and_then(|()| MountTable::in_new_root(&root, backing));
     let mut table = replaced.map_err(|error| {
         Failure::transient(format!("the image cannot become the container's root: {error}"))
@@ -106,7 +114,12 @@ fn mount_proc(root: &Path) -> io::Result<()> {
 }
 
 /// Mounts the layers at `root`, with directories for changes in `backing`.
-fn overlay(image: &ImagePlan, root: &Path, backing: &Path) -> Result<(), Failure> {
+pub(crate) fn overlay(
+    image: &ImagePlan,
+    root: &Path,
+    backing: &Path,
+    flags: MsFlags,
+) -> Result<(), Failure> {
     let failed = |context: &str, error: &dyn std::fmt::Display| {
         Failure::transient(format!("{context}: {error}"))
     };
@@ -133,13 +146,13 @@ fn overlay(image: &ImagePlan, root: &Path, backing: &Path) -> Result<(), Failure
             options += ",userxattr";
         }
         let kind = Some("overlay");
-        mount(kind, root, kind, MsFlags::empty(), Some(options.as_str())).map_err(io::Error::from)
+        mount(kind, root, kind, flags, Some(options.as_str())).map_err(io::Error::from)
     };
     let Err(first) = attempt() else { return Ok(()) };
     // Some file systems cannot be an upper layer, such as the overlay of the agent's own container.
     // A tmpfs can.
-    let flags = MsFlags::empty();
-    let in_memory = mount(Some("muster"), backing, Some("tmpfs"), flags, Some("mode=700"));
+    let in_memory =
+        mount(Some("muster"), backing, Some("tmpfs"), MsFlags::empty(), Some("mode=700"));
     let retried = in_memory.map_err(io::Error::from).and_then(|()| {
         [root, &upper, &work].into_iter().try_for_each(fs::create_dir_all)?;
         attempt()

@@ -47,17 +47,11 @@ impl Scratch {
         let text = serde_json::to_string(launch).unwrap_or_default();
         let launch_text = format!("{text} {}/ {}", directory.display(), ALWAYS_VISIBLE.join(" "));
         let pod = &launch.spec.role.pod;
-        let is_host_mounted = |directory: &str| {
-            pod.volumes.iter().any(|volume| match &volume.source {
-                VolumeSource::HostPath { path, .. } => Path::new(directory).starts_with(path),
-                _ => false,
-            })
-        };
         let mut mounts = pod.init_containers.iter().chain(&pod.containers).flat_map(|c| &c.mounts);
         let is_mounted = mounts.any(|mount| Path::new(&mount.path).starts_with(WORKSPACE_DIR));
         Self {
-            has_own_tmp: !is_host_mounted(TMP_DIR),
-            has_own_memory: launch.spec.gang_size == 1 && !is_host_mounted(SHARED_MEMORY),
+            has_own_tmp: !is_host_mounted(launch, TMP_DIR),
+            has_own_memory: launch.spec.gang_size == 1 && !is_host_mounted(launch, SHARED_MEMORY),
             needs_workspace: !is_mounted
                 && launch_text.contains(WORKSPACE_DIR)
                 && !Path::new(WORKSPACE_DIR).exists(),
@@ -120,6 +114,18 @@ impl Scratch {
         }
         Ok(())
     }
+}
+
+/// Whether a replica needs the host's `/dev/shm`, because it mounts it or `text` mentions an entry.
+pub(crate) fn names_shared_memory(launch: &Launch, text: &str) -> bool {
+    is_host_mounted(launch, SHARED_MEMORY) || !mentioned_entries(SHARED_MEMORY, text).is_empty()
+}
+
+fn is_host_mounted(launch: &Launch, directory: &str) -> bool {
+    launch.spec.role.pod.volumes.iter().any(|volume| match &volume.source {
+        VolumeSource::HostPath { path, .. } => Path::new(directory).starts_with(path),
+        _ => false,
+    })
 }
 
 fn create(directory: &Path, mode: u32) -> Result<OwnedFd, Failure> {

@@ -1,12 +1,16 @@
 //! Opens the sub-path of a volume that a mount names, so that no link leads out of the volume.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, mkdirat, open as open_path, openat2};
+use rustix::fs::{
+    AtFlags, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, open as open_path, openat2,
+};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 
 #[derive(Debug)]
 pub(super) enum Error {
@@ -46,8 +50,7 @@ pub(super) fn open(root: &Path, sub_path: &str, may_create: bool) -> Result<Owne
         };
         current = match step() {
             Err(Errno::NOENT) if may_create => {
-                mkdirat(&current, name, Mode::from_raw_mode(0o755))
-                    .map_err(|errno| failed(&walked, errno))?;
+                create_directory(&current, name).map_err(|errno| failed(&walked, errno))?;
                 step()
             }
             other => other,
@@ -55,6 +58,20 @@ pub(super) fn open(root: &Path, sub_path: &str, may_create: bool) -> Result<Owne
         .map_err(|errno| failed(&walked, errno))?;
     }
     Ok(current)
+}
+
+/// In a claim that the accounts of a namespace share, the new directory is shared as well.
+fn create_directory(parent: &OwnedFd, name: &OsStr) -> Result<(), Errno> {
+    const SHARED: u32 = 0o2770;
+    match mkdirat(parent, name, Mode::from_raw_mode(0o755)) {
+        // Another replica was faster.
+        Err(Errno::EXIST) => Ok(()),
+        // Root would follow a link that has replaced the directory.
+        Ok(()) if fstat(parent)?.st_mode & 0o7777 == SHARED && !geteuid().is_root() => {
+            chmodat(parent, name, Mode::from_raw_mode(SHARED), AtFlags::empty())
+        }
+        created => created,
+    }
 }
 
 /// Whether an opened path is a directory.

@@ -1,8 +1,6 @@
 //! Prepares the replica and starts its processes.
 
-use std::fs::File;
 use std::io;
-use std::path::Path;
 
 use muster_agent_core::launch;
 use muster_model::{GenerationContext, JobOrigin, Variable};
@@ -16,10 +14,12 @@ use crate::failure::Failure;
 use crate::files;
 use crate::hosts;
 use crate::image;
+use crate::keeper;
+use crate::leases::CacheLeases;
 use crate::log_error;
 use crate::log_line::Tags;
 use crate::monitor::Bind;
-use crate::mounts::{CommonMounts, Namespaces, Scratch};
+use crate::mounts::{self, CommonMounts, Namespaces, Scratch};
 use crate::ports::FreePort;
 use crate::program::{self, Container, ProcessContext, Program};
 use crate::protocol::Stage;
@@ -32,19 +32,10 @@ use crate::training;
 impl Supervisor {
     pub(super) fn prepare(&mut self) {
         // Register before the first report to the agent, which holds the environments until then.
-        for users in &self.launch.environments {
-            match users.register(std::process::id()) {
-                Ok(user) => self.environments.push(user),
-                Err(error) => return self.fail(Failure::transient(error.to_string())),
-            }
-        }
-        for plan in self.launch.containers.iter().filter_map(|plan| plan.image.as_ref()) {
-            match lock_image(&plan.lock) {
-                Ok(lock) => self.images.push(lock),
-                Err(error) => {
-                    let lock = plan.lock.display();
-                    return self.fail(Failure::transient(format!("{lock}: {error}")));
-                }
+        if self.keeper.is_none() {
+            match CacheLeases::take(&self.launch) {
+                Ok(leases) => self._cache_leases = leases,
+                Err(failure) => return self.fail(failure),
             }
         }
         let signals = self.launch.containers.iter().enumerate().filter_map(|(index, plan)| {
@@ -57,7 +48,14 @@ impl Supervisor {
             )));
         }
         self.start_metrics();
-        match self.make_namespaces() {
+        let namespaces = self.make_namespaces();
+        if self.keeper.is_some()
+            && !keeper::has_user_namespace(&self.launch)
+            && let Err(error) = muster_privileges::drop_capabilities()
+        {
+            return self.fail(Failure::transient(format!("cannot drop privileges: {error}")));
+        }
+        match namespaces {
             Ok(namespaces) => {
                 if let Some(processes) = &namespaces.pid_namespace {
                     self.children.leave_orphans_to(processes.init_pid);
@@ -102,6 +100,11 @@ impl Supervisor {
     }
 
     fn make_namespaces(&mut self) -> Result<Namespaces, Failure> {
+        if self.keeper.is_some() {
+            // Init containers can open only the replica's own cards.
+            let gpus = self.launch.gpus();
+            mounts::number_cards(&mut self.launch, &gpus);
+        }
         program::expand_mounts(&mut self.launch)?;
         let has_images = self.launch.containers.iter().any(|plan| plan.image.is_some());
         let library_path = launch::value_of(&self.launch.node.host, LIBRARY_PATH);
@@ -301,6 +304,13 @@ impl Supervisor {
         if self.launch.cards.is_empty() {
             return Ok(());
         }
+        if let Some(keeper) = &self.keeper {
+            let gpus = keeper.open_gang_gpus().map_err(|error| {
+                Failure::transient(format!("cannot open the GPUs of the gang: {error}"))
+            })?;
+            mounts::number_cards(&mut self.launch, &gpus);
+            return Ok(());
+        }
         let closed = self.namespaces.close_other_gpus(&mut self.launch, &self.directory);
         if !closed.map_err(|error| {
             Failure::transient(format!("cannot close other jobs' GPUs: {error}"))
@@ -384,13 +394,6 @@ impl Supervisor {
 
 fn port_failure(error: io::Error) -> Failure {
     Failure::transient(format!("cannot reserve a port: {error}"))
-}
-
-/// Takes a shared lock that keeps an image from being pruned.
-fn lock_image(lock: &Path) -> io::Result<File> {
-    let lock = File::open(lock)?;
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockShared)?;
-    Ok(lock)
 }
 
 /// Describes why a container's program could not be started at `step`.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{Inputs, compose};
 use muster_model::JobId;
+use muster_privileges::Confinement;
 use muster_shim::record::Launch;
 
 use crate::runtime::Runtime;
@@ -22,6 +23,8 @@ pub(super) struct JobSettings {
     pub(super) variables: Vec<(String, String)>,
     /// The Python environments of the main container.
     pub(super) environments: Vec<PathBuf>,
+    /// How the replica with that container is confined, if it is.
+    pub(super) confinement: Option<Confinement>,
 }
 
 impl JobSettings {
@@ -54,7 +57,9 @@ impl JobSettings {
         variables.retain(|(name, value)| is_passed_on(name, value, is_confined));
         let programs = plan.toolbox.path_prefix.iter().filter(|_| !is_confined);
         let environments = programs.filter_map(|bin| Some(Path::new(bin).parent()?.to_owned()));
-        Some(Self { gpus: BTreeSet::new(), variables, environments: environments.collect() })
+        let environments = environments.collect();
+        let confinement = launch.isolation.as_ref().map(|isolation| isolation.confinement.clone());
+        Some(Self { gpus: BTreeSet::new(), variables, environments, confinement })
     }
 }
 

@@ -1,12 +1,13 @@
 //! A `muster-nccl` process, and the socket over which the agent talks to it.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::os::fd::OwnedFd;
 use std::process::Stdio;
 use std::time::Duration;
 
 use muster_model::Millis;
 use muster_model::all_reduce::Reply;
+use muster_privileges::Confinement;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
@@ -33,6 +34,7 @@ impl Process {
     /// Starts the process, and copies its standard output to the agent's log.
     pub(super) fn spawn(
         mut command: Command,
+        confinement: Option<&Confinement>,
         links: TempDir,
         tasks: &Tasks,
     ) -> io::Result<(Self, Channel)> {
@@ -40,7 +42,21 @@ impl Process {
         ours.set_nonblocking(true)?;
         let channel = Channel(BufReader::new(UnixStream::from_std(ours)?));
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn()?;
+        let mut child = match confinement {
+            Some(confinement) => {
+                if io::stderr().is_terminal() {
+                    // A library of a user's package could read what root types.
+                    command.stderr(Stdio::null());
+                }
+                confinement.apply_to(command.as_std_mut());
+                let runtime = tokio::runtime::Handle::current();
+                confinement.in_namespace(|| {
+                    let _entered = runtime.enter();
+                    command.spawn()
+                })?
+            }
+            None => command.spawn()?,
+        };
         let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n');
         tasks.spawn(NCCL_LOG, async move {
             while let Some(line) = lines.next_segment().await? {

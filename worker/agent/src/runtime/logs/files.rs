@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_model::Generation;
+use muster_privileges::untrusted;
 use muster_shim::log_file::{newest_rotation, rotated_path, until_file};
 
 /// An open file of a log. Files are numbered from 1, and keep their number when they are rotated.
@@ -31,7 +32,8 @@ pub(super) fn generations(folder: &Path, short_name: &str) -> Vec<Generation> {
 
 /// Returns the last generation covered by the log of a replica that survived restarts of its gang.
 pub(super) fn last_generation(log: &Path) -> Option<Generation> {
-    fs::read_to_string(until_file(log)).ok()?.parse().ok().map(Generation)
+    let bytes = untrusted::read(&until_file(log), 16).ok()?;
+    String::from_utf8_lossy(&bytes).parse().ok().map(Generation)
 }
 
 /// How many generations of a replica keep their logs: the first, which often shows the cause of a
@@ -74,13 +76,14 @@ pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> 
             true => (log.to_owned(), true),
             false => (rotated_path(log, wanted), false),
         };
-        match File::open(&path) {
+        // A confined job can put a link there.
+        match untrusted::open(&path) {
             Ok(file) => {
                 // The file may have been rotated just before it was opened.
                 if is_current && newest_rotation(log) != newest {
                     continue;
                 }
-                let number = if is_current { newest + 1 } else { wanted };
+                let number = if is_current { newest.saturating_add(1) } else { wanted };
                 return Ok(Some(LogFile { file: Arc::new(file), number }));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

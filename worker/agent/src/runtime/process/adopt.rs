@@ -92,6 +92,10 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
                 continue;
             }
             DirectoryState::Ended(launch, record) => {
+                if launch.isolation.is_some() {
+                    // The job itself may have written the record.
+                    sweep::sweep(&path, &launch, false).await;
+                }
                 let state = Observation::Exited(record.exit);
                 let outputs = record.outputs.map(Update::Outputs);
                 let updates =
@@ -114,9 +118,9 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
     for (path, launch) in lost_replicas {
         adopted.push(adopt_lost(shared, &path, launch).await);
     }
-    for name in shared.cgroups.replicas() {
-        if !known.contains(&name) {
-            let groups = shared.cgroups.named(&name);
+    for cgroups in shared.cgroups.accounts().iter().chain([&shared.cgroups]) {
+        for name in cgroups.replicas().iter().filter(|name| !known.contains(*name)) {
+            let groups = cgroups.named(name);
             groups.kill();
             sweep::remove_groups(groups).await;
         }
@@ -148,7 +152,12 @@ fn examine(path: &Path) -> io::Result<DirectoryState> {
         return Ok(DirectoryState::Incomplete);
     };
     let launch = Box::new(launch);
-    let read_exit = || record::read::<ExitRecord>(path, EXIT_FILE);
+    // A confined job can write anything under that name, and must not keep the agent from starting.
+    let is_confined = launch.isolation.is_some();
+    let read_exit = || match record::read::<ExitRecord>(path, EXIT_FILE) {
+        Err(_) if is_confined => Ok(None),
+        record => record,
+    };
     if let Some(record) = read_exit()? {
         return Ok(DirectoryState::Ended(launch, record));
     }

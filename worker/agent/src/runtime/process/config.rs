@@ -38,6 +38,8 @@ pub struct Config {
     /// How long a shim may take to stop its replica after the grace period. A slower shim is
     /// considered hung, and is killed with all its processes.
     pub stop_timeout: Duration,
+    /// Whether each replica runs as its job's account. This needs root.
+    pub isolates_users: bool,
 }
 
 /// The command that starts a shim. The replica's directory is appended as the last argument.
@@ -92,6 +94,7 @@ impl Config {
             log_limit: MAX_LOG_FILE_BYTES,
             cgroups: CgroupOptions::default(),
             stop_timeout: STOP_TIMEOUT,
+            isolates_users: false,
         }
     }
 }

@@ -8,6 +8,8 @@
 //! <data>/folders/<job uid>/copy/<name>/                  the folder that was sent for a job; stays as long as its logs
 //! <data>/parts/                                          cached parts of sent folders
 //! <data>/warm/                                           the program and the sockets of fork servers
+//! <data>/accounts/<job uid>                              the account that a job runs as; stays as long as its logs
+//! <data>/homes/<uid>/                                    the home of an account that has no other
 //! ```
 
 use std::fs::{self, DirBuilder};
@@ -23,6 +25,9 @@ use muster_shim::record::{CONTROL_SOCKET, EXEC_SOCKET};
 use rustix::fs::{CWD, FlockOperation, Mode, OFlags, flock, openat};
 
 use super::config::CLAIMS;
+
+/// Exists only if an agent has isolated users with this data directory.
+pub(crate) const ACCOUNTS_DIR: &str = "accounts";
 
 #[derive(Debug, Clone)]
 pub(super) struct DataDirectory(PathBuf);
@@ -71,6 +76,23 @@ impl DataDirectory {
 
     pub(super) fn folder_of(&self, job: &Uid) -> PathBuf {
         self.0.join("folders").join(&job.0)
+    }
+
+    /// The directory with a job's copy of its folder, and with what the job writes next to it.
+    pub(super) fn copies_of(&self, job: &Uid) -> PathBuf {
+        self.folder_of(job).join("copy")
+    }
+
+    pub(super) fn accounts(&self) -> PathBuf {
+        self.0.join(ACCOUNTS_DIR)
+    }
+
+    pub(super) fn account_of(&self, job: &Uid) -> PathBuf {
+        self.accounts().join(&job.0)
+    }
+
+    pub(super) fn home_of(&self, uid: u32) -> PathBuf {
+        self.0.join("homes").join(uid.to_string())
     }
 
     pub(super) fn log(&self, job: &Uid, short_name: &str, generation: Generation) -> PathBuf {

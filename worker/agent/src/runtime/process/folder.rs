@@ -4,13 +4,16 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_model::{Generation, LaunchSpec};
+use muster_model::{Generation, LaunchSpec, Uid};
+use muster_privileges::{Account, ownership};
 use muster_shim::Failure;
 
-use super::directory;
+use super::directory::{self, DataDirectory};
 use super::shared::{Key, Shared};
 use super::sweep;
 use crate::runtime::contract::{EventKind, WorkingFolder};
@@ -19,16 +22,19 @@ use crate::runtime::contract::{EventKind, WorkingFolder};
 const NAME_FILE: &str = "name";
 
 /// If the job has a sent folder, creates or updates its copy and makes that the replica's submit
-/// directory.
+/// directory. The copy belongs to `account`, if there is one.
 pub(super) async fn materialize(
     shared: &Arc<Shared>,
     key: Key,
     mut spec: LaunchSpec,
+    account: Option<&Account>,
 ) -> Result<LaunchSpec, Failure> {
     let Some(name) = spec.role.pod.options().folder().map(str::to_owned) else { return Ok(spec) };
     let folder = shared.data.folder_of(&spec.job_uid);
-    let copy = copy(&folder, spec.submit_dir.as_deref());
-    let guard = shared.image_locks.get(&spec.job_uid.0, &BTreeMap::new()).lock.lock_owned().await;
+    let copies = shared.data.copies_of(&spec.job_uid);
+    let copy = copy(&copies, spec.submit_dir.as_deref());
+    let mut guard =
+        shared.image_locks.get(&spec.job_uid.0, &BTreeMap::new()).lock.lock_owned().await;
     // A suspended job may resume with a different folder.
     let previous = fs::read_to_string(folder.join(NAME_FILE)).ok().filter(|_| copy.exists());
     if previous.as_ref() != Some(&name) {
@@ -42,10 +48,15 @@ pub(super) async fn materialize(
         shared.report_progress(key, "fetching the folder that the job runs in".to_owned());
         let logs = shared.data.logs_of(&spec.job_uid);
         let (task_spec, images, target) = (spec.clone(), Arc::clone(&shared.images), copy.clone());
+        let handed_over = account.map(|_| copies.clone());
+        // The lock moves along because this work continues if the replica is stopped.
         let result = tokio::task::spawn_blocking(move || {
-            // The lock is held here because this work continues if the replica is stopped.
-            let _guard = guard;
             let failed = |error| Failure::transient(format!("{}: {error}", folder.display()));
+            // Root must not write to a directory that the job can change meanwhile.
+            if let Some(copies) = handed_over.as_ref().filter(|_| previous.is_some()) {
+                ownership::take(copies).map_err(failed)?;
+            }
+            let previous = previous.filter(|_| handed_over.is_none() || !target.is_symlink());
             if previous.is_none() {
                 // Discard any partial copy left by a killed agent.
                 sweep::remove_directory(&folder).map_err(failed)?;
@@ -60,26 +71,46 @@ pub(super) async fn materialize(
                 permanent: error.permanent,
                 cause: None,
             })?;
-            fs::write(folder.join(NAME_FILE), name).map_err(failed)
+            fs::write(folder.join(NAME_FILE), name).map_err(failed)?;
+            Ok::<_, Failure>(guard)
         });
-        result.await.unwrap_or_else(|panic| {
+        guard = result.await.unwrap_or_else(|panic| {
             Err(Failure::transient(format!("fetching the job's folder has failed: {panic}")))
+        })?;
+    }
+    if let Some(account) = account.cloned() {
+        let given = tokio::task::spawn_blocking(move || {
+            let _guard = guard;
+            give(&copies, &account)
+        });
+        given.await.map_err(io::Error::other).flatten().map_err(|error| {
+            Failure::transient(format!("cannot give the job's folder to its account: {error}"))
         })?;
     }
     spec.submit_dir = Some(copy.to_string_lossy().into_owned());
     Ok(spec)
 }
 
+fn give(copies: &Path, account: &Account) -> io::Result<()> {
+    if fs::metadata(copies)?.uid() == account.uid {
+        return Ok(());
+    }
+    fs::set_permissions(copies, fs::Permissions::from_mode(0o700))?;
+    ownership::give(copies, account)
+}
+
 /// Returns the path of the copy. It has the original's name, because programs display that name.
-fn copy(folder: &Path, submit_dir: Option<&str>) -> PathBuf {
+fn copy(copies: &Path, submit_dir: Option<&str>) -> PathBuf {
     let name = submit_dir.and_then(|path| Path::new(path).file_name());
-    folder.join("copy").join(name.unwrap_or(OsStr::new("folder")))
+    copies.join(name.unwrap_or(OsStr::new("folder")))
 }
 
 /// Returns the job's copy if there is one, or else the directory that the job was submitted from.
-pub(super) fn working_folder(folder: &Path, submitted: &Path) -> WorkingFolder {
-    match fs::read_to_string(folder.join(NAME_FILE)) {
-        Ok(name) => WorkingFolder { path: copy(folder, submitted.to_str()), sent: Some(name) },
-        Err(_) => WorkingFolder { path: submitted.to_owned(), sent: None },
-    }
+pub(super) fn working_folder(data: &DataDirectory, job: &Uid, submitted: &Path) -> WorkingFolder {
+    let sent = fs::read_to_string(data.folder_of(job).join(NAME_FILE)).ok();
+    let path = match sent {
+        Some(_) => copy(&data.copies_of(job), submitted.to_str()),
+        None => submitted.to_owned(),
+    };
+    WorkingFolder { path, sent, rights: None }
 }

@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 use muster_agent_core::launch;
 use muster_model::{ContainerSpec, Generation, LaunchSpec, PodSpec, ResourceName};
+use muster_privileges::{Confinement, access_files};
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_shim::machine::cgroup::Limits;
+use muster_shim::machine::cgroup::{Cgroups, Limits};
 use muster_shim::machine::random;
 use muster_shim::record::{
     self, ContainerPlan, ImagePlan, LAUNCH_FILE, LAYERS_DIR, Launch, LogPlan, SHIM_LOG,
@@ -22,12 +23,14 @@ use muster_shim::record::{
 use muster_shim::{Failure, names_file_in};
 use tokio::sync::oneshot;
 
+use super::account::ReplicaAccount;
 use super::devices::Allocation;
 use super::directory;
+use super::isolation;
 use super::shared::{Key, Shared};
 use super::sweep;
 use crate::runtime::contract::EventKind;
-use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins};
+use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins, Source};
 use crate::runtime::logs::remove_old_generations;
 
 /// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The
@@ -56,6 +59,7 @@ pub(super) async fn environments(
     shared: &Arc<Shared>,
     key: Key,
     spec: &LaunchSpec,
+    chosen: Option<&ReplicaAccount>,
 ) -> Result<Environments, Failure> {
     let pod = &spec.role.pod;
     let mut found = BTreeMap::new();
@@ -64,7 +68,7 @@ pub(super) async fn environments(
         if found.contains_key(image) {
             continue;
         }
-        let environment = environment(shared, key, image, spec).await?;
+        let environment = environment(shared, key, image, spec, chosen).await?;
         if let Some(warning) = &environment.warning {
             let text = warning.clone();
             shared.emit(key, EventKind::Notice { text }).await;
@@ -79,6 +83,7 @@ async fn environment(
     key: Key,
     image: &str,
     spec: &LaunchSpec,
+    chosen: Option<&ReplicaAccount>,
 ) -> Result<ExecutionEnvironment, Failure> {
     let pod = &spec.role.pod;
     let ImageLock { lock, cancel_guard } = shared.image_locks.get(image, &pod.annotations);
@@ -103,8 +108,11 @@ async fn environment(
     let pull = users.iter().find_map(|container| container.pull);
     let has_command = users.iter().all(|container| !container.command.is_empty());
     let is_chosen = pod.options().environment().is_some() || pod.options().packages().is_some();
-    let needs_its_script =
-        |container: &&ContainerSpec| needs_its_script(container, directory.as_deref());
+    let rights = chosen.map(|chosen| file_rights(shared, spec, chosen));
+    let allows_engine = chosen.is_none_or(|chosen| chosen.allows_root);
+    let needs_its_script = |container: &&ContainerSpec| {
+        needs_its_script(container, directory.as_deref(), rights.as_ref())
+    };
     let has_script = !is_chosen && users.iter().any(needs_its_script);
     let logins = launch::logins(spec);
     let gang = format!("{} {}", spec.job_uid, spec.fence);
@@ -127,6 +135,8 @@ async fn environment(
             logins,
             gang,
             cancel: Some(&cancel),
+            rights: rights.as_ref(),
+            allows_engine,
         };
         task_shared.images.environment_for(&request, &mut progress)
     });
@@ -146,10 +156,18 @@ async fn environment(
     }
 }
 
+fn file_rights(shared: &Shared, spec: &LaunchSpec, chosen: &ReplicaAccount) -> Confinement {
+    isolation::file_rights(&shared.data, &spec.job_uid, chosen.account.clone())
+}
+
 /// Whether a command refers to a script that is neither on this machine nor in a volume, so that
 /// only the image can contain it. A script missing from the submit directory is a user error and
 /// does not count.
-fn needs_its_script(container: &ContainerSpec, submit_dir: Option<&str>) -> bool {
+fn needs_its_script(
+    container: &ContainerSpec,
+    submit_dir: Option<&str>,
+    rights: Option<&Confinement>,
+) -> bool {
     let mut words = container.command.iter().chain(&container.args);
     let is_script = |word: &&String| {
         !word.contains(char::is_whitespace) && (word.ends_with(".py") || word.ends_with(".sh"))
@@ -162,7 +180,7 @@ fn needs_its_script(container: &ContainerSpec, submit_dir: Option<&str>) -> bool
             None => return submit_dir.is_none(),
         };
         let is_mounted = container.mounts.iter().any(|mount| path.starts_with(&mount.path));
-        !is_mounted && !path.exists()
+        !is_mounted && !access_files(rights, || path.exists()).unwrap_or(false)
     })
 }
 
@@ -189,6 +207,7 @@ fn plans(
     environments: &Environments,
     gpus: &Allocation,
     layers: &Path,
+    rights: Option<&Confinement>,
 ) -> Result<Vec<ContainerPlan>, Failure> {
     let (pod, submit_dir) = (&spec.role.pod, spec.submit_dir.as_deref());
     let init_count = pod.init_containers.len();
@@ -202,14 +221,15 @@ fn plans(
         });
         let environment = &environments[&container.image];
         let sent_folder = pod.options().folder().and(submit_dir).map(Path::new);
-        let toolbox = environment.source.toolbox(&layers.join(index.to_string()), sent_folder);
+        let layer = layers.join(index.to_string());
+        let toolbox = environment.source.toolbox(&layer, sent_folder, rights);
         Ok(ContainerPlan {
             toolbox: toolbox.map_err(|error| Failure::transient(error.to_string()))?,
             described: environment.description.clone(),
             gpus: own_gpus.copied().collect(),
             engine: environment.source.engine(),
             image: environment.source.image().map(|image| ImagePlan {
-                submit_dir: submit_dir_to_mount(container, submit_dir),
+                submit_dir: submit_dir_to_mount(container, submit_dir, rights),
                 ..image
             }),
         })
@@ -219,10 +239,14 @@ fn plans(
 
 /// Returns the submit directory if the command refers to a file in it. Apart from that directory, a
 /// container that runs from an image sees only the host paths in its manifest.
-fn submit_dir_to_mount(container: &ContainerSpec, submit_dir: Option<&str>) -> Option<PathBuf> {
+fn submit_dir_to_mount(
+    container: &ContainerSpec,
+    submit_dir: Option<&str>,
+    rights: Option<&Confinement>,
+) -> Option<PathBuf> {
     let folder = Path::new(submit_dir?);
     let words = container.command.iter().chain(&container.args);
-    names_file_in(folder, words).then(|| folder.to_owned())
+    access_files(rights, || names_file_in(folder, words)).ok()?.then(|| folder.to_owned())
 }
 
 /// Creates the replica's directory and control groups and starts its shim. Cleans up on failure.
@@ -232,15 +256,29 @@ pub(super) fn create_replica(
     spec: LaunchSpec,
     environments: Environments,
     gpus: &Allocation,
+    chosen: Option<ReplicaAccount>,
 ) -> Result<StartedShim, Failure> {
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
-    let result = try_create_replica(shared, spec, environments, gpus);
+    // Where root is allowed, an image runs as its own user.
+    let has_image = environments
+        .values()
+        .any(|environment| matches!(environment.source, Source::Image(_) | Source::Engine { .. }));
+    let chosen = chosen.filter(|chosen| !(chosen.allows_root && has_image));
+    let cgroups = cgroups_of(shared, chosen.as_ref());
+    let result = try_create_replica(shared, spec, environments, gpus, chosen);
     if result.is_err() {
-        shared.cgroups.named(&name).remove();
+        cgroups.named(&name).remove();
         let _ = sweep::remove_directory(&path);
     }
     result
+}
+
+fn cgroups_of(shared: &Shared, chosen: Option<&ReplicaAccount>) -> Cgroups {
+    match chosen {
+        Some(chosen) => shared.cgroups.of_account(chosen.account.uid),
+        None => shared.cgroups.clone(),
+    }
 }
 
 fn try_create_replica(
@@ -248,6 +286,7 @@ fn try_create_replica(
     spec: LaunchSpec,
     environments: Environments,
     gpus: &Allocation,
+    chosen: Option<ReplicaAccount>,
 ) -> Result<StartedShim, Failure> {
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
@@ -265,8 +304,16 @@ fn try_create_replica(
         .map_err(|error| failed("the job's log directory", &error))?;
     remove_old_generations(&shared.data.logs_of(&spec.job_uid), &spec.short_name);
     let limits: Vec<Limits> = containers(&spec.role.pod).map(Limits::of).collect();
-    let groups = shared
-        .cgroups
+    let account = chosen.as_ref().map(|chosen| &chosen.account);
+    if shared.config.isolates_users {
+        isolation::record_account(&shared.data, &spec.job_uid, account)
+            .map_err(|error| failed("the record of the job's account", &error))?;
+    }
+    let helpers = account
+        .map_or(Ok(None), |account| shared.cgroups.create_account(account.uid))
+        .map_err(|error| failed("the account's control groups", &error))?;
+    let rights = chosen.as_ref().map(|chosen| file_rights(shared, &spec, chosen));
+    let groups = cgroups_of(shared, chosen.as_ref())
         .create(&name, &limits)
         .map_err(|error| failed("the replica's control groups", &error))?;
     let log = shared.data.log(&spec.job_uid, &spec.short_name, spec.fence.generation);
@@ -276,7 +323,7 @@ fn try_create_replica(
         reports: None,
         marker: random::hexadecimal().map_err(|error| failed("a random marker", &error))?,
         node,
-        containers: plans(&spec, &environments, gpus, &path.join(LAYERS_DIR))?,
+        containers: plans(&spec, &environments, gpus, &path.join(LAYERS_DIR), rights.as_ref())?,
         environments: environments
             .values()
             .filter_map(|environment| environment.source.users())
@@ -285,10 +332,21 @@ fn try_create_replica(
         cards,
         log: LogPlan { file: log, limit: shared.config.log_limit },
         claims: shared.config.claims.clone(),
+        isolation: None,
         spec,
     };
+    if let Some(chosen) = chosen {
+        isolation::plan(shared, &mut launch, &environments, chosen, helpers)?;
+    }
+    if shared.config.isolates_users {
+        shared.fork_servers.stop_standbys_on_gpus_of(&launch);
+    }
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");
+    }
+    if let Some(confined) = &launch.isolation {
+        isolation::hand_over(&shared.data, &path, &launch, confined)
+            .map_err(|error| failed("the account's files", &error))?;
     }
     record::write(&path, LAUNCH_FILE, &launch)
         .map_err(|error| failed("the replica's launch file", &error))?;

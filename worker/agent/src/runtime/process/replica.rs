@@ -17,6 +17,7 @@ use muster_shim::record::{self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch};
 use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
+use super::account::{self, ReplicaAccount};
 use super::directory::{self, connect};
 use super::folder;
 use super::prepare::{self, Environments, StartedShim};
@@ -162,11 +163,14 @@ impl Replica {
         let mut orders = self.orders.clone();
         let stopped = orders.wait_for(|orders| orders.stop.is_some());
         let prepared = async {
-            let spec = folder::materialize(&self.shared, self.key, spec).await?;
-            let environments = prepare::environments(&self.shared, self.key, &spec).await?;
-            Ok::<_, Failure>((spec, environments, self.acquire_start_permit().await))
+            let chosen = self.choose_account(&spec).await?;
+            let owner = chosen.as_ref().map(|chosen| &chosen.account);
+            let spec = folder::materialize(&self.shared, self.key, spec, owner).await?;
+            let environments =
+                prepare::environments(&self.shared, self.key, &spec, chosen.as_ref()).await?;
+            Ok::<_, Failure>((spec, environments, chosen, self.acquire_start_permit().await))
         };
-        let (spec, environments, start_permit) = tokio::select! {
+        let (spec, environments, chosen, start_permit) = tokio::select! {
             prepared = prepared => prepared?,
             // This cancels the work on its images, unless other replicas are waiting for them.
             _ = stopped => return Ok(None),
@@ -178,7 +182,7 @@ impl Replica {
         // From here on a shim may exist, so a stop order must go through it.
         let shared = Arc::clone(&self.shared);
         let started = tokio::task::spawn_blocking(move || {
-            prepare::create_replica(&shared, spec, environments, &gpus)
+            prepare::create_replica(&shared, spec, environments, &gpus, chosen)
         });
         started
             .await
@@ -186,6 +190,25 @@ impl Replica {
                 Err(Failure::transient(format!("the preparation has failed: {panic}")))
             })
             .map(|started| Some((started, start_permit)))
+    }
+
+    /// Returns the account that the replica runs as, or `None` if that is the agent's user.
+    async fn choose_account(&self, spec: &LaunchSpec) -> Result<Option<ReplicaAccount>, Failure> {
+        if !self.shared.config.isolates_users {
+            return account::check_unisolated(spec, &self.shared.config.node.name).map(|()| None);
+        }
+        let (shared, task_spec) = (Arc::clone(&self.shared), Box::new(spec.clone()));
+        let choosing = tokio::task::spawn_blocking(move || {
+            account::choose(&task_spec, &shared.config.node.name, &shared.data)
+        });
+        let mut chosen = choosing.await.unwrap_or_else(|panic| {
+            Err(Failure::transient(format!("choosing the job's account has failed: {panic}")))
+        })?;
+        let notices = chosen.as_mut().map(|chosen| std::mem::take(&mut chosen.notices));
+        for text in notices.unwrap_or_default() {
+            self.shared.emit(self.key, EventKind::Notice { text }).await;
+        }
+        Ok(chosen)
     }
 
     /// Acquires a start permit. It is released on drop, or after [`START_PERMIT_TIMEOUT`].
@@ -218,7 +241,9 @@ impl Replica {
     async fn follow(&mut self, mut shim: SupervisedShim, mut link: ShimLink) -> Exit {
         loop {
             let reported_exit = self.run_connection(&mut shim, &mut link).await;
-            if let Some(exit) = reported_exit.or_else(|| self.recorded_exit()) {
+            // A confined job can write the record itself, so that counts only after a sweep.
+            let recorded_exit = || self.recorded_exit().filter(|_| shim.launch.isolation.is_none());
+            if let Some(exit) = reported_exit.or_else(recorded_exit) {
                 reap(shim.child).await;
                 return exit;
             }

@@ -121,7 +121,11 @@ impl Shared {
         let data = DataDirectory::open(&config.data)
             .map_err(|source| Error::Directory { path: config.data.clone(), source })?;
         let lock = acquire_lock(&data).await?;
-        let agent = fingerprint(data.path().as_os_str().as_encoded_bytes());
+        if config.isolates_users {
+            let path = data.accounts();
+            directory::create_private(&path).map_err(|source| Error::Directory { path, source })?;
+        }
+        let agent = format!("{:016x}", fingerprint(data.path().as_os_str().as_encoded_bytes()));
         let cgroups = Cgroups::open(&config.cgroups, &agent);
         if let Some(warning) = cgroups.missing_limits() {
             warn!("{warning}");
@@ -231,6 +235,7 @@ impl Shared {
         if !directory::is_safe_component(&job.0) {
             return;
         }
+        let _ = fs::remove_file(self.data.account_of(job));
         // Remove the logs last, so that the next agent repeats an interrupted removal.
         let folders = [self.data.folder_of(job), self.data.logs_of(job)];
         self.tasks.spawn(LOG_CLEANER, async move {
@@ -285,10 +290,9 @@ async fn acquire_lock(data: &DataDirectory) -> Result<OwnedFd, Error> {
     }
 }
 
-/// Hashes a path to a short name that is stable across restarts (FNV-1a).
-fn fingerprint(bytes: &[u8]) -> String {
-    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+/// Returns a hash that is the same on all nodes and across restarts (FNV-1a).
+pub(super) fn fingerprint(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    format!("{hash:016x}")
+    })
 }

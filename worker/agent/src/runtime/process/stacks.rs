@@ -28,7 +28,7 @@ pub(super) fn collect(shared: &Shared, job: JobId) -> BTreeMap<Rank, Vec<Stack>>
 }
 
 fn request_stacks(directory: &Path) -> io::Result<UnixStream> {
-    let mut stream = socket::connect(&directory.join(TRAINING_DIR), TRAINING_SOCKET)?;
+    let mut stream = socket::connect_untrusted(directory, TRAINING_DIR, TRAINING_SOCKET)?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     stream.write_all(b"{\"stacks\":{}}\n")?;
     Ok(stream)

@@ -11,6 +11,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,7 @@ use tracing::warn;
 
 use super::directory;
 use super::shared::{Key, Shared};
-use super::warm::{SERVERS_DIR, Server, main_index};
+use super::warm::{Server, main_index, server_confinement, servers_folder};
 
 const STANDBYS: TaskKind =
     TaskKind { name: "standbys", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -51,6 +52,8 @@ pub(super) struct Standby {
     pub(super) prefix: Option<PathBuf>,
     /// See [`search_path`].
     pub(super) search_path: Vec<String>,
+    /// The minor numbers of the GPU cards that it can open, if it is confined.
+    pub(super) cards: Vec<u32>,
     _users: Vec<User>,
 }
 
@@ -163,13 +166,19 @@ fn inspect(shared: &Shared, job: &mut WatchedJob, replica: &Path) -> io::Result<
     let mut request = process.invocation.request(process.pid, &process.python, &process.directory);
     request["prepare"] = true.into();
 
-    let name = match shared.fork_servers.standbys.lock().entry(launch.spec.id.job) {
-        Entry::Occupied(entry) => entry.get().server.socket.clone(),
-        Entry::Vacant(entry) => {
-            entry.insert(start(shared, &launch, replica, &process)?).server.socket.clone()
-        }
+    let address =
+        |standby: &Standby| (standby.server.folder.clone(), standby.server.socket.clone());
+    let (folder, name) = match shared.fork_servers.standbys.lock().entry(launch.spec.id.job) {
+        Entry::Occupied(entry) => address(entry.get()),
+        Entry::Vacant(entry) => address(entry.insert(start(shared, &launch, replica, &process)?)),
     };
-    let mut stream = socket::connect(&shared.data.path().join(SERVERS_DIR), &name)?;
+    // The request holds the job's variables, and the job may have got another account since.
+    if folder != servers_folder(&launch, &shared.data) {
+        shared.fork_servers.standbys.lock().remove(&launch.spec.id.job);
+        job.described_pid = None;
+        return Ok(());
+    }
+    let mut stream = socket::connect(&folder, &name)?;
     stream.set_write_timeout(Some(SEND_TIMEOUT))?;
     stream.write_all(format!("{request}\n").as_bytes())
 }
@@ -202,15 +211,20 @@ fn start(
             .contains(&name.as_str())
     });
     let job = format!("{}/{}", launch.spec.job.namespace.as_str(), launch.spec.job.name.as_str());
-    let server = shared.fork_servers.start(&interpreter, &shared.data, |command, socket| {
+    let confinement = server_confinement(launch, &shared.data);
+    let configure = |command: &mut Command, socket: &str| {
         command.args(["standby", &Server::ready_file(socket), &job]).envs(variables);
-    })?;
+    };
+    let servers = &shared.fork_servers;
+    let server =
+        servers.start(&interpreter, launch, confinement.as_ref(), &shared.data, configure)?;
     let users = launch.environments.iter().map(|users| users.register(server.pid()));
     Ok(Standby {
         _users: users.collect::<Result<_, _>>().map_err(io::Error::other)?,
         name: name.to_string_lossy().into_owned(),
         prefix: process.python.ancestors().nth(2).filter(|_| !is_layer).map(Path::to_owned),
         search_path: search_path(launch),
+        cards: confinement.map(|confinement| confinement.cards).unwrap_or_default(),
         server,
     })
 }

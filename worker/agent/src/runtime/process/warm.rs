@@ -1,12 +1,11 @@
 //! Fork servers: Python processes with preloaded modules, for pods with the annotation
 //! `muster.dev/warm` and for the restarts of other jobs ([`super::standby`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use muster_agent_core::launch::value_of;
 use muster_environments::{Environment, User};
 use muster_model::annotations::WarmStart;
 use muster_model::{JobId, Namespace};
+use muster_privileges::{Confinement, ownership, spawn_group};
 use muster_shim::BINARY_VARIABLE;
 use muster_shim::machine::{random, socket};
 use muster_shim::record::{LAYERS_DIR, Launch};
@@ -28,7 +28,7 @@ use super::standby::{self, Standby};
 use crate::runtime::images::Source;
 
 /// The folder in the data directory with the servers' program and sockets.
-pub(super) const SERVERS_DIR: &str = "warm";
+const SERVERS_DIR: &str = "warm";
 /// The directory of the server's program. The coordinator recognizes a replica's process by this
 /// argument.
 const PROGRAM_DIRECTORY: &str = "muster-warm";
@@ -55,6 +55,10 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     namespace: Namespace,
+    /// The folder of the server, which is different for each account.
+    folder: PathBuf,
+    /// The groups of that account.
+    groups: Vec<u32>,
     environment: PathBuf,
     modules: String,
 }
@@ -63,7 +67,7 @@ struct Key {
 #[derive(Debug)]
 pub(super) struct Server {
     child: Child,
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
     /// The name of its socket in `folder`.
     pub(super) socket: String,
 }
@@ -117,8 +121,8 @@ struct Offer {
 pub(super) struct ForkServers {
     shared: Mutex<BTreeMap<Key, SharedServer>>,
     pub(super) standbys: Mutex<BTreeMap<JobId, Standby>>,
-    /// Whether this agent has written the server's program.
-    is_installed: Mutex<bool>,
+    /// The folders to which this agent has written the server's program.
+    installed: Mutex<BTreeSet<PathBuf>>,
 }
 
 /// Returns the index of the main container's plan.
@@ -127,7 +131,36 @@ pub(super) fn main_index(launch: &Launch) -> usize {
     pod.init_containers.len() + pod.main
 }
 
+/// Returns the folder of the servers that a replica may use.
+pub(super) fn servers_folder(launch: &Launch, data: &DataDirectory) -> PathBuf {
+    let shared = data.path().join(SERVERS_DIR);
+    match &launch.isolation {
+        Some(isolation) => {
+            let uid = isolation.confinement.account.uid;
+            shared.join(format!("{uid}-{}", isolation.namespace_group))
+        }
+        None => shared,
+    }
+}
+
+/// Returns how a server that is started for a replica is confined. It can open the replica's GPUs.
+pub(super) fn server_confinement(launch: &Launch, data: &DataDirectory) -> Option<Confinement> {
+    let mut confinement = launch.isolation.as_ref()?.confinement.clone();
+    let (replicas, logs) = (data.replicas(), data.logs());
+    confinement.paths.retain(|path| !path.starts_with(&replicas) && !path.starts_with(&logs));
+    confinement.paths.push(servers_folder(launch, data));
+    Some(confinement)
+}
+
 impl ForkServers {
+    /// Stops the standbys of other jobs that can open one of a new replica's GPUs.
+    pub(super) fn stop_standbys_on_gpus_of(&self, launch: &Launch) {
+        let cards = launch.minors(&launch.gpus());
+        self.standbys.lock().retain(|job, standby| {
+            *job == launch.spec.id.job || !standby.cards.iter().any(|card| cards.contains(card))
+        });
+    }
+
     /// Prepends a warm-starting `python` to the main container's `PATH`, if the pod requests a warm
     /// start and runs in a shared environment, or if its job's standby is ready.
     pub(super) fn offer(
@@ -147,12 +180,16 @@ impl ForkServers {
                 };
                 let key = Key {
                     namespace: launch.spec.job.namespace.clone(),
+                    folder: servers_folder(launch, data),
+                    groups: (launch.isolation.iter())
+                        .flat_map(|isolation| isolation.confinement.account.groups.clone())
+                        .collect(),
                     environment: environment.path.clone(),
                     modules: modules.replace(',', " "),
                 };
-                self.shared_offer(key, environment, data)?
+                self.shared_offer(key, environment, launch, data)?
             }
-            _ => self.standby_offer(launch),
+            _ => self.standby_offer(launch, data),
         };
         let Some(offer) = offer else { return Ok(()) };
         let shebang = format!("#!{binary} warm\n");
@@ -170,7 +207,7 @@ impl ForkServers {
             join.unified.map(|group| group.join("cgroup.procs")).into_iter().chain(join.files);
         let bin = layer.join(WRAPPER_DIR);
         let plan = Plan {
-            folder: data.path().join(SERVERS_DIR),
+            folder: servers_folder(launch, data),
             socket: offer.socket,
             prefix: offer.prefix.unwrap_or(layer),
             replica,
@@ -183,6 +220,9 @@ impl ForkServers {
             fs::write(bin.join(&name), &script)?;
             fs::set_permissions(bin.join(&name), Permissions::from_mode(0o755))?;
         }
+        if let Some(isolation) = &mut launch.isolation {
+            isolation.confinement.paths.push(plan.folder);
+        }
         let toolbox = &mut launch.containers[index].toolbox;
         if toolbox.path_prefix.is_empty() {
             // Only a container without a prefix inherits these variables.
@@ -192,10 +232,12 @@ impl ForkServers {
         Ok(())
     }
 
-    fn standby_offer(&self, launch: &Launch) -> Option<Offer> {
+    fn standby_offer(&self, launch: &Launch, data: &DataDirectory) -> Option<Offer> {
         let standbys = self.standbys.lock();
         let standby = standbys.get(&launch.spec.id.job)?;
-        let server = &standby.server;
+        // The job may have got another account since.
+        let server =
+            Some(&standby.server).filter(|server| server.folder == servers_folder(launch, data))?;
         // Another role of the job may use another Python.
         let is_same_python = standby.search_path == standby::search_path(launch);
         let is_ready = server.folder.join(Server::ready_file(&server.socket)).exists();
@@ -213,6 +255,7 @@ impl ForkServers {
         &self,
         key: Key,
         environment: &Environment,
+        launch: &Launch,
         data: &DataDirectory,
     ) -> io::Result<Option<Offer>> {
         let mut servers = self.shared.lock();
@@ -220,9 +263,16 @@ impl ForkServers {
         let socket = if let Some(shared) = servers.get(&key) {
             shared.server.socket.clone()
         } else if servers.len() < MAX_SERVERS {
-            let server = self.start(&environment.bin.join("python"), data, |command, _| {
-                command.arg("serve").args(key.modules.split_whitespace());
-            })?;
+            // The server outlives the replica, so it gets neither its GPUs nor its folder.
+            let confinement = server_confinement(launch, data).map(|mut confinement| {
+                confinement.paths.retain(|path| *path != data.copies_of(&launch.spec.job_uid));
+                Confinement::new(confinement.account, confinement.paths)
+            });
+            let python = environment.bin.join("python");
+            let server =
+                self.start(&python, launch, confinement.as_ref(), data, |command, _| {
+                    command.arg("serve").args(key.modules.split_whitespace());
+                })?;
             let user = environment.users().register(server.pid()).map_err(io::Error::other)?;
             let socket = server.socket.clone();
             servers.insert(key, SharedServer { server, _user: user });
@@ -234,39 +284,60 @@ impl ForkServers {
         Ok(Some(Offer { socket, names, prefix: None, timeout: None }))
     }
 
-    /// Starts a server. `configure` gets the name of its socket, and adds the arguments.
+    /// Starts a server for a replica. `configure` gets the name of its socket, and adds the arguments.
     pub(super) fn start(
         &self,
         python: &Path,
+        launch: &Launch,
+        confinement: Option<&Confinement>,
         data: &DataDirectory,
         configure: impl FnOnce(&mut Command, &str),
     ) -> io::Result<Server> {
-        let folder = data.path().join(SERVERS_DIR);
-        self.install(&folder)?;
+        let folder = servers_folder(launch, data);
+        self.install(&folder, launch, data)?;
         let socket = format!("{}.sock", random::hexadecimal()?);
         let mut command = Command::new(python);
         command
             .arg(PROGRAM_DIRECTORY)
             .current_dir(&folder)
             .env_clear()
-            .process_group(0)
             .stdin(OwnedFd::from(socket::listen(&folder, &socket)?))
             .stdout(Stdio::piped());
         configure(&mut command, &socket);
-        Ok(Server { child: command.spawn()?, folder, socket })
+        if confinement.is_some() {
+            // Only the server's account can reach the folder.
+            fs::set_permissions(folder.join(&socket), Permissions::from_mode(0o666))?;
+            if io::stderr().is_terminal() {
+                // The server runs the job's code, which could read what root types.
+                command.stderr(Stdio::null());
+            }
+        }
+        let server = Server { child: spawn_group(&mut command, confinement)?, folder, socket };
+        if let Some(helpers) = launch.isolation.as_ref().and_then(|found| found.helpers.as_ref()) {
+            fs::write(helpers.join("cgroup.procs"), server.pid().to_string())?;
+        }
+        Ok(server)
     }
 
-    fn install(&self, folder: &Path) -> io::Result<()> {
-        let mut is_installed = self.is_installed.lock();
-        if !*is_installed {
+    fn install(&self, folder: &Path, launch: &Launch, data: &DataDirectory) -> io::Result<()> {
+        let mut installed = self.installed.lock();
+        if installed.is_empty() {
             // Files left by an earlier agent may belong to another version.
-            let _ = fs::remove_dir_all(folder);
-            directory::create_private(&folder.join(PROGRAM_DIRECTORY))?;
-            for (name, text) in PROGRAM_FILES {
-                fs::write(folder.join(PROGRAM_DIRECTORY).join(name), text)?;
-            }
-            *is_installed = true;
+            let _ = fs::remove_dir_all(data.path().join(SERVERS_DIR));
         }
+        if installed.contains(folder) {
+            return Ok(());
+        }
+        let program = folder.join(PROGRAM_DIRECTORY);
+        directory::create_private(folder)?;
+        fs::create_dir_all(&program)?;
+        for (name, text) in PROGRAM_FILES {
+            fs::write(program.join(name), text)?;
+        }
+        if let Some(isolation) = &launch.isolation {
+            ownership::create_sticky(folder, isolation.namespace_group)?;
+        }
+        installed.insert(folder.to_owned());
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
 use muster_model::{ContainerSpec, ResourceName};
@@ -114,6 +115,36 @@ impl Groups {
                 let dir = container_dir(&tree.dir, index);
                 create(&dir)?;
                 apply_limits(tree.kind, &dir, *limits)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets an account add processes to the groups of the containers and kill them. It cannot
+    /// change their limits.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn delegate(&self, containers: usize, uid: u32) -> io::Result<()> {
+        for tree in &self.trees {
+            let containers: Vec<_> = (0..containers).map(|n| container_dir(&tree.dir, n)).collect();
+            let mut files: Vec<_> = containers.iter().map(|dir| dir.join("cgroup.procs")).collect();
+            let controls: &[&str] = match tree.kind {
+                TreeKind::Unified { kill: true, .. } => &["cgroup.kill"],
+                TreeKind::Unified { .. } => &["cgroup.freeze"],
+                TreeKind::Freezer => &["freezer.state"],
+                TreeKind::Cpu | TreeKind::Memory => &[],
+            };
+            for dir in containers.iter().chain([&tree.dir]) {
+                files.extend(controls.iter().map(|name| dir.join(name)));
+            }
+            for file in files {
+                match chown(&file, Some(uid), None) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                        return Err(with_path(&file, &error));
+                    }
+                    _ => {}
+                }
             }
         }
         Ok(())

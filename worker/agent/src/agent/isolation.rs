@@ -1,0 +1,93 @@
+//! Makes an agent's data directory ready for isolating users.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, lchown};
+use std::path::{Path, PathBuf};
+
+use muster_privileges::ownership;
+use muster_shim::machine::socket;
+use muster_shim::record::CONTROL_SOCKET;
+use rustix::fs::Mode;
+
+use super::image_puller::can_mount;
+use crate::runtime::ACCOUNTS_DIR;
+
+/// Why an agent cannot isolate users.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "{count} replicas still run as the user that owns {}; start the agent as before, run `muster nodes drain`, and try \
+         again when they have ended",
+        path.display()
+    )]
+    ReplicasRunning { path: PathBuf, count: usize },
+    #[error("{} is in use by another agent; stop it first", .0.display())]
+    InUse(PathBuf),
+    #[error(
+        "{} belongs to another user than root, and is not just an agent's; give the agent a data directory of its own",
+        .0.display()
+    )]
+    Foreign(PathBuf),
+    #[error("cannot take over {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+}
+
+/// Whether this process has the privileges that isolating users takes.
+#[must_use]
+pub fn is_possible() -> bool {
+    // The root of a user namespace lacks the ids that are reserved for namespaces.
+    let ids = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    let has_all_ids = ids.is_empty() || ids.split_whitespace().eq(["0", "0", "4294967295"]);
+    rustix::process::geteuid().is_root() && can_mount() && has_all_ids
+}
+
+/// Whether an agent has used the directory `agent`, but never with isolation.
+#[must_use]
+pub fn was_used_without(agent: &Path) -> bool {
+    agent.join("replicas").exists() && !agent.join(ACCOUNTS_DIR).exists()
+}
+
+/// Creates the data directory `data`, or takes it over from an agent that ran as another user.
+/// `agent` is the agent's part of it. Returns its path without links.
+///
+/// # Errors
+/// When that user could still change it.
+pub fn prepare_directory(data: &Path, agent: &Path) -> Result<PathBuf, Error> {
+    let failed = |source| Error::Io { path: data.to_owned(), source };
+    // Accounts must be able to read the tools and layers that the agent writes for them.
+    rustix::process::umask(Mode::from_raw_mode(0o022));
+    DirBuilder::new().recursive(true).mode(0o700).create(data).map_err(failed)?;
+    let data = fs::canonicalize(data).map_err(failed)?;
+    if fs::metadata(&data).map_err(failed)?.uid() == 0 {
+        return Ok(data);
+    }
+    if !agent.exists() || data.join("coordinator").exists() {
+        return Err(Error::Foreign(data));
+    }
+    let lock = File::open(agent.join("lock")).ok();
+    if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock) {
+        return Err(Error::InUse(data));
+    }
+    let replicas = fs::read_dir(agent.join("replicas")).into_iter().flatten().flatten();
+    let running = replicas.filter(|entry| socket::connect(&entry.path(), CONTROL_SOCKET).is_ok());
+    let count = running.count();
+    if count > 0 {
+        return Err(Error::ReplicasRunning { path: data, count });
+    }
+    take_over(&data).map_err(failed)?;
+    Ok(data)
+}
+
+fn take_over(data: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data)? {
+        let path = entry?.path();
+        // Root unpacks images differently, so they are pulled again.
+        match path.ends_with("images") {
+            true => fs::remove_dir_all(&path)?,
+            false => ownership::take(&path)?,
+        }
+    }
+    // This comes last, so that an interrupted takeover is repeated.
+    lchown(data, Some(0), Some(0))
+}
