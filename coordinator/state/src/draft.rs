@@ -244,7 +244,8 @@ impl<'a> Draft<'a> {
         let changed = self.objects.changed.iter().filter(|(key, _)| is_namespace_quota(key));
         let changed =
             changed.filter_map(|(key, object)| Some((key, object.as_ref()?.quota.as_ref()?)));
-        let mut quotas = unchanged.chain(changed).peekable();
+        let quotas = unchanged.chain(changed).filter(|(_, quota)| quota.class_rules.is_empty());
+        let mut quotas = quotas.peekable();
         if quotas.peek().is_none() {
             return Ok(());
         }
@@ -265,6 +266,11 @@ impl<'a> Draft<'a> {
             }
         }
         quotas.try_for_each(|(key, quota)| quota.check(&key.name, &used, new))
+    }
+
+    /// The jobs whose records the draft writes or deletes.
+    pub(crate) fn changed_jobs(&self) -> impl Iterator<Item = JobId> {
+        self.jobs.changed.keys().copied()
     }
 
     /// Writes an object, or deletes it with its events and metrics.

@@ -4,15 +4,19 @@
 //! Queued gangs count too, because a gang is placed as a whole. A new quota does not affect
 //! existing jobs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use muster_model::{
-    GangSpec, JobKind, Reason, ResourceName, Resources, RoleIndex, WHOLE_GPU, show_gpu_millis,
+    GangSpec, JobId, JobKind, Namespace, Reason, ResourceName, Resources, RoleIndex, Rule,
+    WHOLE_GPU, show_gpu_millis,
 };
 use serde::{Deserialize, Serialize};
 
+use crate::draft::Draft;
+use crate::owners::Owned;
 use crate::record::{Job, JobStatus};
+use crate::state::State;
 
 /// The limits of a quota. Anything that it does not list is unlimited.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,6 +28,9 @@ pub struct Quota {
     pub replicas: Option<u64>,
     /// Limits for jobs by kind, including finished jobs.
     pub jobs: BTreeMap<JobKind, u64>,
+    /// If there are any, the quota counts only the gangs whose priority class matches all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub class_rules: Vec<Rule>,
 }
 
 /// The amounts that count against quotas.
@@ -125,7 +132,57 @@ fn counts_gang(job: &Job, status: &JobStatus) -> bool {
     !status.phase.is_final() && !job.gang.run_policy.suspend && !job.external
 }
 
+/// The name of the class that gives a gang its priority.
+pub(crate) fn class_of(gang: &GangSpec) -> Option<&String> {
+    gang.scheduling.workload_priority_class.as_ref().or(gang.scheduling.priority_class.as_ref())
+}
+
+impl State {
+    /// What counts against a quota of a namespace.
+    #[must_use]
+    pub fn quota_usage(&self, namespace: &Namespace, quota: &Quota) -> Usage {
+        if quota.class_rules.is_empty() {
+            return self.usage(namespace).cloned().unwrap_or_default();
+        }
+        let jobs = self.job_ids_in(namespace).filter_map(|id| self.job(id).zip(self.status(id)));
+        quota.class_usage(jobs)
+    }
+
+    fn job_ids_in(&self, namespace: &Namespace) -> impl Iterator<Item = JobId> {
+        self.in_namespace(namespace).map_while(|owned| match owned {
+            Owned::Job(id) => Some(id),
+            Owned::Object(_) => None,
+        })
+    }
+}
+
+/// Refuses a job, as the draft has it, that exceeds a quota for its priority class.
+pub(crate) fn check_class_quotas(draft: &Draft<'_>, id: JobId) -> Result<(), Reason> {
+    let (job, status) = (draft.expect_job(id), draft.expect_status(id));
+    let namespace = &job.key.namespace;
+    let quotas = draft.base.quotas(namespace.as_str());
+    for (key, quota) in quotas.filter(|(_, quota)| !quota.class_rules.is_empty()) {
+        let ids = draft.base.job_ids_in(namespace).chain(draft.changed_jobs());
+        let ids: BTreeSet<JobId> = ids.filter(|other| *other != id).collect();
+        let others =
+            ids.into_iter().filter_map(|id| Some((draft.job(id)?, draft.expect_status(id))));
+        let used = quota.class_usage(others.filter(|(job, _)| job.key.namespace == *namespace));
+        quota.check(&key.name, &used, &quota.class_usage([(job, status)]))?;
+    }
+    Ok(())
+}
+
 impl Quota {
+    fn class_usage<'j>(&self, jobs: impl IntoIterator<Item = (&'j Job, &'j JobStatus)>) -> Usage {
+        let mut usage = Usage::default();
+        for (job, status) in jobs {
+            if self.class_rules.iter().all(|rule| rule.holds(class_of(&job.gang))) {
+                usage.count(job, status);
+            }
+        }
+        usage
+    }
+
     /// Refuses `new` if it would exceed the quota together with `used`.
     pub(crate) fn check(&self, name: &str, used: &Usage, new: &Usage) -> Result<(), Reason> {
         let mut over = Vec::new();
@@ -184,7 +241,7 @@ mod tests {
         let quota = Quota {
             requests: BTreeMap::from([(gpu.clone(), 4), (ResourceName::cpu(), 2000)]),
             replicas: Some(3),
-            jobs: BTreeMap::new(),
+            ..Quota::default()
         };
         let usage = |gpus, replicas| Usage {
             requests: Resources::new().with(gpu.clone(), gpus),

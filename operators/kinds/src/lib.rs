@@ -58,6 +58,7 @@ pub use registry::Resource;
 pub use replica::{replica_labels, selector};
 pub use resource::{Access, QuotaResource, Source};
 pub use resources::is_quota_key;
+pub use resources::resource_quota::class_rules;
 pub use rfc3339::{rfc3339, timestamp};
 pub use scheduling::group::PodGroups;
 pub use scheduling::{

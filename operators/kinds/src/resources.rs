@@ -20,7 +20,7 @@ pub(crate) mod pod_group;
 mod priority_class;
 mod profile;
 mod recurring_run;
-mod resource_quota;
+pub(crate) mod resource_quota;
 mod reviews;
 mod role;
 mod role_binding;

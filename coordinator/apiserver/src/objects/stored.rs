@@ -23,7 +23,9 @@ pub(crate) fn stored_object(state: &State, resource: Resource, key: &ObjectKey) 
     // Stored objects are always valid JSON.
     let manifest: Value = serde_json::from_str(&object.json).ok()?;
     let usage = Namespace::new(key.namespace.as_str()).ok();
-    let usage = usage.and_then(|namespace| state.usage(&namespace)).cloned().unwrap_or_default();
+    let usage = usage.zip(object.quota.as_ref());
+    let usage =
+        usage.map(|(namespace, quota)| state.quota_usage(&namespace, quota)).unwrap_or_default();
     let view = ObjectView {
         manifest: &manifest,
         uid: &object.uid,

@@ -9,7 +9,7 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
-use crate::quota::Usage;
+use crate::quota::{self, Usage};
 use crate::record::{Gang, Job, JobStatus, RoleTally};
 
 pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId, Reason> {
@@ -80,6 +80,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             failed_indexes: 0,
         }),
     );
+    quota::check_class_quotas(draft, id)?;
     draft.set_gang(
         id,
         Some(Gang {

@@ -16,6 +16,9 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         // An older leader would ignore it.
         draft.require(Feature::Accounts)?;
     }
+    if put.quota.as_ref().is_some_and(|quota| !quota.class_rules.is_empty()) {
+        draft.require(Feature::Scheduling)?;
+    }
     let old = draft.object(key).cloned();
     let owner = draft.storable_owner(put.owner.as_ref());
     let new = match (old, put.based_on) {
@@ -258,6 +261,7 @@ mod tests {
             requests: [(ResourceName::cpu(), 0)].into(),
             replicas: Some(3),
             jobs: [(JobKind("PyTorchJob".into()), 2)].into(),
+            class_rules: Vec::new(),
         };
         let put = PutObject { quota: Some(quota.clone()), held: true, ..put };
         assert!(matches!(step(&mut state, 1, Body::PutObject(put)), Reply::Accepted(_)));

@@ -10,7 +10,7 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
-use crate::quota::Usage;
+use crate::quota::{self, Usage};
 use crate::record::Gang;
 use crate::training;
 
@@ -90,7 +90,14 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     // The job's size or priority may have changed.
     let is_rescheduled = job.gang != draft.expect_job(id).gang;
     let (external, is_deleting) = (job.external, job.deleting.is_some());
+    let before = &draft.expect_job(id).gang;
+    let takes_more = old.suspend
+        || quota::class_of(before) != quota::class_of(&job.gang)
+        || Usage::growth(before, &job.gang) != Usage::default();
     draft.set_job(id, Some(job));
+    if takes_more {
+        quota::check_class_quotas(draft, id)?;
+    }
     dependencies::declare(draft, id, &old_scheduling.dependencies)?;
     if is_deleting {
         lifecycle::purge_if_released(draft, id);

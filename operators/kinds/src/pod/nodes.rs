@@ -105,7 +105,7 @@ pub(crate) fn term(item: &Node<'_>, findings: &mut Findings) -> NodeTerm {
     NodeTerm { labels, names: names.collect() }
 }
 
-fn rule(expression: &Node<'_>, findings: &mut Findings) -> Option<Rule> {
+pub(crate) fn rule(expression: &Node<'_>, findings: &mut Findings) -> Option<Rule> {
     let (operator, values) = (expression.field("operator"), expression.field("values"));
     let texts = values.texts();
     match operator.text().unwrap_or_default() {

@@ -1,26 +1,41 @@
 //! ResourceQuota (`v1`): limits the total resources of the jobs in a namespace.
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
-use muster_model::{JobKind, Quantity, ResourceName};
+use muster_model::{JobKind, Quantity, ResourceName, Rule};
 use serde_json::{Map, Value, json};
 
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
+use crate::pod::nodes::rule;
 use crate::registry::Resource;
 use crate::resource::{Access, Definition, QuotaResource, Source};
-use crate::schema::Type::{Any, Map as MapOf, Quantity as Amount};
+use crate::schema::Type::{Any, List, Map as MapOf, Object as Obj, Quantity as Amount, Text};
 use crate::schema::{self, Object, unsupported};
 
 pub(super) const KNOWN_KEYS: &str = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, pods and count/KINDS of jobs can be limited";
-const NO_SCOPES_ADVICE: &str = "a quota applies to everything in its namespace";
+const NO_SCOPES_ADVICE: &str = "only a scopeSelector for PriorityClass can narrow a quota";
 
 pub(super) static SPEC: Object = Object {
     name: "ResourceQuotaSpec",
     fields: &[
         schema::used("hard", MapOf(&Amount)),
         unsupported("scopes", Any, NO_SCOPES_ADVICE),
-        unsupported("scopeSelector", Any, NO_SCOPES_ADVICE),
+        schema::used("scopeSelector", Obj(&SCOPE_SELECTOR)),
+    ],
+};
+
+static SCOPE_SELECTOR: Object = Object {
+    name: "ScopeSelector",
+    fields: &[schema::used("matchExpressions", List(&Obj(&SCOPE)))],
+};
+
+static SCOPE: Object = Object {
+    name: "ScopedResourceSelectorRequirement",
+    fields: &[
+        schema::used("scopeName", Text),
+        schema::used("operator", Text),
+        schema::used("values", List(&Text)),
     ],
 };
 
@@ -60,6 +75,7 @@ impl Definition for ResourceQuota {
     }
 
     fn check(&self, quota: &Node<'_>, findings: &mut Findings) {
+        read_class_rules(quota, findings);
         for (name, value) in quota.field("spec").field("hard").entries() {
             check_limit(name, &value, findings);
         }
@@ -109,6 +125,28 @@ pub(super) fn check_limit(name: &str, value: &Node<'_>, findings: &mut Findings)
     {
         findings.invalid(value.path(), given.clone(), format!("must be a quantity of {name}"));
     }
+}
+
+/// The rules that the priority class of a job must match to count against an accepted quota.
+#[must_use]
+pub fn class_rules(quota: &Value) -> Vec<Rule> {
+    read_class_rules(&Node::root(quota), &mut Findings::default())
+}
+
+fn read_class_rules(quota: &Node<'_>, findings: &mut Findings) -> Vec<Rule> {
+    let expressions = quota.field("spec").field("scopeSelector").field("matchExpressions");
+    let read = |expression: Node<'_>| {
+        let scope = expression.field("scopeName");
+        if scope.text() != Some("PriorityClass") {
+            findings.not_supported(
+                scope.path(),
+                scope.text().unwrap_or_default(),
+                &["PriorityClass"],
+            );
+        }
+        rule(&expression, findings)
+    };
+    expressions.items().filter_map(read).collect()
 }
 
 /// Parses a key of `spec.hard`.
