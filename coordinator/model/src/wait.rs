@@ -11,6 +11,7 @@ use crate::names::NodeName;
 use crate::node_rules::{Excluded, list};
 use crate::queues::QueueWait;
 use crate::resources::{ResourceName, Resources, show_gpu_millis};
+use crate::time::Millis;
 
 /// Why a gang has no placement yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,11 +67,21 @@ pub enum Wait {
         /// The resources of the first replica that does not fit.
         request: Resources,
     },
-    /// The gang waits behind an older gang that may no longer be overtaken.
+    /// Other jobs are ahead in line.
     BehindOlder {
-        /// The older gang's job.
+        /// The first of them.
         job: JobId,
     },
+    /// The job would fit, but it would delay the reserved start of another job.
+    Reserved {
+        job: JobId,
+        /// A job with a time limit of up to this would start.
+        gap: Option<Millis>,
+    },
+    /// Enough GPUs are free in all, but not in the blocks that the replicas need.
+    Fragmented { free_gpus: u64, shortage: Box<Wait> },
+    /// Room is held for the job while other jobs stop.
+    Preempting,
     /// A queue, a priority class or a limit holds the job back.
     Queue(Box<QueueWait>),
     /// The gang's pods refer to something that does not exist.
@@ -134,7 +145,7 @@ impl Wait {
     #[must_use]
     pub fn other_job(&self) -> Option<JobId> {
         match self {
-            Self::BehindOlder { job } => Some(*job),
+            Self::BehindOlder { job } | Self::Reserved { job, .. } => Some(*job),
             _ => None,
         }
     }
@@ -150,6 +161,9 @@ impl Wait {
             Self::NodesUnavailable { .. } => "NodesUnavailable",
             Self::ClusterTooSmall { .. } => "ClusterTooSmall",
             Self::BehindOlder { .. } => "BehindOlder",
+            Self::Reserved { .. } => "Reserved",
+            Self::Fragmented { shortage, .. } => shortage.name(),
+            Self::Preempting => "WaitingForPreemptedWorkloads",
             Self::Queue(wait) => wait.name(),
             Self::MissingRefs { .. } => "Lacks",
             Self::Gated { .. } => "SchedulingGated",
@@ -222,8 +236,22 @@ impl fmt::Display for Wait {
                 f,
                 "only {would_fit} of {replicas} replicas would fit into the empty cluster; each further one needs {request}: use fewer replicas or add nodes"
             ),
-            Self::BehindOlder { .. } => {
-                f.write_str("waiting for a job that may not be overtaken any more")
+            Self::BehindOlder { .. } => f.write_str("waiting behind another job"),
+            Self::Reserved { gap, .. } => {
+                if let Some(gap) = gap {
+                    let (hours, minutes) = (gap.0 / 3_600_000, gap.0 / 60_000 % 60);
+                    write!(f, "only a time limit of up to {hours}h{minutes:02}m would fit: ")?;
+                }
+                f.write_str("the free resources are reserved for another job")
+            }
+            Self::Fragmented { free_gpus, shortage } => {
+                write!(
+                    f,
+                    "{shortage}; {free_gpus} GPUs are free, but in fragments on several nodes"
+                )
+            }
+            Self::Preempting => {
+                f.write_str("waiting for other jobs to stop; their room is held for this job")
             }
             Self::Queue(wait) => write!(f, "{wait}"),
             Self::MissingRefs { missing_refs } => {

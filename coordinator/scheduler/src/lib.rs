@@ -1,4 +1,22 @@
-//! L1: schedules whole gangs, or explains why they have to wait.
+//! L1: decides which jobs start where, which give way, and why the others wait.
+//!
+//! The owner of a [`Cluster`] tells it of every change and asks it for a [`Plan`]. The scheduler runs
+//! outside of the thread that drives Raft; the state machine checks each action again before it is
+//! committed. docs/scheduling.md describes the policy.
 
+mod cluster;
+mod holdings;
+mod job;
+mod line;
 pub mod nodes;
+mod order;
+mod outlook;
+mod policy;
 pub mod quotas;
+pub mod replay;
+mod round;
+#[cfg(test)]
+mod tests;
+mod users;
+
+pub use cluster::{Cluster, Plan};

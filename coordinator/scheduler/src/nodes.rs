@@ -227,6 +227,12 @@ impl Nodes {
         }
     }
 
+    /// The labels of a node, if it is known.
+    #[must_use]
+    pub fn labels(&self, node: NodeId) -> Option<&BTreeMap<String, String>> {
+        Some(&self.rows[*self.row_of.get(&node)?].view.as_ref()?.labels)
+    }
+
     /// The free resources of a node, including those that are withheld.
     #[must_use]
     pub fn free(&self, node: NodeId) -> Resources {

@@ -14,7 +14,7 @@ mod usage;
 use std::collections::BTreeMap;
 
 use muster_model::queues::{
-    ClusterQueue, Limits, QueueName, QueueWait, SchedulerConfig, StopPolicy,
+    ClusterQueue, Limits, Preemption, QueueName, QueueWait, SchedulerConfig, StopPolicy,
 };
 use muster_model::{
     Admission, JobView, Millis, ResourceName, Resources, RoleView, Timestamp, UsageRate, UserName,
@@ -173,6 +173,12 @@ impl Quotas {
         &self.queues[id.0].0
     }
 
+    /// Whom the jobs of a queue may preempt.
+    #[must_use]
+    pub fn preemption(&self, id: QueueId) -> Preemption {
+        self.queue(id).preemption
+    }
+
     fn queue(&self, id: QueueId) -> &ClusterQueue {
         &self.queues[id.0].1
     }
@@ -292,11 +298,17 @@ impl Quotas {
         let names = |&(pool, _): &(Pool, Amount)| {
             (self.forest.resources[pool.resource].clone(), self.forest.flavors[pool.flavor].clone())
         };
+        let chosen = self.chosen(claim.terms.queue, &claim.flavors);
+        let used = chosen.filter(|quotas| {
+            claim.amounts.iter().any(|(pool, _)| self.forest.flavors[pool.flavor] == quotas.flavor)
+        });
+        let flavors = used.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
         Admission {
             queue: claim.terms.queue.map(|id| self.queue_name(id).clone()),
             flavors: claim.amounts.iter().map(names).collect(),
             priority: claim.terms.priority,
             time_limit: claim.terms.time_limit,
+            tolerations: flavors.flat_map(|flavor| flavor.tolerations.clone()).collect(),
         }
     }
 

@@ -110,6 +110,12 @@ impl Shape {
         self.need(role.0).gpu_millis
     }
 
+    /// Whether the gang or one of its roles must be in one domain.
+    #[must_use]
+    pub fn requires_domain(&self) -> bool {
+        self.layouts().any(|layout| layout.is_required)
+    }
+
     /// A number that no other shape of the same [`super::Nodes`] ever has.
     #[must_use]
     pub fn id(&self) -> u64 {

@@ -1,0 +1,182 @@
+//! The scheduler's picture of the cluster, which its owner updates as things change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_model::queues::SchedulerConfig;
+use muster_model::{
+    Action, Demand, JobId, JobView, NodeId, NodeView, Pending, RecentUsage, Timestamp, UserName,
+};
+
+use crate::holdings::Holdings;
+use crate::job::{Job, Need};
+use crate::line::Line;
+use crate::nodes::Nodes;
+use crate::quotas::Quotas;
+use crate::round::{Memory, Round};
+use crate::users::Users;
+
+/// Nodes, jobs, queues and usage. An update costs in proportion to the job or node that changes.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    pub(crate) nodes: Nodes,
+    pub(crate) quotas: Quotas,
+    pub(crate) records: Records,
+    pub(crate) memory: Memory,
+}
+
+/// The part of the cluster that a round only reads.
+#[derive(Debug, Default)]
+pub(crate) struct Records {
+    pub(crate) jobs: BTreeMap<JobId, Box<Job>>,
+    pub(crate) line: Line,
+    pub(crate) holdings: Holdings,
+    pub(crate) users: Users,
+    /// The gangs that are under repair or would grow.
+    pub(crate) resizing: BTreeSet<JobId>,
+    /// The waiting jobs for which victims are making room.
+    pub(crate) nominees: BTreeSet<JobId>,
+    /// The jobs that run in a queue that is being drained.
+    pub(crate) draining: BTreeSet<JobId>,
+    pub(crate) forbids_preemption: bool,
+}
+
+/// The result of a round.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Plan {
+    /// They can all be applied, in this order.
+    pub actions: Vec<Action>,
+    /// When to plan again even if nothing changes.
+    pub wake: Option<Timestamp>,
+}
+
+impl Cluster {
+    /// Adds or updates a node.
+    pub fn set_node(&mut self, node: NodeView) {
+        self.records.holdings.add_node(node.id);
+        self.nodes.set_node(node);
+    }
+
+    pub fn remove_node(&mut self, id: NodeId) {
+        self.records.holdings.remove_node(id);
+        self.nodes.remove_node(id);
+    }
+
+    /// Adds or updates a job. Free resources are derived from the replicas that jobs have placed.
+    pub fn set_job(&mut self, view: JobView) {
+        let user = self.records.users.id(&view.user);
+        let mut job = Box::new(Job::new(view, user, &mut self.nodes, &self.quotas));
+        if let Some(old) = self.take_job(job.view.id)
+            && job.view.placed.is_empty()
+            && !job.is_array()
+        {
+            job.former = if old.view.placed.is_empty() { old.former } else { old.view.placed };
+        }
+        if job.waiter().is_none() {
+            self.memory.forget(job.view.id);
+        }
+        self.put_job(job);
+    }
+
+    pub fn remove_job(&mut self, id: JobId) {
+        self.take_job(id);
+        self.memory.forget(id);
+    }
+
+    /// Replaces the queues and classes. Unless nothing has changed, this resolves every job again.
+    pub fn set_config(&mut self, config: SchedulerConfig) {
+        if config == *self.quotas.config() {
+            return;
+        }
+        let ids: Vec<JobId> = self.records.jobs.keys().copied().collect();
+        let jobs: Vec<Box<Job>> = ids.into_iter().filter_map(|id| self.take_job(id)).collect();
+        self.nodes.set_headroom(&config.gpu_headroom);
+        self.quotas = Quotas::new(config);
+        self.memory.forget_classes();
+        for old in jobs {
+            let job = Job::new(old.full_view(), old.user, &mut self.nodes, &self.quotas);
+            self.put_job(Box::new(Job { former: old.former, ..job }));
+        }
+    }
+
+    /// Sets the usage of a user's ended attempts. The scheduler adds the running ones.
+    pub fn set_recent_usage(&mut self, user: UserName, usage: RecentUsage) {
+        self.records.users.set_ended(&user, usage);
+    }
+
+    /// Sets whether plans may stop jobs. They may by default.
+    pub fn set_preemption(&mut self, is_allowed: bool) {
+        self.records.forbids_preemption = !is_allowed;
+    }
+
+    /// Runs a round. Its actions change nothing here until their results come back through
+    /// [`Self::set_job`].
+    pub fn plan(&mut self, now: Timestamp) -> Plan {
+        let mut round = Round::new(self, now);
+        round.run();
+        let plan = round.plan();
+        let abandoned = round.finish();
+        for id in abandoned {
+            self.records.nominees.remove(&id);
+        }
+        plan
+    }
+
+    /// Explains each waiting job. This takes a pass over all of them, and affects no decision.
+    pub fn outlook(&mut self, now: Timestamp) -> BTreeMap<JobId, Pending> {
+        let memory = self.memory.clone();
+        let outlook = crate::outlook::outlook(self, now);
+        self.memory = memory;
+        outlook
+    }
+
+    fn put_job(&mut self, job: Box<Job>) {
+        let (id, records) = (job.view.id, &mut self.records);
+        for replica in &job.view.placed {
+            self.nodes.take(&job.shape, replica.role, replica.slot);
+        }
+        for holding in job.holdings() {
+            records.holdings.insert(&job, holding);
+            records.users.add_running(job.user, holding.weight, holding.since);
+        }
+        if let Some(held) = &job.held {
+            self.quotas.charge(held);
+            let is_stopping = job.view.is_releasing
+                || job.view.placed.iter().all(|replica| replica.is_releasing)
+                || matches!(job.view.demand, Demand::Repair { .. });
+            if held.terms.is_draining && !is_stopping {
+                records.draining.insert(id);
+            }
+        }
+        match &job.need {
+            Need::Room(waiter) => {
+                records.line.insert(&waiter.position);
+                records.nominees.extend(job.view.nomination.as_ref().map(|_| id));
+            }
+            Need::Resize(_) => records.resizing.extend([id]),
+            Need::Nothing | Need::Blocked(_) => {}
+        }
+        records.jobs.insert(id, job);
+    }
+
+    fn take_job(&mut self, id: JobId) -> Option<Box<Job>> {
+        let records = &mut self.records;
+        let job = records.jobs.remove(&id)?;
+        for replica in &job.view.placed {
+            self.nodes.release(&job.shape, replica.role, replica.slot);
+        }
+        for holding in job.holdings() {
+            records.holdings.remove(&job, holding);
+            records.users.remove_running(job.user, holding.weight, holding.since);
+        }
+        if let Some(held) = &job.held {
+            self.quotas.release(held);
+        }
+        if let Some(waiter) = job.waiter() {
+            records.line.remove(&waiter.position);
+        }
+        for set in [&mut records.resizing, &mut records.nominees, &mut records.draining] {
+            set.remove(&id);
+        }
+        Some(job)
+    }
+}

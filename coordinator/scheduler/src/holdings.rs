@@ -1,0 +1,220 @@
+//! What running jobs hold, in the units in which they can give it up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use muster_model::{Demand, JobId, Millis, NodeId, PlacedReplica, Saving, Timestamp};
+
+use crate::job::Job;
+use crate::nodes::FOREVER;
+use crate::quotas::QueueId;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HoldingId {
+    pub(crate) job: JobId,
+    pub(crate) part: Part,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Part {
+    /// The replicas of a gang that can only stop together.
+    Core,
+    /// An index of an array or an optional replica, by its position in `JobView::placed`.
+    Replica(u32),
+    /// What the current round has given to a job, by the number of the grant.
+    Granted(u32),
+}
+
+/// How readily a holding is given up, the most readily first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Grip {
+    /// It is being released already.
+    Leaving,
+    /// A replica of an elastic gang above its minimum.
+    Surplus,
+    Preemptible,
+    Firm,
+    /// Its placement is changing, so it cannot be a victim now.
+    Changing,
+}
+
+/// The holdings of a tier are equal before the rules of preemption, except for their times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tier {
+    pub(crate) grip: Grip,
+    pub(crate) queue: Option<QueueId>,
+    pub(crate) priority: i32,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Holding {
+    pub(crate) id: HoldingId,
+    pub(crate) tier: Tier,
+    pub(crate) since: Timestamp,
+    /// When the job reaches its time limit.
+    pub(crate) end: Timestamp,
+    /// The job loses the work since this time. It is `FOREVER` for a job that saves on request.
+    pub(crate) saved: Timestamp,
+    pub(crate) saves: bool,
+    /// How long the job had waited in all when it was placed.
+    pub(crate) waited: Millis,
+    /// As in [`Job::weight`].
+    pub(crate) weight: u64,
+}
+
+/// A holding, with the thousandths of GPUs that it has on one node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Resident {
+    pub(crate) holding: Holding,
+    pub(crate) gpu_millis: u64,
+}
+
+/// The members of a tier, by the time of their placement.
+pub(crate) type Members = BTreeSet<(Timestamp, HoldingId)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Holdings {
+    /// Has an entry for each known node, and for each other node on which something is held.
+    pub(crate) by_node: BTreeMap<NodeId, Vec<Resident>>,
+    /// By grip and by the root of the queue's tree.
+    tiers: BTreeMap<(Grip, Option<QueueId>), BTreeMap<Tier, Members>>,
+    known_nodes: BTreeSet<NodeId>,
+    len: usize,
+}
+
+impl Holdings {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn add_node(&mut self, node: NodeId) {
+        self.known_nodes.insert(node);
+        self.by_node.entry(node).or_default();
+    }
+
+    pub(crate) fn remove_node(&mut self, node: NodeId) {
+        self.known_nodes.remove(&node);
+        self.forget_if_unused(node);
+    }
+
+    fn forget_if_unused(&mut self, node: NodeId) {
+        if self.by_node.get(&node).is_some_and(Vec::is_empty) && !self.known_nodes.contains(&node) {
+            self.by_node.remove(&node);
+        }
+    }
+
+    pub(crate) fn insert(&mut self, job: &Job, holding: Holding) {
+        let tiers = self.tiers.entry((holding.tier.grip, job.root())).or_default();
+        tiers.entry(holding.tier).or_default().insert((holding.since, holding.id));
+        self.len += 1;
+        for replica in job.replicas(holding.id.part) {
+            let residents = self.by_node.entry(replica.slot.node).or_default();
+            settle_in(residents, holding, job.shape.gpu_millis(replica.role));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, job: &Job, holding: Holding) {
+        let key = (holding.tier.grip, job.root());
+        let Some(tiers) = self.tiers.get_mut(&key) else { return };
+        if let Some(members) = tiers.get_mut(&holding.tier)
+            && members.remove(&(holding.since, holding.id))
+            && members.is_empty()
+        {
+            tiers.remove(&holding.tier);
+        }
+        if tiers.is_empty() {
+            self.tiers.remove(&key);
+        }
+        self.len -= 1;
+        for replica in job.replicas(holding.id.part) {
+            if let Some(residents) = self.by_node.get_mut(&replica.slot.node) {
+                residents.retain(|resident| resident.holding.id != holding.id);
+            }
+            self.forget_if_unused(replica.slot.node);
+        }
+    }
+
+    /// The tiers with this grip in one tree of queues, or outside all queues.
+    pub(crate) fn tiers_in(
+        &self,
+        grip: Grip,
+        root: Option<QueueId>,
+    ) -> impl Iterator<Item = (&Tier, &Members)> {
+        self.tiers.get(&(grip, root)).into_iter().flatten()
+    }
+
+    pub(crate) fn tiers(&self, grip: Grip) -> impl Iterator<Item = (&Tier, &Members)> {
+        let trees = self.tiers.range((grip, None)..).take_while(move |((of, _), _)| *of == grip);
+        trees.flat_map(|(_, tiers)| tiers)
+    }
+}
+
+/// Adds one replica of a holding to a node. The replicas of one holding must be added in a row.
+pub(crate) fn settle_in(residents: &mut Vec<Resident>, holding: Holding, gpu_millis: u64) {
+    match residents.last_mut() {
+        Some(last) if last.holding.id == holding.id => {
+            last.gpu_millis = last.gpu_millis.saturating_add(gpu_millis);
+        }
+        _ => residents.push(Resident { holding, gpu_millis }),
+    }
+}
+
+impl Grip {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Leaving, Self::Surplus, Self::Preemptible, Self::Firm, Self::Changing];
+}
+
+impl Job {
+    fn root(&self) -> Option<QueueId> {
+        self.held.as_ref()?.terms.root
+    }
+
+    fn span(&self, part: Part) -> Range<usize> {
+        match part {
+            Part::Core => 0..self.core_size,
+            Part::Replica(index) => index as usize..index as usize + 1,
+            Part::Granted(_) => 0..0,
+        }
+    }
+
+    pub(crate) fn replicas(&self, part: Part) -> &[PlacedReplica] {
+        &self.view.placed[self.span(part)]
+    }
+
+    pub(crate) fn holdings(&self) -> impl Iterator<Item = Holding> {
+        let singles =
+            (self.core_size..self.view.placed.len()).map(|index| Part::Replica(index as u32));
+        [Part::Core].into_iter().chain(singles).filter_map(|part| self.holding(part))
+    }
+
+    pub(crate) fn holding(&self, part: Part) -> Option<Holding> {
+        let (view, replicas) = (&self.view, self.replicas(part));
+        let (first, terms) = (replicas.first()?, &self.held.as_ref()?.terms);
+        let grip = if matches!(view.demand, Demand::Repair { .. }) {
+            Grip::Changing
+        } else if view.is_releasing || first.is_releasing {
+            Grip::Leaving
+        } else if part != Part::Core && !self.is_array() {
+            Grip::Surplus
+        } else if view.policy.preemptible {
+            Grip::Preemptible
+        } else {
+            Grip::Firm
+        };
+        let since = first.since;
+        Some(Holding {
+            id: HoldingId { job: view.id, part },
+            tier: Tier { grip, queue: terms.queue, priority: terms.priority },
+            since,
+            end: self.end(terms, since),
+            saved: match view.saving {
+                Saving::Unknown => since,
+                Saving::Since(saved) => saved.max(since),
+                Saving::OnRequest => FOREVER,
+            },
+            saves: view.saving != Saving::Unknown,
+            waited: since.since(view.submitted.plus(view.earlier_run_time)),
+            weight: self.weight(replicas.iter().map(|replica| replica.role)),
+        })
+    }
+}

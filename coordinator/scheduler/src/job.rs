@@ -1,0 +1,247 @@
+//! A job with its names resolved and its roles interned.
+
+use std::cmp::Reverse;
+
+use muster_model::queues::QueueWait;
+use muster_model::{Demand, JobView, Millis, PlacedReplica, RoleIndex, Timestamp, UsageRate, Wait};
+
+use crate::line::{Class, Entry, Position, Seniority};
+use crate::nodes::{FOREVER, Nodes, Shape};
+use crate::policy::TIME_SLICE;
+use crate::quotas::{Claim, Quotas, Request, Terms};
+use crate::users::UserId;
+
+#[derive(Debug)]
+pub(crate) struct Job {
+    /// Without its roles, which `shape` shares with all equal jobs. Unless the gang is under repair,
+    /// the replicas that are leaving come last in `placed`.
+    pub(crate) view: JobView,
+    pub(crate) shape: Shape,
+    pub(crate) user: UserId,
+    /// The number of replicas, at the front of `view.placed`, that can only stop together.
+    pub(crate) core_size: usize,
+    /// What `view.placed` takes from the quotas.
+    pub(crate) held: Option<Claim>,
+    pub(crate) need: Need,
+    /// The replicas that the gang had before it lost its placement.
+    pub(crate) former: Vec<PlacedReplica>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Need {
+    Nothing,
+    /// The job waits for something other than resources.
+    Blocked(Box<Wait>),
+    /// The job waits in line.
+    Room(Box<Waiter>),
+    /// A placed gang needs or would take further slots, under the flavors that it has.
+    Resize(Box<Resize>),
+}
+
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    /// One claim for each choice of flavors. There is at least one.
+    pub(crate) claims: Vec<Claim>,
+    /// The shape for each claim.
+    pub(crate) shapes: Vec<Shape>,
+    pub(crate) position: Position,
+}
+
+#[derive(Debug)]
+pub(crate) struct Resize {
+    pub(crate) claim: Claim,
+    pub(crate) shape: Shape,
+}
+
+impl Job {
+    pub(crate) fn new(mut view: JobView, user: UserId, nodes: &mut Nodes, quotas: &Quotas) -> Self {
+        let shape = nodes.shape(&view.roles, view.policy.topology.as_ref());
+        let last_node = view.placed.last().map(|replica| replica.slot.node);
+        let held = last_node.map(|node| quotas.held(&view, nodes.labels(node)));
+        let need = match &view.demand {
+            Demand::Satisfied | Demand::Replicas(0) => Need::Nothing,
+            Demand::Blocked(wait) => Need::Blocked(Box::new(wait.clone())),
+            Demand::Gang | Demand::Replicas(_) => match claims(&view, held.as_ref(), quotas) {
+                Ok(claims) => {
+                    let flavored = |claim| flavored_shape(&shape, claim, nodes, quotas);
+                    let shapes = claims.iter().map(flavored).collect();
+                    let position = position(&view, user, &shape, &claims[0].terms, quotas);
+                    Need::Room(Box::new(Waiter { claims, shapes, position }))
+                }
+                Err(wait) => Need::Blocked(Box::new(wait.into())),
+            },
+            Demand::Repair { .. } | Demand::Growth => {
+                let claim = held.clone().unwrap_or_else(|| match &view.admission {
+                    Some(admission) => quotas.nominated(&view, admission, &Request::default()),
+                    None => quotas.held(&view, None),
+                });
+                let shape = flavored_shape(&shape, &claim, nodes, quotas);
+                Need::Resize(Box::new(Resize { claim, shape }))
+            }
+        };
+        if !matches!(view.demand, Demand::Repair { .. }) {
+            view.placed.sort_by_key(|replica| (replica.is_releasing, replica.rank));
+        }
+        view.roles = Vec::new();
+        view.placed.shrink_to_fit();
+        let core_size = core_size(&view, &shape);
+        Self { view, shape, user, core_size, held, need, former: Vec::new() }
+    }
+
+    /// The view from which the job was made.
+    pub(crate) fn full_view(&self) -> JobView {
+        JobView { roles: self.shape.roles().to_vec(), ..self.view.clone() }
+    }
+
+    pub(crate) fn waiter(&self) -> Option<&Waiter> {
+        match &self.need {
+            Need::Room(waiter) => Some(waiter),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_array(&self) -> bool {
+        is_array(&self.view)
+    }
+
+    /// When the job reaches its time limit if it is placed at `start`.
+    pub(crate) fn end(&self, terms: &Terms, start: Timestamp) -> Timestamp {
+        remaining_time(&self.view, terms).map_or(FOREVER, |remaining| start.plus(remaining))
+    }
+
+    /// The thousandths of a GPU that replicas of these roles count as.
+    pub(crate) fn weight(&self, roles: impl Iterator<Item = RoleIndex>) -> u64 {
+        let roles = roles.filter_map(|role| self.shape.roles().get(role.0));
+        let rates = roles.map(|role| UsageRate::of(&role.request, role.gpu_share));
+        rates.fold(UsageRate::default(), UsageRate::plus).weight()
+    }
+
+    /// The weight of the job's minimum size.
+    pub(crate) fn min_weight(&self) -> u64 {
+        let rates = self.shape.roles().iter().map(|role| {
+            let UsageRate { milli_gpus, milli_cpus } = UsageRate::of(&role.request, role.gpu_share);
+            UsageRate {
+                milli_gpus: milli_gpus.saturating_mul(role.replicas.into()),
+                milli_cpus: milli_cpus.saturating_mul(role.replicas.into()),
+            }
+        });
+        rates.fold(UsageRate::default(), UsageRate::plus).weight()
+    }
+
+    /// The summed requests of replicas of these roles.
+    pub(crate) fn request(&self, roles: impl Iterator<Item = RoleIndex>) -> Request {
+        let roles = roles.filter_map(|role| self.shape.roles().get(role.0));
+        roles.fold(Request::default(), |request, role| request.with(role, 1))
+    }
+}
+
+impl Waiter {
+    pub(crate) fn terms(&self) -> &Terms {
+        &self.claims[0].terms
+    }
+
+    pub(crate) fn class(&self) -> &Class {
+        &self.position.class
+    }
+
+    /// The time that the job has spent waiting.
+    pub(crate) fn waited(&self, now: Timestamp) -> Millis {
+        now.since(self.position.entry.waiting_since)
+    }
+}
+
+/// The thousandths of GPUs that a gang needs at least.
+pub(crate) fn gpu_millis(shape: &Shape) -> u64 {
+    let roles = shape.roles().iter().enumerate();
+    roles.fold(0, |sum: u64, (index, role)| {
+        sum.saturating_add(shape.gpu_millis(RoleIndex(index)).saturating_mul(role.replicas.into()))
+    })
+}
+
+fn is_array(view: &JobView) -> bool {
+    view.policy.array.is_some() || matches!(view.demand, Demand::Replicas(_))
+}
+
+fn core_size(view: &JobView, shape: &Shape) -> usize {
+    let staying = view.placed.iter().take_while(|replica| !replica.is_releasing);
+    if is_array(view) {
+        0
+    } else if view.is_releasing || matches!(view.demand, Demand::Repair { .. }) {
+        view.placed.len()
+    } else if view.optional > 0 {
+        staying.take(shape.size() as usize).count()
+    } else {
+        staying.count()
+    }
+}
+
+fn remaining_time(view: &JobView, terms: &Terms) -> Option<Millis> {
+    let limit = view.time_limit.into_iter().chain(terms.time_limit).min()?;
+    let used = if is_array(view) { 0 } else { view.earlier_run_time.0 };
+    Some(Millis(limit.0.saturating_sub(used)))
+}
+
+fn claims(view: &JobView, held: Option<&Claim>, quotas: &Quotas) -> Result<Vec<Claim>, QueueWait> {
+    let claims = quotas.claims(view)?;
+    // All indexes of an array run under one admission.
+    Ok(held.map_or(claims, |held| vec![quotas.part(held, &Request::of_roles(&view.roles))]))
+}
+
+/// The shape with the node rules and topology of a claim's flavors.
+pub(crate) fn flavored_shape(
+    shape: &Shape,
+    claim: &Claim,
+    nodes: &mut Nodes,
+    quotas: &Quotas,
+) -> Shape {
+    if claim.terms.queue.is_none() {
+        return shape.clone();
+    }
+    let flavored = nodes.shape(&quotas.roles(claim, shape.roles()), shape.topology());
+    nodes.with_flavor(&flavored, &Default::default(), quotas.topology_levels(claim))
+}
+
+fn position(
+    view: &JobView,
+    user: UserId,
+    shape: &Shape,
+    terms: &Terms,
+    quotas: &Quotas,
+) -> Position {
+    let (is_array, is_preemptible) = (is_array(view), view.policy.preemptible);
+    let seniority = if is_array {
+        Seniority::New
+    } else if is_preemptible && view.earlier_run_time >= TIME_SLICE {
+        Seniority::HadTurn
+    } else if view.attempt.0 > 0 {
+        Seniority::Interrupted
+    } else {
+        Seniority::New
+    };
+    // An array waits anew after each start, or a large one would be overdue for good.
+    let last_start = view.placed.iter().map(|replica| replica.since).max();
+    let waiting_since = last_start.unwrap_or(view.submitted.plus(view.earlier_run_time));
+    let priority = quotas.config().priority(&view.policy, &view.namespace, &view.user);
+    let had_turn = seniority == Seniority::HadTurn && !terms.is_strict_fifo;
+    Position {
+        class: Class {
+            queue: terms.queue,
+            priority: terms.priority,
+            shape: shape.id(),
+            seniority,
+            is_preemptible,
+            never_preempts: priority.is_ok_and(|priority| priority.never_preempts),
+            // An array that runs is bound to its flavors.
+            array: (is_array && !view.placed.is_empty()).then_some(view.id),
+        },
+        is_strict_fifo: terms.is_strict_fifo,
+        user,
+        time_limit: remaining_time(view, terms).unwrap_or(Millis(u64::MAX)),
+        entry: Entry {
+            priority: Reverse(terms.priority),
+            place: if had_turn { waiting_since } else { view.submitted },
+            job: view.id,
+            waiting_since,
+        },
+    }
+}

@@ -1,0 +1,106 @@
+//! The waiting jobs, grouped so that a round tests equal jobs once.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_model::{JobId, Millis, Timestamp};
+
+use crate::quotas::QueueId;
+use crate::users::UserId;
+
+/// Jobs of one class differ only in their user, their time limit and their age.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) struct Class {
+    pub(crate) queue: Option<QueueId>,
+    pub(crate) priority: i32,
+    pub(crate) shape: u64,
+    pub(crate) seniority: Seniority,
+    pub(crate) is_preemptible: bool,
+    pub(crate) never_preempts: bool,
+    pub(crate) array: Option<JobId>,
+}
+
+/// Orders jobs of equal priority before usage does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Seniority {
+    /// An overdue job that keeps its reservation until it starts. No class has this seniority.
+    Pinned,
+    /// The job has lost a placement.
+    Interrupted,
+    #[default]
+    New,
+    /// A preemptible job that has run for a whole time slice.
+    HadTurn,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Entry {
+    pub(crate) priority: Reverse<i32>,
+    pub(crate) place: Timestamp,
+    pub(crate) job: JobId,
+    /// The time of submission, moved forward by the time that the job has run.
+    pub(crate) waiting_since: Timestamp,
+}
+
+/// Where a job stands in the [`Line`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Position {
+    pub(crate) class: Class,
+    pub(crate) is_strict_fifo: bool,
+    pub(crate) user: UserId,
+    /// The running time that is left.
+    pub(crate) time_limit: Millis,
+    pub(crate) entry: Entry,
+}
+
+/// The jobs of one class, or all jobs of a StrictFIFO queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupKey {
+    pub(crate) class: Class,
+    pub(crate) is_strict_fifo: bool,
+}
+
+/// The jobs of a group that differ only in their age. A StrictFIFO queue is a single row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) struct RowKey {
+    pub(crate) user: Option<UserId>,
+    pub(crate) time_limit: Millis,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Line {
+    /// The groups of one queue are adjacent. No group or row is empty.
+    pub(crate) groups: BTreeMap<GroupKey, BTreeMap<RowKey, BTreeSet<Entry>>>,
+}
+
+impl Position {
+    fn keys(&self) -> (GroupKey, RowKey) {
+        if self.is_strict_fifo {
+            let class = Class { queue: self.class.queue, ..Class::default() };
+            return (GroupKey { class, is_strict_fifo: true }, RowKey::default());
+        }
+        let row = RowKey { user: Some(self.user), time_limit: self.time_limit };
+        (GroupKey { class: self.class, is_strict_fifo: false }, row)
+    }
+}
+
+impl Line {
+    pub(crate) fn insert(&mut self, position: &Position) {
+        let (group, row) = position.keys();
+        self.groups.entry(group).or_default().entry(row).or_default().insert(position.entry);
+    }
+
+    pub(crate) fn remove(&mut self, position: &Position) {
+        let (group, row) = position.keys();
+        let Some(rows) = self.groups.get_mut(&group) else { return };
+        if let Some(entries) = rows.get_mut(&row)
+            && entries.remove(&position.entry)
+            && entries.is_empty()
+        {
+            rows.remove(&row);
+        }
+        if rows.is_empty() {
+            self.groups.remove(&group);
+        }
+    }
+}

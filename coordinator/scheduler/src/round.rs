@@ -1,0 +1,362 @@
+//! One round of planning.
+//!
+//! A round serves the jobs for which victims have made room, repairs gangs, and then tries the waiting
+//! jobs in [`Order`]. A job starts, preempts others, or reserves its start. Elastic gangs get what is
+//! left. All of this is done on the real nodes and quotas, and undone at the end.
+
+mod grounds;
+mod nominees;
+mod preempt;
+mod reserve;
+mod resize;
+mod search;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_model::{
+    Action, Demand, JobId, Millis, NodeId, Placement, RoleIndex, Slot, Timestamp, Wait,
+};
+
+use self::preempt::Backoff;
+use self::reserve::{Blocked, Booking, QuotaHold, Reservation};
+use crate::cluster::{Cluster, Plan, Records};
+use crate::holdings::{HoldingId, Resident};
+use crate::job::{Job, Waiter};
+use crate::line::Class;
+use crate::nodes::{Mark, Nodes, Shape};
+use crate::order::{Order, Turn, Turns};
+use crate::policy::DEFAULT_MIN_RUN_TIME;
+use crate::quotas::{Claim, Fit, Precedence, QueueId, Quotas};
+
+/// Limit for the starts of one round. The next round follows at once.
+const MAX_STARTS: usize = 512;
+
+/// What rounds remember. None of it is needed for safety, so a new leader starts without it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Memory {
+    pub(crate) turns: Turns,
+    bookings: BTreeMap<JobId, Booking>,
+    /// Until when each evicted gang keeps its former nodes.
+    homes: BTreeMap<JobId, Timestamp>,
+    backoffs: BTreeMap<Class, Backoff>,
+}
+
+impl Memory {
+    /// Forgets a job that no longer waits.
+    pub(crate) fn forget(&mut self, job: JobId) {
+        self.turns.pinned.remove(&job);
+        self.bookings.remove(&job);
+        self.homes.remove(&job);
+    }
+
+    /// Forgets what refers to the ids of queues and to flavors.
+    pub(crate) fn forget_classes(&mut self) {
+        self.bookings.clear();
+        self.backoffs.clear();
+    }
+}
+
+pub(crate) struct Round<'c> {
+    pub(crate) now: Timestamp,
+    pub(crate) records: &'c Records,
+    pub(crate) nodes: &'c mut Nodes,
+    pub(crate) quotas: &'c mut Quotas,
+    pub(crate) memory: &'c mut Memory,
+    mark: Mark,
+    min_run_time: Millis,
+    grants: Vec<Grant<'c>>,
+    /// The first grants, as residents of their nodes.
+    granted: BTreeMap<NodeId, Vec<Resident>>,
+    listed_grants: usize,
+    /// The actions, except for the starts in `grants`.
+    actions: Vec<Action>,
+    /// For each job that has got something, what it was last and how many of its grants were starts.
+    served: BTreeMap<JobId, Served>,
+    victims: BTreeSet<HoldingId>,
+    abandoned: Vec<JobId>,
+    /// The jobs that did not start and have not been given a reservation yet.
+    blocked: Vec<Blocked<'c>>,
+    reservations: Vec<Reservation<'c>>,
+    /// The first job of each queue that did not start.
+    quota_holds: BTreeMap<QueueId, QuotaHold<'c>>,
+    /// Roughly the number of holdings that searches have looked at.
+    work: usize,
+    wake: Option<Timestamp>,
+}
+
+/// Resources that the round has taken for a job.
+struct Grant<'c> {
+    job: &'c Job,
+    shape: &'c Shape,
+    claim: Claim,
+    replicas: Vec<(RoleIndex, Slot)>,
+    is_start: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Served {
+    starts: u32,
+    /// The index of the claim.
+    choice: usize,
+    /// Whether room is held for the job while others leave.
+    awaits_room: bool,
+}
+
+/// A waiting job with one choice of flavors.
+#[derive(Clone, Copy)]
+struct Candidate<'c> {
+    job: &'c Job,
+    waiter: &'c Waiter,
+    choice: usize,
+}
+
+impl<'c> Candidate<'c> {
+    fn id(&self) -> JobId {
+        self.job.view.id
+    }
+
+    fn claim(&self) -> &'c Claim {
+        &self.waiter.claims[self.choice]
+    }
+
+    fn shape(&self) -> &'c Shape {
+        &self.waiter.shapes[self.choice]
+    }
+}
+
+/// What became of a job's turn.
+enum Outcome {
+    Started,
+    /// Room is held for the job until other jobs have left.
+    AwaitsRoom,
+    /// The job would not fit even if nothing else ran.
+    Impossible,
+    UserLimit,
+    /// The job would start if it ended before a reservation is due.
+    TooLong,
+    NoRoom,
+}
+
+impl<'c> Round<'c> {
+    pub(crate) fn new(cluster: &'c mut Cluster, now: Timestamp) -> Self {
+        let Cluster { nodes, quotas, records, memory } = cluster;
+        Self {
+            now,
+            mark: nodes.mark(),
+            min_run_time: quotas.config().min_run_time.unwrap_or(DEFAULT_MIN_RUN_TIME),
+            records,
+            nodes,
+            quotas,
+            memory,
+            grants: Vec::new(),
+            granted: BTreeMap::new(),
+            listed_grants: 0,
+            actions: Vec::new(),
+            served: BTreeMap::new(),
+            victims: BTreeSet::new(),
+            abandoned: Vec::new(),
+            blocked: Vec::new(),
+            reservations: Vec::new(),
+            quota_holds: BTreeMap::new(),
+            work: 0,
+            wake: None,
+        }
+    }
+
+    pub(crate) fn run(&mut self) {
+        self.drain();
+        self.serve_nominees();
+        let repairs = self.repair();
+        let is_complete = self.walk_line();
+        self.enlarge(repairs, is_complete);
+    }
+
+    /// Tries the waiting jobs. Returns false if it stopped at the limit of starts.
+    fn walk_line(&mut self) -> bool {
+        if self.records.line.groups.is_empty() {
+            return true;
+        }
+        let mut order = self.order();
+        let mut is_complete = true;
+        while let Some(turn) = self.next_turn(&mut order) {
+            if self.grants.len() >= MAX_STARTS && self.grants.iter().any(|grant| grant.is_start) {
+                self.wake_at(self.now);
+                is_complete = false;
+                break;
+            }
+            self.take_turn(&mut order, &turn);
+        }
+        let pinned = std::mem::take(&mut self.memory.turns.pinned);
+        self.memory.turns = order.into_turns();
+        self.memory.turns.pinned = pinned;
+        is_complete
+    }
+
+    pub(crate) fn order(&self) -> Order<'c> {
+        let (line, usage) = (&self.records.line, self.records.users.usage(self.now));
+        Order::new(line, self.now, usage, self.memory.turns.clone(), &|job| self.precedence(job))
+    }
+
+    pub(crate) fn next_turn(&self, order: &mut Order<'c>) -> Option<Turn> {
+        order.next(&|job| self.precedence(job))
+    }
+
+    fn precedence(&self, job: JobId) -> Precedence {
+        if !self.quotas.config().has_queues() {
+            return Precedence::default();
+        }
+        let claims = self.records.jobs[&job].waiter().into_iter().flat_map(|waiter| &waiter.claims);
+        claims.map(|claim| self.quotas.precedence(claim)).min().unwrap_or_default()
+    }
+
+    fn take_turn(&mut self, order: &mut Order<'c>, turn: &Turn) {
+        let job: &'c Job = &self.records.jobs[&turn.job];
+        let Some(waiter) = job.waiter() else { return order.pass(turn) };
+        let is_strict_fifo = waiter.position.is_strict_fifo;
+        if self.is_satisfied(job) {
+            return order.pass(turn);
+        }
+        let outcome = match self.awaits_room(turn.job) {
+            true => Outcome::AwaitsRoom,
+            false => self.try_job(job, waiter, turn),
+        };
+        match outcome {
+            Outcome::Started => {
+                order.count_start(turn, job.user, job.min_weight());
+                if self.is_satisfied(job) {
+                    order.pass(turn);
+                }
+            }
+            Outcome::Impossible if self.keep_former_nodes(job) || is_strict_fifo => {
+                order.pass(turn)
+            }
+            Outcome::AwaitsRoom if is_strict_fifo => order.skip_class(turn),
+            Outcome::AwaitsRoom => order.pass(turn),
+            Outcome::UserLimit if is_strict_fifo => order.pass(turn),
+            Outcome::UserLimit => order.skip_row(turn),
+            Outcome::TooLong => order.skip_longer(turn),
+            Outcome::Impossible | Outcome::NoRoom => order.skip_class(turn),
+        }
+    }
+
+    fn try_job(&mut self, job: &'c Job, waiter: &'c Waiter, turn: &Turn) -> Outcome {
+        let mut choices = self.quotas.ranked(&waiter.claims);
+        let served = self.served.get(&turn.job).copied();
+        if let Some(Served { choice, .. }) = served {
+            choices = vec![(choice, self.quotas.fit(&self.claim_to_charge(job, waiter, choice)))];
+        }
+        choices.retain(|(choice, _)| self.nodes.could_fit_empty(&waiter.shapes[*choice]));
+        if choices.is_empty() {
+            return Outcome::Impossible;
+        }
+        choices.retain(|(_, fit)| *fit != Fit::UserLimit);
+        let Some(&(first, _)) = choices.first() else { return Outcome::UserLimit };
+        let candidate = |choice| Candidate { job, waiter, choice };
+        // The queue may prefer a flavor that needs preemption to one that is free.
+        let early = choices.iter().take_while(|(_, fit)| !fit.fits()).count();
+        if choices[..early].iter().any(|(choice, _)| self.preempt(candidate(*choice), turn)) {
+            return Outcome::AwaitsRoom;
+        }
+        let mut outcome = Outcome::NoRoom;
+        for &(choice, fit) in &choices[early..] {
+            if fit.fits()
+                && let Some(slots) = self.nodes.fit(&waiter.shapes[choice], 0, Timestamp(0))
+            {
+                if let Some(slots) = self.fit_beside_reservations(candidate(choice), turn, slots) {
+                    self.grant(candidate(choice), &slots, true);
+                    return Outcome::Started;
+                }
+                outcome = Outcome::TooLong;
+            }
+        }
+        if choices[early..].iter().any(|(choice, _)| self.preempt(candidate(*choice), turn)) {
+            return Outcome::AwaitsRoom;
+        }
+        let with_quota = choices.iter().find(|(_, fit)| fit.fits());
+        let choice = with_quota.map_or(first, |(choice, _)| *choice);
+        self.note_blocked(candidate(choice), turn, with_quota.is_some());
+        outcome
+    }
+
+    /// An array counts as one job toward its user's limit, however many of its indexes start.
+    fn claim_to_charge(&self, job: &Job, waiter: &Waiter, choice: usize) -> Claim {
+        let claim = &waiter.claims[choice];
+        match self.served.get(&job.view.id).is_some_and(|served| served.starts > 0) {
+            true => self.quotas.part(claim, &job.request([RoleIndex(0)].into_iter())),
+            false => claim.clone(),
+        }
+    }
+
+    /// Takes slots and quota for a waiting job, which starts or awaits the room.
+    fn grant(&mut self, candidate: Candidate<'c>, slots: &[Slot], is_start: bool) {
+        let Candidate { job, waiter, choice } = candidate;
+        let (shape, claim) = (candidate.shape(), self.claim_to_charge(job, waiter, choice));
+        self.push_grant(Grant { job, shape, claim, replicas: by_role(shape, slots), is_start });
+        let served = self.served.entry(candidate.id()).or_default();
+        *served =
+            Served { starts: served.starts + u32::from(is_start), choice, awaits_room: !is_start };
+    }
+
+    fn push_grant(&mut self, grant: Grant<'c>) {
+        grant.replicas.iter().for_each(|(role, slot)| self.nodes.take(grant.shape, *role, *slot));
+        self.quotas.charge(&grant.claim);
+        self.grants.push(grant);
+    }
+
+    /// Whether the round has started all that the job asks for.
+    pub(crate) fn is_satisfied(&self, job: &Job) -> bool {
+        let wanted = if let Demand::Replicas(count) = job.view.demand { count } else { 1 };
+        self.served.get(&job.view.id).is_some_and(|served| served.starts >= wanted)
+    }
+
+    pub(crate) fn awaits_room(&self, job: JobId) -> bool {
+        self.served.get(&job).is_some_and(|served| served.awaits_room)
+    }
+
+    /// Why a job that has room and quota does not start, if a reservation is the reason.
+    pub(crate) fn obstacle(&mut self, job: &'c Job, choice: usize) -> Option<Wait> {
+        self.reservation_in_the_way(Candidate { job, waiter: job.waiter()?, choice })
+    }
+
+    fn wake_at(&mut self, time: Timestamp) {
+        self.wake = Some(self.wake.map_or(time, |wake| wake.min(time)));
+    }
+
+    /// The actions of the round. Repairs come first, and preemptions after the starts.
+    pub(crate) fn plan(&mut self) -> Plan {
+        let (mut actions, later): (Vec<Action>, Vec<Action>) = std::mem::take(&mut self.actions)
+            .into_iter()
+            .partition(|action| matches!(action, Action::Rebind(_) | Action::Requeue { .. }));
+        let mut extensions: BTreeMap<JobId, Placement> = BTreeMap::new();
+        for grant in self.grants.iter().filter(|grant| grant.is_start) {
+            let (view, slots) = (&grant.job.view, grant.replicas.iter().map(|(_, slot)| *slot));
+            let placement = || Placement {
+                job: view.id,
+                attempt: view.attempt,
+                slots: Vec::new(),
+                admission: self.quotas.admission(&grant.claim),
+            };
+            if grant.job.is_array() {
+                extensions.entry(view.id).or_insert_with(placement).slots.extend(slots);
+            } else {
+                actions.push(Action::Bind(Placement { slots: slots.collect(), ..placement() }));
+            }
+        }
+        actions.extend(extensions.into_values().map(Action::Extend));
+        actions.extend(later);
+        Plan { actions, wake: self.wake }
+    }
+
+    /// Undoes the round. Returns the jobs whose nominations cannot come true.
+    pub(crate) fn finish(self) -> Vec<JobId> {
+        self.nodes.undo(self.mark);
+        self.grants.iter().for_each(|grant| self.quotas.release(&grant.claim));
+        let now = self.now;
+        self.memory.backoffs.retain(|_, backoff| !backoff.is_obsolete(now));
+        self.abandoned
+    }
+}
+
+fn by_role(shape: &Shape, slots: &[Slot]) -> Vec<(RoleIndex, Slot)> {
+    slots.iter().enumerate().map(|(rank, slot)| (shape.role_of(rank), *slot)).collect()
+}

@@ -1,0 +1,397 @@
+//! Reserves the start of jobs that do not fit yet, so that later jobs cannot delay them.
+//!
+//! A reservation holds only what is free now and needed when it is due, and only against jobs that
+//! would still run then. It is computed when the first later job could start, which on a full
+//! cluster is rare.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_model::{JobId, Millis, NodeId, Resources, Slot, Timestamp, Wait};
+
+use super::preempt::MAX_WORK;
+use super::search::{Offer, Price, Pricing, WIDENING};
+use super::{Candidate, Round};
+use crate::holdings::{Grip, Holding, Part, Tier};
+use crate::job::Job;
+use crate::nodes::{FOREVER, Nodes};
+use crate::order::{Lane, Standing, Turn};
+use crate::policy::{MIN_GUESSED_RUN_TIME, OVERDUE_AFTER, PATIENCE};
+use crate::quotas::Fit;
+
+/// Limit for the reservations of nodes, and for the jobs that are considered for them.
+const MAX_RESERVATIONS: usize = 8;
+const MAX_BLOCKED: usize = 256;
+
+/// With more holdings than this, a job looks for better nodes only once in [`RENEWAL_INTERVAL`].
+const FEW_HOLDINGS: usize = 1024;
+const RENEWAL_INTERVAL: Millis = Millis(60_000);
+
+/// Limit for the holdings of one tier that are considered for the time at which quota is free.
+const MAX_QUOTA_HOLDERS: usize = 512;
+
+/// When a job is expected to fit.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Due {
+    time: Timestamp,
+    /// Whether it depends on a job without a time limit.
+    is_guess: bool,
+}
+
+/// What a job's reservation is remembered by between rounds.
+#[derive(Debug, Clone)]
+pub(super) struct Booking {
+    due: Due,
+    /// Empty if the job waits for quota.
+    nodes: BTreeSet<NodeId>,
+    renew_at: Timestamp,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Blocked<'c> {
+    candidate: Candidate<'c>,
+    turn: Turn,
+}
+
+pub(super) struct Reservation<'c> {
+    job: JobId,
+    /// `None` for an evicted gang that keeps its former nodes.
+    holder: Option<Blocked<'c>>,
+    due: Due,
+    amounts: BTreeMap<NodeId, Resources>,
+    /// Whether the amounts are withheld. Until then, jobs of the same standing may overtake.
+    is_binding: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct QuotaHold<'c> {
+    candidate: Candidate<'c>,
+    has_quota: bool,
+}
+
+impl<'c> Round<'c> {
+    pub(super) fn note_blocked(&mut self, candidate: Candidate<'c>, turn: &Turn, has_quota: bool) {
+        if let Some(queue) = candidate.waiter.terms().queue {
+            self.quota_holds.entry(queue).or_insert(QuotaHold { candidate, has_quota });
+        }
+        if has_quota && self.blocked.len() < MAX_BLOCKED {
+            self.blocked.push(Blocked { candidate, turn: *turn });
+        }
+    }
+
+    /// Finds slots for a job that delay no reservation.
+    pub(super) fn fit_beside_reservations(
+        &mut self,
+        candidate: Candidate<'c>,
+        turn: &Turn,
+        slots: Vec<Slot>,
+    ) -> Option<Vec<Slot>> {
+        self.reserve_for_blocked(Some(turn.standing));
+        let until = self.until(candidate);
+        if self.quota_holder(candidate, until).is_some() {
+            return None;
+        }
+        match slots.iter().any(|slot| self.is_reserved(slot.node, until)) {
+            true => self.nodes.fit(candidate.shape(), 0, until),
+            false => Some(slots),
+        }
+    }
+
+    pub(super) fn reservation_in_the_way(&mut self, candidate: Candidate<'c>) -> Option<Wait> {
+        let until = self.until(candidate);
+        let (job, due) = self.quota_holder(candidate, until).or_else(|| {
+            let others = self.reservations.iter().filter(|other| other.job != candidate.id());
+            let mut binding = others.filter(|other| other.is_binding && other.due.time < until);
+            let in_the_way = binding.find(|other| {
+                other.amounts.keys().any(|node| self.nodes.can_use(candidate.shape(), *node))
+            });
+            in_the_way.map(|other| (other.job, other.due))
+        })?;
+        // In whole minutes, so that the message rarely changes.
+        let gap = Millis(due.time.since(self.now).0 / 60_000 * 60_000);
+        Some(Wait::Reserved { job, gap: (gap.0 > 0).then_some(gap) })
+    }
+
+    /// When a job's reservation is due, if time limits tell.
+    pub(crate) fn reserved_start(&self, job: JobId) -> Option<Timestamp> {
+        let mut reservations = self.reservations.iter();
+        let own = reservations.find(|own| own.job == job && own.holder.is_some())?;
+        (!own.due.is_guess).then_some(own.due.time)
+    }
+
+    pub(super) fn is_reserved(&self, node: NodeId, until: Timestamp) -> bool {
+        self.reservations.iter().any(|reservation| {
+            reservation.is_binding
+                && reservation.due.time < until
+                && reservation.amounts.contains_key(&node)
+        })
+    }
+
+    /// Until when a job that starts now can be in the way of the jobs ahead of it.
+    pub(super) fn until(&self, candidate: Candidate<'_>) -> Timestamp {
+        let terms = candidate.waiter.terms();
+        let end = candidate.job.end(terms, self.now);
+        let tier = Tier { grip: Grip::Preemptible, queue: terms.queue, priority: terms.priority };
+        let reservers = self.reservations.iter().filter(|reservation| reservation.is_binding);
+        let reservers = reservers.filter_map(|reservation| reservation.holder);
+        let of_queue = terms.queue.and_then(|queue| self.quota_holds.get(&queue));
+        let mut holders =
+            reservers.map(|held| held.candidate).chain(of_queue.map(|hold| hold.candidate));
+        if candidate.waiter.class().is_preemptible
+            && holders.all(|holder| self.surely_gives_way(holder, &tier))
+        {
+            return end.min(self.now.plus(self.min_run_time.max(Millis(1))));
+        }
+        end
+    }
+
+    /// Gives reservations to the jobs that have not started so far, because another job is about to
+    /// overtake them. Optional replicas have no standing.
+    pub(super) fn reserve_for_blocked(&mut self, overtaker: Option<Standing>) {
+        for blocked in std::mem::take(&mut self.blocked) {
+            if self.reservations.len() < MAX_RESERVATIONS && self.deserves_reservation(blocked) {
+                self.reserve(blocked);
+            }
+        }
+        for reservation in self.reservations.iter_mut().filter(|reserved| !reserved.is_binding) {
+            let Some(Blocked { candidate, turn }) = reservation.holder else { continue };
+            if overtaker.is_none_or(|overtaker| overtaker.outranked_by(turn.standing))
+                || candidate.job.view.attempt.0 > 0 && !candidate.job.is_array()
+                || !reservation.due.is_guess
+                || has_lost_patience(candidate, reservation.due, self.now)
+            {
+                reservation.bind(self.nodes);
+            }
+        }
+    }
+
+    /// Of the jobs that compete for some nodes, only the first gets a reservation. If its start is
+    /// unknown and may never come, overdue jobs behind it get other nodes.
+    fn deserves_reservation(&mut self, blocked: Blocked<'c>) -> bool {
+        let candidate = blocked.candidate;
+        let is_overdue = candidate.waiter.waited(self.now) >= OVERDUE_AFTER;
+        self.reservations.iter().all(|other| {
+            other.job != candidate.id()
+                && (is_overdue && other.due.is_guess
+                    || !other
+                        .amounts
+                        .keys()
+                        .any(|node| self.nodes.can_use(candidate.shape(), *node)))
+        })
+    }
+
+    fn reserve(&mut self, blocked: Blocked<'c>) {
+        let Blocked { candidate, turn } = blocked;
+        let (job, shape) = (candidate.id(), candidate.shape());
+        self.list_grants();
+        let pricing: Pricing<'_, 'c> =
+            &|round, holding| Some(round.price_of_wait(candidate, holding));
+        let booking =
+            self.memory.bookings.remove(&job).filter(|booking| booking.renew_at > self.now);
+        let kept = booking.and_then(|Booking { nodes, renew_at, .. }| {
+            let nodes: Vec<NodeId> = nodes.into_iter().collect();
+            Some((self.earliest_room(candidate, &nodes, pricing)?, renew_at))
+        });
+        let renewed = || {
+            let mut ranked = self.rank_nodes(shape, None, pricing);
+            ranked.retain(|node| !self.is_reserved(*node, FOREVER));
+            let (due, amounts) = self.earliest_room(candidate, &ranked, pricing)?;
+            // Guesses change as jobs come and go. A job that followed them would never let a node
+            // drain, so it keeps its nodes for as long as it has waited.
+            let interval = match due.is_guess {
+                true => candidate.waiter.waited(self.now).max(PATIENCE),
+                false if self.records.holdings.len() > FEW_HOLDINGS => RENEWAL_INTERVAL,
+                false => Millis(0),
+            };
+            Some(((due, amounts), self.now.plus(interval)))
+        };
+        let Some(((due, amounts), renew_at)) = kept.or_else(renewed) else { return };
+        let nodes = amounts.keys().copied().collect();
+        self.memory.bookings.insert(job, Booking { due, nodes, renew_at });
+        if turn.lane == Lane::Overdue {
+            self.memory.turns.pinned.insert(job);
+        }
+        let holder = Some(blocked);
+        self.reservations.push(Reservation { job, holder, due, amounts, is_binding: false });
+    }
+
+    /// The rank is the time at which the holding is gone, and the loss is 1 if that is a guess.
+    fn price_of_wait(&self, candidate: Candidate<'_>, holding: &Holding) -> Price {
+        let mut end = holding.end;
+        if self.is_leaving(holding) {
+            end = self.now;
+        } else if holding.id.job != candidate.id()
+            && self.surely_gives_way(candidate, &holding.tier)
+        {
+            end = end.min(holding.since.plus(self.min_run_time));
+        }
+        if end == FOREVER {
+            let remaining = self.now.since(holding.since).max(MIN_GUESSED_RUN_TIME);
+            return Price { rank: self.now.plus(remaining).0, loss: 1 };
+        }
+        Price { rank: end.max(self.now).0, loss: 0 }
+    }
+
+    /// Returns when a job fits at the earliest, and what it then needs of what is free now.
+    fn earliest_room(
+        &mut self,
+        candidate: Candidate<'c>,
+        ranked: &[NodeId],
+        pricing: Pricing<'_, 'c>,
+    ) -> Option<(Due, BTreeMap<NodeId, Resources>)> {
+        let shape = candidate.shape();
+        let mut width = Self::first_width(shape);
+        loop {
+            let (mut offers, has_more) = self.offers_on(shape, ranked, width, pricing);
+            offers.sort_unstable_by_key(Offer::key);
+            let mark = self.nodes.mark();
+            let last = offers.iter().position(|offer| {
+                self.change_slots(offer.holding.id, Nodes::release);
+                self.nodes.fits(shape, FOREVER)
+            });
+            let slots = last.and_then(|_| self.nodes.fit(shape, 0, FOREVER)).unwrap_or_default();
+            self.nodes.take_gang(shape, &slots);
+            let nodes: BTreeSet<NodeId> = slots.iter().map(|slot| slot.node).collect();
+            let spare: Vec<Resources> = nodes.iter().map(|node| self.nodes.free(*node)).collect();
+            self.nodes.undo(mark);
+            if let Some(last) = last {
+                let is_guess = |offer: &Offer| offer.price.loss > 0 && self.touches(offer, &nodes);
+                let is_guess = offers[..=last].iter().any(is_guess);
+                let due = Due { time: Timestamp(offers[last].price.rank), is_guess };
+                let needed = |(node, spare)| (node, self.nodes.free(node).saturating_sub(&spare));
+                return Some((due, nodes.iter().copied().zip(spare).map(needed).collect()));
+            }
+            if !has_more {
+                return None;
+            }
+            width *= WIDENING;
+        }
+    }
+
+    fn touches(&self, offer: &Offer, nodes: &BTreeSet<NodeId>) -> bool {
+        let id = offer.holding.id;
+        match id.part {
+            Part::Granted(index) => self.grants[index as usize]
+                .replicas
+                .iter()
+                .any(|(_, slot)| nodes.contains(&slot.node)),
+            part => {
+                let replicas = self.records.jobs[&id.job].replicas(part);
+                replicas.iter().any(|replica| nodes.contains(&replica.slot.node))
+            }
+        }
+    }
+
+    /// Keeps its former nodes for a gang that cannot be placed because some of them are closed, as
+    /// during a reboot. Returns whether the gang has any.
+    pub(super) fn keep_former_nodes(&mut self, job: &'c Job) -> bool {
+        if job.former.is_empty() {
+            return false;
+        }
+        let time = *self.memory.homes.entry(job.view.id).or_insert(self.now.plus(PATIENCE));
+        if time > self.now
+            && job.former.iter().all(|replica| self.nodes.labels(replica.slot.node).is_some())
+        {
+            let mut amounts: BTreeMap<NodeId, Resources> = BTreeMap::new();
+            for replica in &job.former {
+                let Some(role) = job.shape.roles().get(replica.role.0) else { continue };
+                amounts.entry(replica.slot.node).or_default().add(&role.request);
+            }
+            let due = Due { time, is_guess: false };
+            let mut reservation =
+                Reservation { job: job.view.id, holder: None, due, amounts, is_binding: false };
+            reservation.bind(self.nodes);
+            self.reservations.push(reservation);
+            self.wake_at(time);
+        }
+        true
+    }
+
+    /// Returns a job ahead whose quota this one would still use when that job is due: the first of
+    /// its own queue, or, if it borrows, the first of a queue that waits for quota that it has lent.
+    pub(super) fn quota_holder(
+        &mut self,
+        candidate: Candidate<'c>,
+        until: Timestamp,
+    ) -> Option<(JobId, Due)> {
+        let (claim, terms) = (candidate.claim(), candidate.waiter.terms());
+        let own = self.quota_holds.get(&terms.queue?).copied();
+        let lenders = self.quota_holds.values().filter(|hold| {
+            let other = hold.candidate.waiter.terms();
+            !hold.has_quota
+                && other.root == terms.root
+                && other.queue != terms.queue
+                && !self.quotas.would_borrow(hold.candidate.claim())
+        });
+        let borrows = self.quotas.would_borrow(claim);
+        let holds: Vec<QuotaHold<'c>> =
+            own.into_iter().chain(lenders.take_while(|_| borrows).copied()).collect();
+        holds.into_iter().find_map(|QuotaHold { candidate: holder, has_quota }| {
+            if holder.id() == candidate.id() || holder.waiter.waited(self.now) < PATIENCE {
+                return None;
+            }
+            self.quotas.charge(holder.claim());
+            let competes = self.quotas.fit(claim) == Fit::QuotaInUse;
+            self.quotas.release(holder.claim());
+            let due = match (competes, has_quota) {
+                (false, _) => return None,
+                (true, true) => self.reservations.iter().find(|own| own.job == holder.id())?.due,
+                (true, false) => self.quota_due(holder),
+            };
+            let is_binding = !due.is_guess || has_lost_patience(holder, due, self.now);
+            (is_binding && due.time < until).then_some((holder.id(), due))
+        })
+    }
+
+    /// When enough jobs of its tree have ended for a job to get its quota.
+    fn quota_due(&mut self, candidate: Candidate<'c>) -> Due {
+        let booking =
+            self.memory.bookings.get(&candidate.id()).filter(|booking| booking.nodes.is_empty());
+        let is_busy = self.work > MAX_WORK;
+        if let Some(booking) = booking.filter(|booking| is_busy || booking.renew_at > self.now) {
+            return booking.due;
+        }
+        let mut due = Due { time: self.now, is_guess: false };
+        if is_busy {
+            return due;
+        }
+        let (records, root) = (self.records, candidate.waiter.terms().root);
+        let tiers = Grip::ALL.into_iter().flat_map(|grip| records.holdings.tiers_in(grip, root));
+        let ids = tiers.flat_map(|(_, members)| members.iter().rev().take(MAX_QUOTA_HOLDERS));
+        let holdings = ids.filter_map(|(_, id)| records.jobs[&id.job].holding(id.part));
+        let offer = |holding| Offer { price: self.price_of_wait(candidate, &holding), holding };
+        let mut offers: Vec<Offer> = holdings.map(offer).collect();
+        offers.sort_unstable_by_key(Offer::key);
+        let last = offers.iter().position(|offer| {
+            self.discharge(offer.holding.id);
+            self.quotas.fit(candidate.claim()).fits()
+        });
+        let released = &offers[..last.map_or(offers.len(), |last| last + 1)];
+        released.iter().for_each(|offer| self.charge(offer.holding.id));
+        self.work += offers.len();
+        // Without an answer, jobs that start in this round hold the quota, and the next round knows more.
+        if let Some(last) = last {
+            let price = offers[last].price;
+            due = Due { time: Timestamp(price.rank), is_guess: price.loss > 0 };
+            let renew_at = self.now.plus(RENEWAL_INTERVAL);
+            self.memory
+                .bookings
+                .insert(candidate.id(), Booking { due, nodes: BTreeSet::new(), renew_at });
+        }
+        due
+    }
+}
+
+impl Reservation<'_> {
+    fn bind(&mut self, nodes: &mut Nodes) {
+        self.is_binding = true;
+        self.amounts
+            .iter()
+            .for_each(|(node, amounts)| nodes.withhold(*node, amounts, self.due.time));
+    }
+}
+
+/// Whether resources should stay idle for a job whose start is only a guess. The further away it
+/// seems, the longer others may overtake.
+fn has_lost_patience(candidate: Candidate<'_>, due: Due, now: Timestamp) -> bool {
+    candidate.waiter.waited(now) >= Millis(due.time.since(now).0 / 2).clamp(PATIENCE, OVERDUE_AFTER)
+}
