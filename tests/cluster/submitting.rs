@@ -120,13 +120,21 @@ fn volumes_are_mounted_on_the_selected_nodes() {
 #[test]
 fn a_batch_script_gets_hints_and_its_exit_code_is_final() {
     let instance = Instance::up();
-    write(instance.data(), "job.sh", "#SBATCH -t 30 --array=1-4\necho once\nexit 255\n");
+    write(
+        instance.data(),
+        "job.sh",
+        "#SBATCH -t 30 --array=1-4 --exclusive\necho once\nexit 255\n",
+    );
     let script = "echo input | muster run --image busybox --exit-code -- sh job.sh";
     let outcome = shell(&instance, instance.data(), &[], script);
     assert_eq!((outcome.code, &*outcome.stdout), (255, "[worker-0] once\n"), "{outcome:#?}");
     assert_contains(
         &outcome.stderr,
-        &["equivalent options are: --time 30", "no equivalent: --array", "use --pty"],
+        &[
+            "equivalent options are: --time 30 --array 1-4",
+            "no equivalent: --exclusive",
+            "use --pty",
+        ],
     );
 }
 

@@ -79,7 +79,8 @@ pub(crate) struct Program {
     /// else cpu). [default: one for each GPU, else one]
     #[arg(long, alias = "nproc_per_node", value_name = "K")]
     pub(crate) nproc_per_node: Option<String>,
-    /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: all; one for each process, if --nproc-per-node is a number]
+    /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: that of the queue, else all; one for each
+    /// process, if --nproc-per-node is a number; one with --array]
     #[arg(long, value_name = "N")]
     pub(crate) gpus: Option<String>,
     /// Cores on each node. [default: those that are free]
@@ -127,7 +128,7 @@ pub(crate) struct Program {
     /// A file with packages to install, as for pip.
     #[arg(long, value_name = "FILE")]
     pub(crate) requirements: Vec<PathBuf>,
-    /// End the training after this time: minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
+    /// End the training after it has run for this time: minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
     #[arg(long, short, value_name = "TIME")]
     pub(crate) time: Option<String>,
     /// Send the program a signal this many seconds (60 by default) before --time is up or a
@@ -138,6 +139,26 @@ pub(crate) struct Program {
     /// of its own; without a limit for ranks that were killed or lost with their node]
     #[arg(long, alias = "max_restarts", value_name = "N")]
     pub(crate) max_restarts: Option<u32>,
+    /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or 0-90:10. With %8
+    /// at the end, at most 8 run at a time.
+    #[arg(long, value_name = "INDEXES", conflicts_with_all = ["nodes", "nproc_per_node", "pty", "resume", "topology"])]
+    pub(crate) array: Option<String>,
+    /// Start after this job has succeeded; failure:JOB after it has failed, any:JOB after it has ended.
+    #[arg(long, value_name = "JOB", value_delimiter = ',')]
+    pub(crate) after: Vec<String>,
+    /// The queue to wait in; `muster queue` lists them. [default: the queue named default, if there is one]
+    #[arg(long, value_name = "QUEUE")]
+    pub(crate) queue: Option<String>,
+    /// The name of a priority class.
+    #[arg(long, value_name = "CLASS")]
+    pub(crate) priority: Option<String>,
+    /// Use any idle resources, and give way when another job needs them.
+    #[arg(long)]
+    pub(crate) preemptible: bool,
+    /// Use nodes that have the same value of this label, such as rack. With preferred:LABEL, use as few values as
+    /// possible instead of waiting.
+    #[arg(long, value_name = "[preferred:]LABEL")]
+    pub(crate) topology: Option<String>,
     /// Run the program in a terminal, such as a shell on a GPU, and delete the job when it ends.
     #[arg(long, conflicts_with_all = ["detach", "quiet", "output", "dry_run"])]
     pub(crate) pty: bool,

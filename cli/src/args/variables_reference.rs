@@ -85,6 +85,7 @@ const SECTIONS: [Section; 4] = [
                 "The directory of the latest committed checkpoint, if the job has one",
             ),
             ("MUSTER_RESUME_STEP", "The step of that checkpoint"),
+            ("MUSTER_ARRAY_INDEX", "With `muster run --array`: the replica's index"),
             (
                 "MUSTER_GPU_FRACTION",
                 "The fraction of a shared GPU that the replica has requested, such as `0.5`",

@@ -411,6 +411,12 @@ fn status_line(summary: &api::JobSummary) -> String {
         }
         _ => summary.phase.clone(),
     };
+    if let ("Running", [role]) = (&*summary.gang_phase, &summary.roles[..]) {
+        let ended = [(role.succeeded, "succeeded"), (role.failed, "failed")];
+        for (count, outcome) in ended.into_iter().filter(|(count, _)| *count > 0) {
+            line.push_str(&format!(", {count} {outcome}"));
+        }
+    }
     if summary.generation > 1 {
         line.push_str(&format!(" [generation {}]", summary.generation));
     }

@@ -17,6 +17,7 @@ mod refusals;
 mod rerun;
 mod resume;
 mod sbatch;
+mod scheduling;
 mod script;
 mod selection;
 mod shell_variables;
@@ -100,11 +101,15 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     }
     let reconnect = Reconnect { global: global.clone() };
     let client = reconnect.client().await?;
-    let cluster_nodes = nodes::of(&client).await?;
+    let (cluster_nodes, known) = tokio::join!(
+        nodes::of(&client),
+        scheduling::KnownNames::look_up(&client, &global.namespace, &args.program)
+    );
+    let cluster_nodes = cluster_nodes?;
     let training = match script::directory_to_send(&client, global, args).await? {
-        None => script::training(args, &cluster_nodes, true)?,
+        None => script::training(args, &cluster_nodes, &known, true)?,
         Some(directory) => {
-            let training = script::training(args, &cluster_nodes, false)?;
+            let training = script::training(args, &cluster_nodes, &known, false)?;
             script::send(&client, global, training, &directory).await?
         }
     };

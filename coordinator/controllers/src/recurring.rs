@@ -179,7 +179,7 @@ fn build_run(
         namespace: view.key.namespace.clone(),
         name: format!("{}-{}", name.trim_end_matches(['-', '.']), &uid[..8]),
     };
-    let manifest = json!({
+    let mut manifest = json!({
         "apiVersion": API_VERSION,
         "kind": "PipelineRun",
         "metadata": {
@@ -189,6 +189,10 @@ fn build_run(
         },
         "spec": spec,
     });
+    muster_kinds::inherit_scheduling(
+        &serde_json::from_str(&view.object.json).unwrap_or_default(),
+        &mut manifest,
+    );
     let object = PutObject {
         based_on: view.state.tables().objects.version(&key),
         uid: Uid(uid),

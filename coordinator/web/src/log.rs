@@ -45,7 +45,10 @@ pub(super) async fn open(
         generation.ok_or_else(|| ApiStatus::bad_request("generation must be a number"))?;
     // The node of an earlier generation is unknown, so all nodes are queried.
     let replica = state.replica(ReplicaId { job: job.id, rank }).filter(|replica| {
-        (replica.fence.generation.0..=replica.current_fence().generation.0).contains(&generation)
+        // The page knows only the gang's generation, and shows the latest run of an array's index.
+        replica.index.is_some()
+            || (replica.fence.generation.0..=replica.current_fence().generation.0)
+                .contains(&generation)
     });
     let generation = replica.map_or(generation, |replica| replica.fence.generation.0);
 

@@ -1,5 +1,5 @@
 //! Generates the manifest for `muster run -- PROGRAM`: a PyTorchJob with one replica per node, in
-//! which the agent starts the processes.
+//! which the agent starts the processes, or an Indexed Job for an array.
 
 use muster_model::annotations::{
     FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::attachments::Attachments;
 use super::frozen::LocalPackages;
 use super::limits::Limits;
+use super::scheduling::{Array, Scheduling};
 use super::selection::Selection;
 
 /// The image and annotations that select the program's environment.
@@ -48,6 +49,7 @@ pub(super) struct TrainingSpec {
     pub(super) local_packages: LocalPackages,
     pub(super) limits: Limits,
     pub(super) selection: Selection,
+    pub(super) scheduling: Scheduling,
     pub(super) attachments: Attachments,
     pub(super) origin: JobOrigin,
 }
@@ -60,8 +62,42 @@ impl TrainingSpec {
         if let Some(folder) = &self.folder {
             annotations.insert(FOLDER.to_owned(), folder.as_str().into());
         }
+        let mut metadata = json!({"name": self.name, "annotations": annotations});
+        self.scheduling.add_to_metadata(&mut metadata);
+        match &self.scheduling.array {
+            Some(array) => self.indexed_job(metadata, array),
+            None => self.pytorch_job(metadata),
+        }
+    }
+
+    fn indexed_job(&self, metadata: Value, array: &Array) -> Value {
+        let mut spec = json!({
+            "completionMode": "Indexed",
+            "completions": array.count,
+            "parallelism": array.parallelism,
+            "template": self.template(),
+        });
+        spec["template"]["spec"]["restartPolicy"] = "Never".into();
+        // The limits apply to each index. A Job with only one is not an array, and has them itself.
+        let is_array = array.count > 1;
+        let restarts = if is_array { "backoffLimitPerIndex" } else { "backoffLimit" };
+        spec[restarts] = self.limits.restarts.unwrap_or(0).into();
+        if let Some(seconds) = self.limits.seconds {
+            let limited = if is_array { &mut spec["template"]["spec"] } else { &mut spec };
+            limited["activeDeadlineSeconds"] = seconds.into();
+        }
+        if is_array && array.parallelism == array.count {
+            spec["scheduling"] = json!({"schedulingPolicy": {"basic": {}}});
+        }
+        if let Some(seconds) = self.limits.ttl_seconds {
+            spec["ttlSecondsAfterFinished"] = seconds.into();
+        }
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
+    }
+
+    fn pytorch_job(&self, mut metadata: Value) -> Value {
         if !self.is_launcher {
-            annotations.insert(LAUNCHER.to_owned(), "agent".into());
+            metadata["annotations"][LAUNCHER] = "agent".into();
         }
         // A number would be multiplied into the world size, even for a launcher that starts no
         // further processes.
@@ -84,7 +120,7 @@ impl TrainingSpec {
         let mut manifest = json!({
             "apiVersion": "kubeflow.org/v1",
             "kind": "PyTorchJob",
-            "metadata": {"name": self.name, "annotations": annotations},
+            "metadata": metadata,
             "spec": {
                 "nprocPerNode": processes,
                 "pytorchReplicaSpecs": {"Worker": worker},
@@ -151,6 +187,7 @@ impl TrainingSpec {
         template["spec"] = json!({"containers": [container]});
         self.selection.add_to(&mut template["spec"]);
         self.attachments.add_to(&mut template["spec"]);
+        self.scheduling.add_to_template(&mut template);
         template
     }
 }

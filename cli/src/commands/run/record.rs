@@ -34,8 +34,10 @@ impl Record {
         let job: Value = serde_json::from_slice(&object.json).ok()?;
         let options = JobOptions::of(&job);
         let program = options.run?;
-        let worker = &job["spec"]["pytorchReplicaSpecs"]["Worker"];
-        let words = worker["template"]["spec"]["containers"][0]["command"].as_array()?;
+        let worker = job.pointer("/spec/pytorchReplicaSpecs/Worker");
+        let is_array = worker.is_none();
+        let words = worker.unwrap_or(&job["spec"])["template"]["spec"]["containers"][0]["command"]
+            .as_array()?;
         let mut command: Vec<String> =
             words.iter().filter_map(Value::as_str).map(unescape).collect();
         // The job of an interactive program only stores the program's name.
@@ -52,6 +54,9 @@ impl Record {
         // The summary of a suspended job has no start or end time.
         let started = Some(summary.started_ms).filter(|at| *at > 0).unwrap_or(summary.created_ms);
         let ended = Some(summary.completed_ms).filter(|at| *at > 0);
+        // A PyTorchJob has the Running condition from the first time that its ranks ran.
+        let has_run =
+            if is_array { summary.attempt > 0 } else { transition_time("Running").is_some() };
         Some(Self {
             name: object.r#ref.as_ref()?.name.clone(),
             command,
@@ -59,8 +64,7 @@ impl Record {
             phase: if is_interrupted { "Interrupted".to_owned() } else { summary.phase.clone() },
             detail: if summary.phase == "Failed" { summary.detail.clone() } else { String::new() },
             created_ms: summary.created_ms,
-            // The job has the Running condition from the first time that its ranks ran.
-            started_ms: transition_time("Running").map(|_| started),
+            started_ms: has_run.then_some(started),
             ended_ms: if is_interrupted { transition_time("Suspended") } else { ended },
         })
     }

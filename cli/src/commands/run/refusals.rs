@@ -6,6 +6,7 @@ use muster_model::ErrorCode;
 use crate::commands::submit::code_of;
 
 const CONTAINER: &str = "spec.pytorchReplicaSpecs.Worker.template.spec.containers[0]";
+const ARRAY_CONTAINER: &str = "spec.template.spec.containers[0]";
 
 /// The flags behind the fields of [`CONTAINER`].
 const CONTAINER_FLAGS: [(&str, &str); 6] = [
@@ -51,6 +52,7 @@ fn describe(field: &api::FieldProblem) -> String {
 fn flag_of(path: &str) -> Option<&'static str> {
     let (path, flags) = path
         .strip_prefix(CONTAINER)
+        .or_else(|| path.strip_prefix(ARRAY_CONTAINER))
         .map_or((path, &JOB_FLAGS[..]), |rest| (rest, &CONTAINER_FLAGS[..]));
     let is_within = |field| {
         path.strip_prefix(field).is_some_and(|rest: &str| rest.is_empty() || rest.starts_with('['))

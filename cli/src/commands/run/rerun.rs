@@ -79,7 +79,8 @@ pub(super) async fn create(
         match holder(client, &job, &training).await? {
             NameHolder::Gone => continue,
             NameHolder::Ended(..)
-                if resumable.as_ref().is_some_and(|run| run.job.name == job.name) => {}
+                if resumable.as_ref().is_some_and(|run| run.job.name == job.name)
+                    || training.scheduling.depends_on(&job.name) => {}
             NameHolder::Ended(phase, object) => {
                 match node_files::save(client, global, &job).await {
                     Ok(()) => {

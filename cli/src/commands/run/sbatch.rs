@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 /// The short options of sbatch that have an equivalent.
-const SHORT_OPTIONS: [(&str, &str); 8] = [
+const SHORT_OPTIONS: [(&str, &str); 12] = [
+    ("-a", "--array"),
+    ("-d", "--dependency"),
+    ("-p", "--partition"),
+    ("-q", "--qos"),
     ("-N", "--nodes"),
     ("-n", "--ntasks"),
     ("-c", "--cpus-per-task"),
@@ -75,6 +79,10 @@ impl Translation {
         });
         self.rename("--time", "--time", same);
         self.rename("--signal", "--signal", |signal| signal.rsplit(':').next().and_then(same));
+        self.rename("--array", "--array", same);
+        self.rename("--dependency", "--after", dependencies);
+        self.rename("--partition", "--queue", |name| same(name).filter(|_| !name.contains(',')));
+        self.rename("--qos", "--priority", same);
         self.rename("--chdir", "--workdir", same);
         self.rename("--export", "--export", |value| {
             Some(value.to_ascii_lowercase()).filter(|value| value == "all" || value == "none")
@@ -113,6 +121,22 @@ impl Gpus {
         let (model, number) = text.split_once(':').map_or((None, text), |(m, n)| (Some(m), n));
         Some(Self { model: model.map(str::to_owned), per_node: to_per_node(count(number)?)? })
     }
+}
+
+/// Converts a list such as `afterok:1:2,afterany:3`, with a placeholder for the name of each job.
+fn dependencies(text: &str) -> Option<String> {
+    let mut jobs = Vec::new();
+    for condition in text.split(',') {
+        let (kind, ids) = condition.split_once(':').filter(|_| !condition.contains(['?', '+']))?;
+        let job = match kind {
+            "afterok" => "JOB",
+            "afternotok" => "failure:JOB",
+            "afterany" => "any:JOB",
+            _ => return None,
+        };
+        jobs.extend(ids.split(':').map(|_| job));
+    }
+    Some(jobs.join(","))
 }
 
 fn count(text: &str) -> Option<u64> {
@@ -183,9 +207,15 @@ mod tests {
         assert_eq!(
             directives.options.join(" "),
             "--name my-run --nodes 2 --nproc-per-node 4 --gpus 4 --gpu-model a100 --cpus 12 \
-             --memory 4000M --time 1-12 --signal USR1@90"
+             --memory 4000M --time 1-12 --signal USR1@90 --queue long"
         );
-        assert_eq!(directives.unsupported, ["--exclusive", "-p"]);
+        assert_eq!(directives.unsupported, ["--exclusive"]);
+        assert_eq!(
+            Directives::parse("#SBATCH -a 0-99%8 -d afterok:1,afterany:2 --qos=high")
+                .options
+                .join(" "),
+            "--array 0-99%8 --after JOB,any:JOB --priority high"
+        );
         assert_eq!(Directives::parse("#SBATCH -N 2 --gpus 3").unsupported, ["--gpus"]);
     }
 

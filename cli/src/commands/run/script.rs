@@ -16,9 +16,10 @@ use super::manifest::TrainingSpec;
 use super::nodes::{self, LabelledNode};
 use super::program::Program;
 use super::refusals::with_flags;
+use super::scheduling::{KnownNames, Scheduling};
 use super::selection::Selection;
 use super::shell_variables::{self, Rules};
-use super::size::Size;
+use super::size::{DefaultGpus, Size};
 use super::variables;
 use crate::args::{Format, Global, Run};
 use crate::commands::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
@@ -84,6 +85,7 @@ fn make_relative(word: &str, directory: &str) -> String {
 pub(super) fn training(
     args: &Run,
     cluster_nodes: &[LabelledNode],
+    known: &KnownNames,
     is_shared: bool,
 ) -> Result<TrainingSpec, Failure> {
     let flags = &args.program;
@@ -126,8 +128,11 @@ pub(super) fn training(
     }
     let per_gpu = program.python().is_some() && !is_launcher;
     let selection = Selection::read(flags, cluster_nodes, &mut problems);
+    let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
+    let sizes = selection.sizes(cluster_nodes);
+    let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes);
     let Size { nodes, min_nodes, processes, gpus, gpu_share, cpus, memory } =
-        Size::read(flags, &selection.sizes(cluster_nodes), per_gpu, &mut problems);
+        Size::read(&default_gpus.apply(flags), &sizes, per_gpu, &mut problems);
     let given = variables::read(&flags.env, &flags.env_file, &mut problems);
     let attachments = Attachments::read(flags, &mut problems);
     if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
@@ -140,6 +145,9 @@ pub(super) fn training(
         return Err(Failure::usage(problems.join("\n")));
     }
     hints::print(flags, &directory);
+    if let Some(message) = default_gpus.describe(gpus) {
+        print_message(message);
+    }
     let is_local = is_shared
         && !cluster_nodes.is_empty()
         && cluster_nodes.iter().all(LabelledNode::is_this_machine);
@@ -160,7 +168,11 @@ pub(super) fn training(
         // they build.
         "python3".clone_into(&mut program.command[0]);
     }
-    let name = flags.name.clone().unwrap_or_else(|| program.name());
+    let name = flags.name.clone().unwrap_or_else(|| match scheduling.array {
+        // An array is a job of another kind, and one name for two jobs would be ambiguous.
+        Some(_) => format!("{}-array", program.name()),
+        None => program.name(),
+    });
     Ok(TrainingSpec {
         run: name.clone(),
         name,
@@ -180,6 +192,7 @@ pub(super) fn training(
         local_packages: resolved.local_packages,
         limits,
         selection,
+        scheduling,
         attachments,
         // A user who saves the printed manifest works with its fields from then on, and not with
         // flags.
@@ -214,11 +227,14 @@ fn all_variables(
 /// Prints the manifest for `--dry-run`. If a coordinator is running, it validates the manifest.
 pub(super) async fn print(global: &Global, args: &Run) -> Result<(), Failure> {
     let client = connect(global).ok();
-    let cluster_nodes = match &client {
-        Some(client) => nodes::of(client).await?,
-        None => nodes::this_machine(),
+    let (cluster_nodes, known) = match &client {
+        Some(client) => (
+            nodes::of(client).await?,
+            KnownNames::look_up(client, &global.namespace, &args.program).await,
+        ),
+        None => (nodes::this_machine(), KnownNames::default()),
     };
-    let training = training(args, &cluster_nodes, true)?;
+    let training = training(args, &cluster_nodes, &known, true)?;
     if !training.attachments.secret_variables.is_empty() {
         let name = &training.attachments.own_secret;
         print_message(format!(

@@ -71,6 +71,50 @@ impl Size {
     }
 }
 
+/// Where the number of GPUs comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DefaultGpus<'a> {
+    /// The flags determine it.
+    None,
+    OfQueue(&'a str),
+    OnePerIndex,
+    WholeNodes,
+}
+
+impl<'a> DefaultGpus<'a> {
+    pub(super) fn of(flags: &Program, of_queue: Option<&'a str>, cluster_nodes: &[Node]) -> Self {
+        match of_queue {
+            _ if flags.gpus.is_some() || flags.nproc_per_node.is_some() => Self::None,
+            Some(gpus) => Self::OfQueue(gpus),
+            None if flags.array.is_some() && cluster_nodes.iter().any(|node| node.gpus > 0) => {
+                Self::OnePerIndex
+            }
+            None => Self::WholeNodes,
+        }
+    }
+
+    /// Returns the flags with the default as `--gpus`.
+    pub(super) fn apply(self, flags: &Program) -> Program {
+        let gpus = match self {
+            Self::OfQueue(gpus) => Some(gpus.to_owned()),
+            Self::OnePerIndex => Some("1".to_owned()),
+            Self::None | Self::WholeNodes => flags.gpus.clone(),
+        };
+        Program { gpus, ..flags.clone() }
+    }
+
+    /// Says what a run takes without having asked for it.
+    pub(super) fn describe(self, gpus: u64) -> Option<String> {
+        let taken = match self {
+            Self::OfQueue(gpus) => format!("{gpus}, the default of the queue"),
+            Self::OnePerIndex => "1 for each index".to_owned(),
+            Self::WholeNodes if gpus > 1 => format!("all {gpus} of each node"),
+            Self::None | Self::WholeNodes => return None,
+        };
+        Some(format!("GPUs: {taken}; --gpus sets another number"))
+    }
+}
+
 /// The inputs that determine the number of processes per node.
 struct ProcessRequest<'a> {
     flags: &'a Program,

@@ -1,9 +1,11 @@
 //! Renders a job as its manifest with metadata and status.
 
+use std::ops::Range;
+
 use muster_controllers::shown_job;
 use muster_model::{JobId, JobKey, Rank, ReplicaId, Uid};
 use muster_proto::v1 as wire;
-use muster_state::State;
+use muster_state::{IndexGroup, State};
 use serde_json::{Value, json};
 
 use super::pod::{is_ready, pod_object};
@@ -34,7 +36,9 @@ pub fn job_object(state: &State, id: JobId) -> Option<Value> {
         "Job" => {
             object["spec"]["selector"] = job_selector(job.key.name.as_str());
             if object["spec"]["completionMode"] == "Indexed" {
-                object["status"]["completedIndexes"] = completed_indexes(state, id).into();
+                object["status"]["completedIndexes"] =
+                    format_ranges(completed_indexes(state, id)).into();
+                add_failed_indexes(&mut object, state, id);
             }
         }
         _ if job.gang.is_own_replica() => add_replica_status(&mut object, state, id),
@@ -52,17 +56,62 @@ pub(crate) fn managed_object(state: &State, id: JobId) -> Option<Value> {
     Some(object)
 }
 
-/// Formats the indexes of the pods that have succeeded, such as `0-2,5`.
-fn completed_indexes(state: &State, job: JobId) -> String {
-    let succeeded = state.replicas_of(job).filter(|(_, replica)| replica.phase.is_success());
-    let succeeded: Vec<u32> = succeeded.map(|(id, _)| id.rank.0).collect();
-    let ranges = succeeded.chunk_by(|index, next| index + 1 == *next);
-    let text = ranges.map(|range| match range {
-        [index] => index.to_string(),
-        [first, .., last] if last - first > 1 => format!("{first}-{last}"),
-        several => several.iter().map(u32::to_string).collect::<Vec<_>>().join(","),
+/// Returns the indexes of the pods that have succeeded.
+fn completed_indexes(state: &State, job: JobId) -> Vec<Range<u32>> {
+    if state.job(job).is_none_or(|job| job.gang.scheduling.array.is_none()) {
+        let succeeded = state.replicas_of(job).filter(|(_, replica)| replica.phase.is_success());
+        return ranges(succeeded.map(|(id, _)| id.rank.0).collect());
+    }
+    // An array changes with each index, so this takes the gaps between the others instead of reading all that have succeeded.
+    let groups = [IndexGroup::InProgress, IndexGroup::Pending, IndexGroup::Failed].into_iter();
+    let others = groups.flat_map(|group| state.indexes_in(job, group)).map(|(id, _)| id.rank.0);
+    let mut ends: Vec<u32> = others.chain([state.started_indexes(job)]).collect();
+    ends.sort_unstable();
+    let starts = std::iter::once(0).chain(ends.iter().map(|end| end + 1));
+    starts.zip(&ends).map(|(start, end)| start..*end).filter(|range| !range.is_empty()).collect()
+}
+
+/// Adds `failedIndexes` to an array with `backoffLimitPerIndex`, and the reason for which it has failed.
+fn add_failed_indexes(object: &mut Value, state: &State, id: JobId) {
+    let Some((job, status)) = state.job(id).zip(state.status(id)) else { return };
+    let Some(array) = job.gang.scheduling.array.filter(|array| array.backoff_limit.is_some())
+    else {
+        return;
+    };
+    let failed = state.indexes_in(id, IndexGroup::Failed).map(|(id, _)| id.rank.0);
+    object["status"]["failedIndexes"] = format_ranges(ranges(failed.collect())).into();
+    let failures = status.restarts + status.failed_indexes;
+    let reason = if job.gang.run_policy.backoff_limit.is_some_and(|limit| failures > limit) {
+        return;
+    } else if array.max_failed.is_some_and(|limit| status.failed_indexes > limit) {
+        "MaxFailedIndexesExceeded"
+    } else {
+        "FailedIndexes"
+    };
+    let conditions = object["status"].get_mut("conditions").and_then(Value::as_array_mut);
+    for condition in conditions
+        .into_iter()
+        .flatten()
+        .filter(|condition| condition["reason"] == "BackoffLimitExceeded")
+    {
+        condition["reason"] = reason.into();
+    }
+}
+
+/// Joins sorted indexes into ranges.
+fn ranges(indexes: Vec<u32>) -> Vec<Range<u32>> {
+    let runs = indexes.chunk_by(|index, next| index + 1 == *next);
+    runs.map(|run| run[0]..run[0] + run.len() as u32).collect()
+}
+
+/// Formats indexes as Kubernetes does, such as `0-2,5,6`.
+fn format_ranges(ranges: Vec<Range<u32>>) -> String {
+    let texts = ranges.into_iter().map(|range| match range.len() {
+        1 => range.start.to_string(),
+        2 => format!("{},{}", range.start, range.end - 1),
+        _ => format!("{}-{}", range.start, range.end - 1),
     });
-    text.collect::<Vec<_>>().join(",")
+    texts.collect::<Vec<_>>().join(",")
 }
 
 /// Copies the node and status of the only replica into a job that was submitted as a Pod.

@@ -8,7 +8,7 @@ use muster_model::{
     Wait,
 };
 use muster_proto::v1 as wire;
-use muster_state::{Job, Replica, State};
+use muster_state::{IndexPhase, Job, Replica, State};
 use serde_json::{Value, json};
 
 use super::version::with_version;
@@ -279,7 +279,9 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
         ReplicaPhase::Exited { exit, .. } if exit.status.is_success() => "Succeeded",
         ReplicaPhase::Exited { .. } => "Failed",
     };
-    let stopping = matches!(gang.phase, GangPhase::Stopping { .. });
+    let stopping = matches!(gang.phase, GangPhase::Stopping { .. })
+        || matches!(replica.index_phase(), Some(IndexPhase::Stopping { .. }));
+    let placed = replica.index.as_ref().map(|index| index.since);
     let mut spec = spec(role, &job.gang);
     spec["priority"] = gang.admission.as_ref().map_or(0, |admission| admission.priority).into();
     spec["nodeName"] = node.map(|node| node.name.as_str()).into();
@@ -304,12 +306,12 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let sidecars = role.pod.containers.iter().filter(|container| container.name != main.name);
     // Sidecars have no state of their own: they start and stop with the main container.
     let sidecars = sidecars.map(|sidecar| {
-        container_status(sidecar, is_running, sidecar_state(&replica.phase, gang.opened))
+        container_status(sidecar, is_running, sidecar_state(&replica.phase, placed.or(gang.opened)))
     });
     let statuses: Vec<Value> = std::iter::once(container_status(
         main,
         is_ready,
-        container_state(&replica.phase, gang.opened),
+        container_state(&replica.phase, placed.or(gang.opened)),
     ))
     .chain(sidecars)
     .collect();
@@ -348,7 +350,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
         "spec": spec,
         "status": {
             "phase": phase,
-            "startTime": rfc3339(gang.since),
+            "startTime": rfc3339(placed.unwrap_or(gang.since)),
             "conditions": [
                 condition("PodScheduled", true),
                 condition("Initialized", true),

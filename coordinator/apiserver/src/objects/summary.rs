@@ -105,14 +105,19 @@ fn detail(
     match (status.phase, gang.phase) {
         (JobPhase::Failed, _) => message_of(ConditionType::Failed),
         (JobPhase::Succeeded, _) => message_of(ConditionType::Succeeded),
+        (JobPhase::Suspended, GangPhase::Released) => {
+            format!("it does not start until `muster resume {}`", job.key.name)
+        }
         (_, GangPhase::Waiting) => {
             let cause = pending.map_or(&Wait::NotTriedYet, |pending| &pending.cause);
             wait_text(state, cause, Reader::Namespace(&job.key.namespace))
         }
         // An array runs while some of its indexes wait.
-        (_, GangPhase::Running) => pending.map_or_else(String::new, |pending| {
-            wait_text(state, &pending.cause, Reader::Namespace(&job.key.namespace))
-        }),
+        (_, GangPhase::Running) if job.gang.scheduling.array.is_some() => {
+            let reader = Reader::Namespace(&job.key.namespace);
+            let wait = || Some(wait_text(state, &pending?.cause, reader));
+            preparation_detail(state, leader, id).or_else(wait).unwrap_or_default()
+        }
         (_, GangPhase::Preparing) => preparation_detail(state, leader, id).unwrap_or_default(),
         (_, GangPhase::Stopping { .. }) => "waiting for all ranks to stop".into(),
         (_, GangPhase::Backoff { .. }) => message_of(ConditionType::Restarting),
@@ -135,7 +140,7 @@ fn deletion_detail(job: &Job) -> String {
 
 /// Explains what the gang is waiting for if the node of a live rank is unreachable.
 fn unreachable_detail(state: &State, id: JobId) -> Option<String> {
-    let live = state.replicas_of(id).filter(|(_, replica)| !replica.phase.is_exited());
+    let live = state.live_replicas_of(id);
     let node =
         live.filter_map(|(_, replica)| state.node(replica.node)).find(|n| !n.phase.is_ready())?;
     let name = &node.name;
@@ -153,7 +158,8 @@ fn unreachable_detail(state: &State, id: JobId) -> Option<String> {
 }
 
 fn preparation_detail(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<String> {
-    let mut assigned = state.replicas_of(id).filter(|(_, r)| r.phase == ReplicaPhase::Assigned);
+    let mut assigned =
+        state.live_replicas_of(id).filter(|(_, r)| r.phase == ReplicaPhase::Assigned);
     assigned.find_map(|(replica, record)| leader.details.get(replica, record.fence))
 }
 

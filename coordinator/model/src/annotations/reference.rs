@@ -26,13 +26,14 @@ object is submitted. Mistakes in `muster.dev/launcher` and in the keys of a ligh
 ";
 
 /// The heading of each table, and the scopes whose keys it lists.
-const SECTIONS: [(&str, &[Scope]); 10] = [
+const SECTIONS: [(&str, &[Scope]); 11] = [
     ("On a pod template or a Pod", &[Scope::PodTemplate]),
     ("On a PyTorchJob or one of its pod templates", &[Scope::PyTorchJob]),
     ("On a job or an Experiment", &[Scope::Job]),
     ("On an Experiment", &[Scope::Experiment]),
     ("On a Namespace", &[Scope::Namespace]),
     ("On a ClusterQueue", &[Scope::ClusterQueue]),
+    ("On a LocalQueue", &[Scope::LocalQueue]),
     ("On a PriorityClass or a WorkloadPriorityClass", &[Scope::PriorityClass]),
     ("Set by Muster on pods", &[Scope::Replica]),
     ("Labels set by Muster on trials", &[Scope::TrialLabel]),

@@ -19,6 +19,10 @@ pub enum Scope {
     Namespace,
     /// An annotation of a `ClusterQueue`.
     ClusterQueue,
+    /// An annotation of a `LocalQueue`.
+    LocalQueue,
+    /// An annotation of a `PipelineRun` or a `RecurringRun`.
+    PipelineRun,
     /// An annotation of a `PriorityClass` or a `WorkloadPriorityClass`.
     PriorityClass,
     /// An annotation that Muster sets on the pod of a replica.
@@ -40,6 +44,8 @@ impl fmt::Display for Scope {
             Self::Experiment => "an annotation of an Experiment",
             Self::Namespace => "an annotation of a Namespace",
             Self::ClusterQueue => "an annotation of a ClusterQueue",
+            Self::LocalQueue => "an annotation of a LocalQueue",
+            Self::PipelineRun => "an annotation of a PipelineRun",
             Self::PriorityClass => "an annotation of a priority class",
             Self::Replica => "an annotation that Muster sets on a pod",
             Self::TrialLabel => "a label that Muster sets on a Trial",
@@ -243,10 +249,11 @@ keys! {
             for a failure, and `any:JOB` for any end.",
     }
     PREEMPTIBLE = "muster.dev/preemptible" {
-        scopes: &[Scope::Job, Scope::Experiment, Scope::PodTemplate],
+        scopes: &[Scope::Job, Scope::Experiment, Scope::PipelineRun, Scope::PodTemplate],
         value_type: ValueType::Flag,
         default: "`false`",
-        description: "The job may use any idle resources, and [gives way](scheduling.md) when another job needs them.",
+        description: "The job may use any idle resources, and [gives way](scheduling.md) when another job needs them. \
+            Also on a pod template or a pipeline run.",
     }
     STOP_AT_GOAL = "muster.dev/stop-at-goal" {
         scopes: EXPERIMENT,
@@ -271,6 +278,12 @@ keys! {
         value_type: ValueType::List("experiments"),
         default: "",
         description: "Earlier experiments of the namespace whose trials the algorithm learns from.",
+    }
+    DEFAULT_GPUS = "muster.dev/default-gpus" {
+        scopes: &[Scope::LocalQueue],
+        value_type: ValueType::Gpus,
+        default: "all GPUs of a node",
+        description: "The GPUs that `muster run -- PROGRAM` takes on each node without `--gpus` and `--nproc-per-node`.",
     }
     RANK = "muster.dev/rank" {
         scopes: REPLICA,

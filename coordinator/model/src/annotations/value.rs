@@ -33,6 +33,8 @@ pub enum ValueType {
     FlagOrModules,
     /// `send`, or the digest of a folder that was sent.
     Folder,
+    /// A number of GPUs, or a fraction of one.
+    Gpus,
     /// [`ArrayIndexes`].
     Indexes,
     /// A comma-separated list of these things.
@@ -86,6 +88,9 @@ impl ValueType {
             Self::Environment => keyword(text, &["host", "none"]).or(Some(text)),
             Self::FlagOrModules => flag(text).or_else(|| text_if(is_module_list(text))),
             Self::Folder => keyword(text, &["send"]).or(text_if(text.starts_with("sha256:"))),
+            Self::Gpus => {
+                text_if(text.parse::<u32>().is_ok() || crate::parse_gpu_share(text).is_some())
+            }
             Self::Indexes => text_if(text.parse::<ArrayIndexes>().is_ok()),
             Self::Name => text_if(is_dns1123_subdomain(text)),
             // A directory's name may end with a blank.
@@ -127,6 +132,7 @@ impl fmt::Display for ValueType {
                 f.write_str("true, false or Python modules, separated by commas")
             }
             Self::Folder => f.write_str("send"),
+            Self::Gpus => f.write_str("a whole number, or a fraction such as 0.5"),
             Self::Indexes => f.write_str("numbers and ranges, such as 1,5-9 or 0-90:10"),
             Self::List(items) => write!(f, "{items}, separated by commas"),
             Self::Name => f.write_str("a name of lower-case letters, digits, '-' and '.'"),

@@ -14,7 +14,7 @@ use muster_proto::LogCursor;
 use muster_proto::v1 as wire;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_sessions::LogReader;
-use muster_state::State;
+use muster_state::{Job, State};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -43,7 +43,14 @@ pub(super) async fn logs(
     let (chunks, stream) = mpsc::channel(CHANNEL_CAPACITY);
     let tasks = context.tasks.clone();
     tasks.spawn(LOG, async move {
-        let logs = Logs { context, request, id, chunks: chunks.clone(), states: BTreeMap::new() };
+        let logs = Logs {
+            context,
+            request,
+            id,
+            chunks: chunks.clone(),
+            states: BTreeMap::new(),
+            array: ArrayLogs::default(),
+        };
         if let Err(status) = logs.run().await {
             let _ = chunks.send(Err(status)).await;
         }
@@ -77,6 +84,16 @@ struct Logs {
     id: JobId,
     chunks: ChunkSender,
     states: BTreeMap<LogKey, LogState>,
+    array: ArrayLogs,
+}
+
+/// The logs of an array. It changes with each of its indexes, so only the changed ones are read.
+#[derive(Default)]
+struct ArrayLogs {
+    /// The state that was read last.
+    seen: Option<State>,
+    /// The logs that have not been sent completely.
+    unsent: BTreeMap<LogKey, AvailableLog>,
 }
 
 /// Identifies a log by replica name and generation.
@@ -101,6 +118,7 @@ struct LogEnd {
 }
 
 /// A log that is ready to be opened.
+#[derive(Clone)]
 struct AvailableLog {
     key: LogKey,
     node: Option<NodeId>,
@@ -160,9 +178,21 @@ impl Logs {
         }
     }
 
-    async fn available_logs(&self) -> Result<Option<JobLogs>, Status> {
-        let (id, request) = (self.id, self.request.clone());
-        self.context.read(move |state| available_logs(state, id, &request)).await
+    async fn available_logs(&mut self) -> Result<Option<JobLogs>, Status> {
+        let (id, request, seen) = (self.id, self.request.clone(), self.array.seen.take());
+        let read = self.context.read(move |state| {
+            let is_array = state.job(id).is_some_and(|job| job.gang.scheduling.array.is_some());
+            (available_logs(state, seen.as_ref(), id, &request), is_array.then(|| state.clone()))
+        });
+        let (mut job_logs, array_state) = read.await?;
+        self.array.seen = array_state;
+        if let Some(JobLogs { logs, .. }) = job_logs.as_mut().filter(|_| self.array.seen.is_some())
+        {
+            self.array.unsent.extend(logs.drain(..).map(|log| (log.key.clone(), log)));
+            self.array.unsent.retain(|key, _| self.states.get(key) != Some(&LogState::Done));
+            logs.extend(self.array.unsent.values().cloned());
+        }
+        Ok(job_logs)
     }
 
     /// Sends one log to the client in its own task, so that a silent rank does not block
@@ -249,10 +279,49 @@ impl LogForwarder {
     }
 }
 
-fn available_logs(state: &State, id: JobId, request: &wire::LogsRequest) -> Option<JobLogs> {
+/// Returns the logs of an array's indexes, or of those that have changed since `seen`. Each index has generations of its own.
+fn index_logs(
+    state: &State,
+    seen: Option<&State>,
+    job: &Job,
+    request: &wire::LogsRequest,
+) -> Vec<AvailableLog> {
+    let replicas = &state.tables().replicas;
+    let ids: Vec<ReplicaId> = match seen {
+        Some(seen) => replicas
+            .changed_since(&seen.tables().replicas)
+            .filter(|id| id.job == job.id)
+            .copied()
+            .collect(),
+        None => state.replicas_of(job.id).map(|(id, _)| id).collect(),
+    };
+    let logs = ids.into_iter().filter_map(|id| {
+        let replica = state.replica(id)?;
+        let latest = replica.fence.generation.0;
+        let generation = if request.generation == 0 { latest } else { request.generation };
+        (generation <= latest).then(|| AvailableLog {
+            key: (job.gang.rank_name(id.rank), generation),
+            node: (generation == latest).then_some(replica.node),
+            job_uid: job.uid.to_string(),
+        })
+    });
+    logs.filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0))
+        .collect()
+}
+
+fn available_logs(
+    state: &State,
+    seen: Option<&State>,
+    id: JobId,
+    request: &wire::LogsRequest,
+) -> Option<JobLogs> {
     let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
     let ended = status.phase.is_final() || job.deleting.is_some();
     let is_finished = ended && gang.phase == GangPhase::Released;
+    if job.gang.scheduling.array.is_some() {
+        let is_finished = is_finished || request.generation != 0;
+        return Some(JobLogs { logs: index_logs(state, seen, job, request), is_finished });
+    }
     let generation = match request.generation {
         0 => gang.generation.0,
         wanted => wanted,

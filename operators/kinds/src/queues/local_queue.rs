@@ -1,6 +1,7 @@
 //! LocalQueue (`kueue.x-k8s.io`): gives a namespace access to a ClusterQueue.
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use muster_model::annotations::Scope;
 use muster_model::queues::{self, QueueName};
 
 use super::cluster_queue::{ADMITTED_WORKLOADS, PENDING_WORKLOADS, stop_policy};
@@ -41,6 +42,10 @@ impl Definition for LocalQueue {
 
     fn access(&self) -> Access {
         Access::Limiting
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::LocalQueue]
     }
 
     fn columns(&self) -> &'static [Column] {

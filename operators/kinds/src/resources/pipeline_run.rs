@@ -1,6 +1,7 @@
 //! PipelineRun (`muster.dev/v1`): one run of a compiled pipeline, whose steps are jobs.
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use muster_model::annotations::Scope;
 use muster_pipelines::{Pipeline, Problems};
 
 use crate::action::Action;
@@ -58,6 +59,10 @@ impl Definition for PipelineRun {
             categories: &["all", "pipelines"],
             ..INFO
         }
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::PipelineRun]
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -1,6 +1,7 @@
 //! RecurringRun (`muster.dev/v1`): runs a pipeline on a schedule.
 
 use muster_apimachinery::{Column, ResourceInfo, parse_time};
+use muster_model::annotations::Scope;
 use muster_pipelines::Schedule;
 
 use super::pipeline_run::{INFO, VERSION, check_pipeline};
@@ -41,6 +42,10 @@ impl Definition for RecurringRun {
             singular: "recurringrun",
             ..INFO
         }
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::PipelineRun]
     }
 
     fn columns(&self) -> &'static [Column] {
