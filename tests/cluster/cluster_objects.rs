@@ -317,13 +317,11 @@ fn kubectl_is_not_left_waiting() {
         let description = run("describe pod large-master-0");
         (description.contains("FailedScheduling") && description.contains("5000 cpu")).then_some(())
     });
-    // An unscheduled job reaches its deadline, awaited by a user who may only see this job.
+    // An unscheduled job is suspended, awaited by a user who may only see this job.
     run("create role one --verb=get,list,watch --resource=pytorchjobs --resource-name=large");
     run("create rolebinding one --role=one --user=ada");
-    run(
-        r#"patch pytorchjob large --type=merge -p {"spec":{"runPolicy":{"activeDeadlineSeconds":1}}}"#,
-    );
-    run("wait --for=condition=Failed pytorchjob/large --timeout=60s --as=ada");
+    run(r#"patch pytorchjob large --type=merge -p {"spec":{"runPolicy":{"suspend":true}}}"#);
+    run("wait --for=condition=Suspended pytorchjob/large --timeout=60s --as=ada");
 
     let deaf = [
         "run",

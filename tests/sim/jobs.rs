@@ -2,9 +2,9 @@
 
 use muster_model::annotations::SPREAD;
 use muster_model::{
-    CleanPodPolicy, ContainerSpec, Elastic, GangSpec, JobKey, JobKind, JobName, Millis, Namespace,
-    Naming, PodSpec, Rendezvous, Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec,
-    RunPolicy, SchedulingPolicy, SuccessRule,
+    ArrayPolicy, CleanPodPolicy, ContainerSpec, Elastic, GangSpec, JobKey, JobKind, JobName,
+    Millis, Namespace, Naming, PodSpec, Rendezvous, Resources, RestartPolicy, RoleIndex, RoleName,
+    RoleSpec, RunPolicy, SchedulingPolicy, SuccessRule,
 };
 
 use crate::rng::Rng;
@@ -34,6 +34,7 @@ pub(crate) fn large_gang(size: u32) -> GangSpec {
     role.pod.containers[0].requests = Resources::new().with("cpu", 10);
     role.pod.annotations.insert(SPREAD.into(), "true".into());
     let (success, run_policy) = (SuccessRule::All(RoleIndex(0)), RunPolicy::default());
+    gang.scheduling.array = None;
     GangSpec { success, run_policy, parallelism: None, elastic: None, ..gang }
 }
 
@@ -87,6 +88,7 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
         roles[1].replicas += rng.between(1, 8) as u32;
         Elastic { min: workers, desired: roles[1].replicas, variables: [].into() }
     });
+    let is_array = at_a_time.is_some() && roles[0].replicas != 3;
     GangSpec {
         roles,
         rendezvous: match at_a_time {
@@ -95,7 +97,10 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
         },
         success,
         run_policy: run_policy(rng),
-        scheduling: SchedulingPolicy::default(),
+        scheduling: SchedulingPolicy {
+            array: is_array.then(ArrayPolicy::default),
+            ..SchedulingPolicy::default()
+        },
         parallelism: at_a_time,
         metrics: None,
         elastic,

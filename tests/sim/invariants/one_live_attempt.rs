@@ -19,7 +19,10 @@ pub(crate) fn holds(
     key: Key,
 ) -> Result<(), Violation> {
     let (id, fence) = key;
-    let present = history.state.gang(id.job).map(muster_state::Gang::fence);
+    // Each index of an array has a fence of its own.
+    let index = history.state.replica(id).filter(|replica| replica.index.is_some());
+    let of_gang = || history.state.gang(id.job).map(muster_state::Gang::fence);
+    let present = index.map(|replica| replica.fence).or_else(of_gang);
     ensure(present == Some(fence), INVARIANT, || {
         format!("{id} starts on agent {agent} under {fence}, and the gang is at {present:?}")
     })?;
@@ -34,7 +37,8 @@ pub(crate) fn holds(
             let Some(under) = &shim.under else { continue };
             let is_itself = (other.index, *rank, *under) == (agent, id, fence);
             let is_other_rank: fn(ReplicaId, ReplicaId) -> bool = |a, b| a.rank != b.rank;
-            ensure(is_itself || (*under == fence && is_other_rank(*rank, id)), INVARIANT, || {
+            let may_coexist = (index.is_some() || *under == fence) && is_other_rank(*rank, id);
+            ensure(is_itself || may_coexist, INVARIANT, || {
                 format!(
                     "{id} starts on agent {agent} under {fence} while {rank} runs on agent {} under {under}",
                     other.index

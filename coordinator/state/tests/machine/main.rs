@@ -1,9 +1,11 @@
 //! Tests of the state machine: scenarios, and random histories with shrinking.
 
 mod accounts;
+mod arrays;
 mod checkpoints;
 mod contents;
 mod cut_off;
+mod dependencies;
 mod elastic;
 mod first_fit;
 mod nodes;
@@ -13,6 +15,7 @@ mod peers;
 mod preemption;
 mod quorums;
 mod random;
+mod run_time;
 mod scenarios;
 mod shared_gpus;
 mod stored_schema;

@@ -3,9 +3,9 @@
 //! must be able to read everything that is written.
 
 use muster_model::{
-    Ack, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, Millis, NodeId, ObjectKey,
-    Progress, Rank, ReplicaId, ReplicaPhase, RestartPolicy, RunPolicy, Sample, Shards, TaintEffect,
-    Tolerated, Toleration, Topology, TrainingReport, TrainingStep, Uid,
+    Ack, ArrayPolicy, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, Millis, NodeId,
+    ObjectKey, Progress, Rank, ReplicaId, ReplicaPhase, RestartPolicy, RunPolicy, Sample, Shards,
+    TaintEffect, Tolerated, Toleration, Topology, TrainingReport, TrainingStep, Uid,
 };
 use muster_state::{Body, NodeTopology, PutObject, Reported, State};
 use proptest::prelude::*;
@@ -94,6 +94,24 @@ fn shape() -> impl Strategy<Value = Shape> {
     })
 }
 
+fn array() -> impl Strategy<Value = Shape> {
+    let time_limit = proptest::option::of((1u64..100).prop_map(Millis::from_secs));
+    let limits = (time_limit, proptest::option::of(0u32..2), proptest::option::of(0u32..3));
+    (shape(), 2u32..6, 1u32..4, limits).prop_map(|(shape, masters, parallelism, limits)| {
+        let (time_limit, backoff_limit, max_failed) = limits;
+        Shape {
+            masters,
+            workers: 0,
+            min_workers: None,
+            restart: RestartPolicy::OnFailure,
+            run_policy: RunPolicy { clean_pod_policy: CleanPodPolicy::None, ..shape.run_policy },
+            parallelism: Some(parallelism),
+            array: Some(ArrayPolicy { time_limit, backoff_limit, max_failed }),
+            ..shape
+        }
+    })
+}
+
 fn effect() -> impl Strategy<Value = TaintEffect> {
     proptest::sample::select(TaintEffect::ALL.to_vec())
 }
@@ -110,6 +128,7 @@ fn toleration() -> impl Strategy<Value = Toleration> {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
+        1 => (0u8..4, array()).prop_map(|(name, shape)| Step::Submit { name, shape }),
         3 => (0u8..4, shape()).prop_map(|(name, shape)| Step::Submit { name, shape }),
         1 => (0u8..4).prop_map(|name| Step::Delete { name }),
         1 => (0u8..4, any::<bool>()).prop_map(|(name, suspend)| Step::Suspend { name, suspend }),

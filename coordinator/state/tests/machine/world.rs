@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use muster_coordinator_core::Planner;
 use muster_model::{
-    Action, ConditionType, ContainerSpec, Elastic, Exit, ExitStatus, Fence, GangPhase, GangSpec,
-    GenerationContext, JobId, JobKey, JobKind, JobName, JobPhase, LabelChange, Millis, Namespace,
-    Naming, NodeId, NodeName, PodSpec, Reason, Rendezvous, ReplicaId, RequestId, Resources,
-    RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy, SchedulingPolicy, SuccessRule,
-    Timestamp, Toleration, Uid,
+    Action, ArrayPolicy, ConditionType, ContainerSpec, Elastic, Exit, ExitStatus, Fence, GangPhase,
+    GangSpec, GenerationContext, JobId, JobKey, JobKind, JobName, JobPhase, LabelChange, Millis,
+    Namespace, Naming, NodeId, NodeName, PodSpec, Reason, Rendezvous, ReplicaId, RequestId,
+    Resources, RestartPolicy, RoleIndex, RoleName, RoleSpec, RunPolicy, SchedulingPolicy,
+    SuccessRule, Timestamp, Toleration, Uid,
 };
 use muster_state::{
     Accepted, Apply, Body, Changes, Command, CordonNode, CreateJob, CutOff, DeleteJob, Effect,
@@ -67,6 +67,9 @@ pub(crate) struct Shape {
     pub(crate) min_workers: Option<u32>,
     pub(crate) preflight: bool,
     pub(crate) priority_class: Option<&'static str>,
+    pub(crate) array: Option<ArrayPolicy>,
+    /// The job's dependencies, as they are written in an annotation.
+    pub(crate) after: Vec<String>,
 }
 
 impl Shape {
@@ -83,7 +86,15 @@ impl Shape {
             min_workers: None,
             preflight: false,
             priority_class: None,
+            array: None,
+            after: Vec::new(),
         }
+    }
+
+    /// An array with the default limits.
+    pub(crate) fn array(indexes: u32, parallelism: u32) -> Self {
+        let (parallelism, array) = (Some(parallelism), Some(ArrayPolicy::default()));
+        Self { masters: indexes, parallelism, array, ..Self::ddp(0) }
     }
 
     pub(crate) fn gang(&self) -> GangSpec {
@@ -125,6 +136,12 @@ impl Shape {
             run_policy: self.run_policy.clone(),
             scheduling: SchedulingPolicy {
                 priority_class: self.priority_class.map(String::from),
+                array: self.array,
+                dependencies: self
+                    .after
+                    .iter()
+                    .map(|text| text.parse().expect("a dependency"))
+                    .collect(),
                 ..SchedulingPolicy::default()
             },
             parallelism: self.parallelism,
