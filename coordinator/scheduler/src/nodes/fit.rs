@@ -87,23 +87,19 @@ impl Trial<'_> {
 
     /// Like [`Self::fit`], but does not choose nodes where counting gives the answer.
     pub(super) fn has_room(&mut self) -> bool {
-        if !self.is_decided_by_count() {
+        if !self.shape.is_decided_by_count() {
             return self.fit().is_some();
         }
         self.changed.clear();
-        let replicas = self.replicas[0];
+        let size = self.shape.size();
         match self.shape.outer_bound(0).filter(|_| !self.ignores_topology) {
             Some(level) => {
-                !self.domains_for(0, &self.candidates(0, None, u32::MAX), level).is_empty()
+                group(&self.candidates(0, None, u32::MAX), self.nodes.domains.get(level))
+                    .iter()
+                    .any(|group| group.domain.is_some() && group.count >= size.into())
             }
-            None => total(&self.candidates(0, None, replicas)) >= replicas.into(),
+            None => total(&self.candidates(0, None, size)) >= size.into(),
         }
-    }
-
-    /// Whether the gang fits as soon as one domain of its outer bound has room for its only role.
-    pub(super) fn is_decided_by_count(&self) -> bool {
-        matches!(self.replicas[..], [replicas] if replicas > 0)
-            && self.shape.layouts().filter(|layout| layout.is_required).count() < 2
     }
 
     /// Returns the slot of each rank.

@@ -27,6 +27,7 @@ struct Compiled {
     layout: Layout,
     role_layouts: Vec<Layout>,
     roles_by_size: Vec<usize>,
+    alike_replicas: Vec<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -147,6 +148,19 @@ impl Shape {
         self.layouts().map(|layout| layout.levels.as_slice())
     }
 
+    /// The number of replicas that are interchangeable with those of a role, as a master and its
+    /// workers often are.
+    pub(super) fn alike_replicas(&self, role: usize) -> u64 {
+        self.0.alike_replicas[role]
+    }
+
+    /// Whether the gang fits as soon as one domain of its outer bound has room for all its replicas.
+    pub(super) fn is_decided_by_count(&self) -> bool {
+        self.size() > 0
+            && self.alike_replicas(0) == u64::from(self.size())
+            && self.layouts().filter(|layout| layout.is_required).count() < 2
+    }
+
     /// The roles in descending order of their device and CPU requests.
     pub(super) fn roles_by_size(&self) -> &[usize] {
         &self.0.roles_by_size
@@ -174,6 +188,21 @@ impl Ord for Shape {
 }
 
 impl Spec {
+    fn alike_replicas(&self, index: usize) -> u64 {
+        let role = &self.roles[index];
+        let has_own_domain =
+            |role: &RoleView| matches!(role.topology, Some(TopologyRequest::Required(_)));
+        if has_own_domain(role) || role.replicas == 0 {
+            return role.replicas.into();
+        }
+        let alike = self.roles.iter().filter(|other| {
+            !has_own_domain(other)
+                && (&other.request, other.gpu_share, &other.rules)
+                    == (&role.request, role.gpu_share, &role.rules)
+        });
+        alike.map(|other| u64::from(other.replicas)).sum()
+    }
+
     /// Several roles communicate with each other too, so they prefer to share a domain of the level
     /// that any of them requests, unless they request different levels.
     fn implied_request(&self) -> Option<TopologyRequest> {
@@ -304,8 +333,17 @@ impl Interner {
             let devices = devices.fold(0, |sum: u64, (_, count)| sum.saturating_add(count));
             Reverse((devices, need.gpu_share, need.cpu))
         });
+        let alike_replicas = (0..spec.roles.len()).map(|role| spec.alike_replicas(role)).collect();
         self.next_id += 1;
-        Compiled { id: self.next_id, spec, needs, layout, role_layouts, roles_by_size }
+        Compiled {
+            id: self.next_id,
+            spec,
+            needs,
+            layout,
+            role_layouts,
+            roles_by_size,
+            alike_replicas,
+        }
     }
 
     fn need(&mut self, role: &RoleView) -> Need {

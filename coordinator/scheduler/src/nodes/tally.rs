@@ -22,7 +22,7 @@ struct RoleTally {
     by_row: Vec<u32>,
     /// Without a required level, the whole cluster is one domain.
     by_domain: Vec<u64>,
-    /// The number of domains that hold all replicas.
+    /// The number of domains that hold all replicas that are alike.
     sufficient: usize,
 }
 
@@ -67,7 +67,7 @@ impl RoleTally {
         counts: impl Iterator<Item = (usize, u32)>,
     ) {
         let domains = trial.shape.outer_bound(role).map(|level| trial.nodes.domains.get(level));
-        let replicas = u64::from(trial.replicas[role]);
+        let replicas = trial.shape.alike_replicas(role);
         for (row, count) in counts {
             let Some(domain) = domains.map_or(Some(0), |domains| domains.of(row)) else { continue };
             let total = &mut self.by_domain[domain as usize];
@@ -94,8 +94,7 @@ impl Nodes {
         tally.catch_up(&trial);
         let each_role_fits = (tally.roles.iter().zip(&trial.replicas))
             .all(|(role, replicas)| *replicas == 0 || role.sufficient > 0);
-        let is_decided = trial.is_decided_by_count();
         self.tally = Some(tally);
-        each_role_fits && (is_decided || self.fit(shape, 0, until).is_some())
+        each_role_fits && (shape.is_decided_by_count() || self.fit(shape, 0, until).is_some())
     }
 }

@@ -158,10 +158,11 @@ proptest! {
             let fewest = model.fewest_nodes(first, &ranks, topology.as_ref());
             let slots = nodes.start_shape(&shape);
             if slots.is_empty() {
-                prop_assert!(roles.len() > 1 || fewest.is_none());
+                prop_assert!(roles.len() > 1 && !shape.is_decided_by_count() || fewest.is_none());
                 prop_assert_ne!(nodes.misfit(&shape), Wait::NotTriedYet);
                 continue;
             }
+            prop_assert!(nodes.could_fit_empty(&shape));
             prop_assert_eq!(slots.len(), ranks.len());
             model.replicas.extend(ranks.into_iter().zip(slots.iter().copied()));
             prop_assert!(model.is_valid(first, topology.as_ref()));
