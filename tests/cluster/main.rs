@@ -33,6 +33,7 @@ mod pipelines;
 mod placement;
 mod pods;
 mod programs;
+mod queues;
 mod readme;
 mod released;
 mod resources;
