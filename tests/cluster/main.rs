@@ -16,6 +16,7 @@ mod folders;
 mod following;
 mod gpus;
 mod images;
+mod isolation;
 mod job_scheduling;
 mod kills;
 mod kinds;

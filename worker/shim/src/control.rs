@@ -1,4 +1,4 @@
-//! The control socket, which carries orders to the shim and reports from it. Only the shim's own
+//! The control socket, which carries orders to the shim and reports from it. Only the agent's
 //! user and root may connect.
 
 use std::io::{self, Read as _, Write as _};
@@ -120,7 +120,7 @@ impl Control {
     pub(super) fn read(&mut self) -> Vec<Order> {
         while let Ok((stream, _)) = self.listener.accept() {
             // Dropping it closes the connection.
-            if self.connections.len() < MAX_CONNECTIONS && is_allowed(&stream) {
+            if self.connections.len() < MAX_CONNECTIONS && is_allowed(&self.listener, &stream) {
                 self.accept(stream);
             }
         }
@@ -179,8 +179,11 @@ impl Connection {
 }
 
 /// Whether the other end is the shim's own user, or root.
-pub(super) fn is_allowed(stream: &UnixStream) -> bool {
-    let own_uid = rustix::process::geteuid();
+///
+/// In a confined shim's user namespace, root has the same id as all other foreign users. There the
+/// mode of the socket's file keeps those out.
+pub(super) fn is_allowed(listener: &UnixListener, stream: &UnixStream) -> bool {
+    let creator = rustix::fs::fstat(listener).map(|socket| socket.st_uid);
     rustix::net::sockopt::socket_peercred(stream)
-        .is_ok_and(|peer| peer.uid == own_uid || peer.uid.is_root())
+        .is_ok_and(|peer| Ok(peer.uid.as_raw()) == creator || peer.uid.is_root())
 }

@@ -159,7 +159,7 @@ impl Execs {
     fn accept(&mut self) {
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
             if self.connections.len() < 2 * MAX_PROGRAMS
-                && is_allowed(&stream)
+                && self.listener.as_ref().is_some_and(|listener| is_allowed(listener, &stream))
                 && let Ok(connection) = Connection::new(stream)
             {
                 self.connections.insert(self.next_id, connection);

@@ -12,8 +12,7 @@ use muster_agent_core::{
     Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, PULSE_INTERVAL, Replicas, Update,
 };
 use muster_blobs::BlobService;
-use muster_model::account::ISOLATION_LABEL;
-use muster_model::{Fence, Millis, ReplicaId, Topology, Uid};
+use muster_model::{Fence, ISOLATION_LABEL, Millis, ReplicaId, Topology, Uid};
 use muster_proto::legacy;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;

@@ -82,7 +82,7 @@ pub(super) async fn serve(shim: io::Result<UnixStream>, responder: Responder) {
         Ok(shim) => {
             let inputs = async { inputs.await.map(|inputs| Response::new(exec_inputs(inputs))) };
             // Errors from the coordinator are not forwarded to the shim.
-            let _ = relay(shim, Frames::default(), sender, inputs, |_| None).await;
+            let _ = relay(shim, Frames::default(), sender, inputs, |_| true, |_| None).await;
         }
         Err(error) => {
             let _ = sender.try_send(end_message(How::Gone(error.to_string())));
@@ -142,11 +142,13 @@ pub(super) fn listen_for_ranks(
             connection_tasks.spawn(PROGRAM, async move {
                 let _permit = permit;
                 let (outbound, inputs) = mpsc::channel(CHANNEL_CAPACITY);
-                let inputs = ReceiverStream::new(inputs).take_while(move |input| {
+                let response = client.exec_in_peer(ReceiverStream::new(inputs));
+                let is_allowed = move |input: &wire::ExecInput| {
                     isolated.as_deref().is_none_or(|runtime| may_send(runtime, caller, input))
-                });
-                let response = client.exec_in_peer(inputs);
-                let _ = relay(stream, Frames::default(), outbound, response, refusal_message).await;
+                };
+                let frames = Frames::default();
+                let _ =
+                    relay(stream, frames, outbound, response, is_allowed, refusal_message).await;
                 Ok::<(), Infallible>(())
             });
         }
@@ -186,12 +188,14 @@ fn refusal_message(status: &Status) -> Option<wire::ExecOutput> {
     is_final.then(|| end_message(How::NotStarted(explain(status))))
 }
 
-/// Relays messages between a socket and the coordinator until either side disconnects.
+/// Relays messages between a socket and the coordinator until either side disconnects, or the
+/// socket sends a message that is not allowed.
 pub(super) async fn relay<In, Out, S>(
     socket: UnixStream,
     mut frames: Frames,
     outbound: mpsc::Sender<Out>,
     response: impl Future<Output = Result<Response<S>, Status>>,
+    mut is_allowed: impl FnMut(&Out) -> bool,
     refusal_message: impl Fn(&Status) -> Option<In>,
 ) -> io::Result<()>
 where
@@ -204,7 +208,7 @@ where
         let mut chunk = vec![0; 32 << 10];
         loop {
             while let Some(message) = frames.take()? {
-                if outbound.send(message).await.is_err() {
+                if !is_allowed(&message) || outbound.send(message).await.is_err() {
                     return Ok(());
                 }
             }

@@ -15,7 +15,6 @@ use muster_shim::machine::socket;
 use muster_shim_services::LIGHTHOUSE_SOCKET;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
-use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::exec::{RANKS_DIRECTORY, relay};
@@ -82,10 +81,13 @@ async fn accept(
                 };
                 checked_job.replace(job) == Some(job) || runs_as(runtime, job, caller)
             };
-            let rounds = client.lighthouse(ReceiverStream::new(reports).take_while(may_send));
+            let rounds = client.lighthouse(ReceiverStream::new(reports));
             // The result is ignored because the shim reconnects in every case.
             let _ =
-                relay(stream, Frames::up_to(MAX_MESSAGE_BYTES), outbound, rounds, |_| None).await;
+                relay(stream, Frames::up_to(MAX_MESSAGE_BYTES), outbound, rounds, may_send, |_| {
+                    None
+                })
+                .await;
             Ok::<(), Infallible>(())
         });
     }

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use muster_agent::runtime::{EventKind, LogError, LogQuery, Observation};
 use muster_model::{ExitStatus, Generation, Rank, Uid};
 
+use crate::in_containers::containerize;
 use crate::lab::{Lab, key, read, text, until};
 use crate::replica::{
-    at_rank, generation_context, in_generation, replica, script, wait_for_signal,
+    NAMESPACE_ID, at_rank, generation_context, in_generation, replica, script, wait_for_signal,
 };
 use crate::traces;
 
@@ -30,6 +31,15 @@ macro_rules! contract_tests {
             })*
         }
 
+        mod in_accounts {
+            $(#[tokio::test(flavor = "multi_thread")]
+            async fn $test() {
+                if let Some(lab) = crate::lab::Lab::with_accounts() {
+                    super::$test(lab).await;
+                }
+            })*
+        }
+
         mod in_containers {
             $(#[tokio::test(flavor = "multi_thread")]
             async fn $test() {
@@ -43,6 +53,7 @@ macro_rules! contract_tests {
 
 contract_tests! {
     a_replica_is_prepared_started_and_ends_with_its_code,
+    a_replica_runs_as_its_account_if_the_node_isolates_users,
     nothing_runs_before_the_start,
     every_call_may_be_repeated,
     calls_for_unknown_replicas_have_no_effect,
@@ -91,6 +102,22 @@ async fn a_replica_is_prepared_started_and_ends_with_its_code(lab: Lab) {
             "{states:?}"
         );
     }
+    node.finish(&lab).await;
+}
+
+async fn a_replica_runs_as_its_account_if_the_node_isolates_users(lab: Lab) {
+    let mut node = lab.open().await;
+    // With a volume, a confined shim runs in a user namespace.
+    let spec = replica(&lab.job, script("main", "id -u"));
+    let spec = match lab.options.isolates_users {
+        true => containerize(spec, &lab.path(""), "test"),
+        false => spec,
+    };
+    assert!(node.run(&spec).await.is_success());
+    let is_own = node.output(&spec).await == format!("{NAMESPACE_ID}\n");
+    assert_eq!(is_own, lab.options.isolates_users);
+    let recorded = node.runtime.account(&lab.job).map(|account| account.uid);
+    assert_eq!(recorded, is_own.then_some(NAMESPACE_ID));
     node.finish(&lab).await;
 }
 

@@ -2,6 +2,7 @@
 //! far.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tempfile::TempDir;
 
 use crate::in_containers::{self, InContainers};
 use crate::remote::Options;
-use crate::replica::generation_context;
+use crate::replica::{NAMESPACE_ID, generation_context};
 use crate::traces::{self, TEST_TIMEOUT};
 
 pub(crate) type Key = (ReplicaId, Fence);
@@ -89,6 +90,22 @@ impl Lab {
         lab.image = Some(archive.ok()?.display().to_string());
         lab.options.environments = Some(lab.path("environments"));
         lab.options.images = true;
+        Some(lab)
+    }
+
+    /// Returns a lab that isolates users, or reports a skip and returns `None`.
+    pub(crate) fn with_accounts() -> Option<Self> {
+        if !muster_agent::agent::isolation::is_possible() {
+            skip!(Machine, "isolating users takes root");
+            return None;
+        }
+        let mut lab = Self::new();
+        lab.options.isolates_users = true;
+        // Replicas exchange files with the test there.
+        std::os::unix::fs::chown(lab._folder.path(), Some(NAMESPACE_ID), None).expect("root may");
+        // Like an agent, the lab closes its data directory to them.
+        let mut private = std::fs::DirBuilder::new();
+        private.mode(0o700).create(&lab.options.data).expect("the directory is new");
         Some(lab)
     }
 

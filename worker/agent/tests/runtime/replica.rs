@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_model::{
-    Attempt, ContainerSpec, EnvSource, EnvVar, Fence, Generation, GenerationContext, JobId, JobKey,
-    JobKind, JobName, LaunchSpec, Millis, Namespace, Naming, PodSpec, Rank, ReplicaId,
-    RestartPolicy, RoleIndex, RoleName, RoleSpec, Uid,
+    Attempt, ContainerSpec, EnvSource, EnvVar, Fence, Generation, GenerationContext, Identity,
+    JobAccount, JobId, JobKey, JobKind, JobName, LaunchSpec, Millis, NAMESPACE_IDS, Namespace,
+    Naming, PodSpec, Rank, ReplicaId, RestartPolicy, RoleIndex, RoleName, RoleSpec, RunAs, Uid,
 };
 
 /// Returns a job uid that is unique across tests and runs.
@@ -45,6 +45,9 @@ pub(crate) fn script(name: &str, text: &str) -> ContainerSpec {
 pub(crate) fn env(name: &str, value: &str) -> EnvVar {
     EnvVar { name: name.into(), source: EnvSource::Value(value.into()) }
 }
+
+/// The account of all replicas on a node that isolates users.
+pub(crate) const NAMESPACE_ID: u32 = NAMESPACE_IDS.end - 1;
 
 /// Rank 1 of a job in its first generation, with this main container.
 pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
@@ -88,7 +91,12 @@ pub(crate) fn replica(job: &Uid, main: ContainerSpec) -> LaunchSpec {
         shared_gpu: None,
         only_node: false,
         metrics: None,
-        account: None,
+        account: Some(JobAccount {
+            namespace_id: NAMESPACE_ID,
+            identity: Identity::Namespace,
+            run_as: RunAs::OwnAccount,
+            requires_isolation: false,
+        }),
         submit_dir: None,
         deadline: None,
         contents: Vec::new(),

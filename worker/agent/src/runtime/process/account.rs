@@ -5,8 +5,7 @@ use std::ffi::CString;
 use std::ops::Range;
 use std::path::Path;
 
-use muster_model::LaunchSpec;
-use muster_model::account::{Identity, JobAccount, NAMESPACE_IDS, RunAs};
+use muster_model::{Identity, JobAccount, LaunchSpec, NAMESPACE_IDS, RunAs};
 use muster_privileges::{Account, Confinement, FALLBACK_NAMESPACE_IDS, TEMPORARY_IDS};
 use muster_shim::Failure;
 use nix::unistd::{Uid, User, getgrouplist};

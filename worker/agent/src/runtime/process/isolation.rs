@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{NodeFacts, value_of};
 use muster_disk::{Durability, write_atomic_private};
-use muster_model::account::NAMESPACE_IDS;
-use muster_model::{LaunchSpec, Uid, VolumeSource};
+use muster_model::{LaunchSpec, NAMESPACE_IDS, Uid, VolumeSource};
 use muster_privileges::{Account, Confinement, ownership};
 use muster_shim::record::{self, Isolation, LAYERS_DIR, Launch};
 use muster_shim::{AGENT_SOCKET, BINARY_VARIABLE, Failure};
