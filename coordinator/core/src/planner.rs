@@ -57,7 +57,10 @@ impl Planner {
         self.cluster.set_preemption(supports_preemption && !is_warming_up);
         let mut plan = self.cluster.plan(now);
         if is_warming_up {
-            plan.actions.retain(|action| !matches!(action, Action::Requeue { .. }));
+            // The other actions may count on the quota that the gang would give up.
+            if plan.actions.iter().any(|action| matches!(action, Action::Requeue { .. })) {
+                plan.actions.clear();
+            }
             plan.wake = Some(plan.wake.map_or(warm_up_end, |wake| wake.min(warm_up_end)));
         }
         // Their offer ends with this round.

@@ -194,9 +194,8 @@ impl<'a> Draft<'a> {
     /// Gives a namespace an id that no other has ever had, unless it has one or a member could not store it.
     pub(crate) fn reserve_namespace_account(&mut self, namespace: &Namespace) {
         let id = NAMESPACE_IDS.start + self.meta.namespace_accounts;
-        let can_store = self.supports(Feature::Accounts) || !self.has_members();
         if self.namespace_accounts.get(namespace.to_string()).is_none()
-            && can_store
+            && self.supports(Feature::Accounts)
             && NAMESPACE_IDS.contains(&id)
         {
             self.meta.namespace_accounts += 1;
@@ -266,11 +265,6 @@ impl<'a> Draft<'a> {
             }
         }
         quotas.try_for_each(|(key, quota)| quota.check(&key.name, &used, new))
-    }
-
-    /// The jobs whose records the draft writes or deletes.
-    pub(crate) fn changed_jobs(&self) -> impl Iterator<Item = JobId> {
-        self.jobs.changed.keys().copied()
     }
 
     /// Writes an object, or deletes it with its events and metrics.

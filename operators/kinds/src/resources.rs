@@ -17,7 +17,7 @@ mod pipeline_experiment;
 mod pipeline_run;
 mod pipeline_version;
 pub(crate) mod pod_group;
-mod priority_class;
+pub(crate) mod priority_class;
 mod profile;
 mod recurring_run;
 pub(crate) mod resource_quota;
