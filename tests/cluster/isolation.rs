@@ -6,6 +6,7 @@ mod accounts;
 mod caches;
 mod moving;
 mod neighbours;
+mod workloads;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
