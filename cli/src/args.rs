@@ -30,7 +30,7 @@ pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCo
 pub(crate) use pipeline::{
     Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,
 };
-pub(crate) use queue::{CreateQueue, Queue, QueueCommand};
+pub(crate) use queue::{CreateQueue, Queue, QueueCommand, ReplayTrace};
 pub(crate) use registries::Registries;
 pub(crate) use run::{Export, Program, Run};
 pub(crate) use teams::{Account, AccountCommand, Team, TeamCommand, TeamMembers, user};
@@ -131,7 +131,7 @@ pub(crate) enum Command {
     Logs(Logs),
     /// Show the current CPU, memory and GPU usage of nodes and jobs.
     Top(Top),
-    /// List, create or delete the queues of teams.
+    /// List, create or delete the queues of teams, or try a policy on a trace.
     Queue(Queue),
     /// Show the GPU hours of users, teams and queues.
     Usage(Usage),

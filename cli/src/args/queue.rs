@@ -1,5 +1,7 @@
 //! The arguments of `muster queue`.
 
+use std::path::PathBuf;
+
 use clap::{ArgGroup, Args, Subcommand};
 use muster_model::annotations::{ValueType, duration};
 use muster_model::{Quantity, ResourceName};
@@ -31,6 +33,34 @@ pub(crate) enum QueueCommand {
         /// The name of the queue.
         name: String,
     },
+    /// Run the scheduler on a trace of jobs in virtual time, to try a policy. This needs no cluster.
+    Replay(ReplayTrace),
+}
+
+/// `muster queue replay`
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ReplayTrace {
+    /// A CSV file with the columns submit, duration (both in seconds), gpus and team, or the output of
+    /// `muster usage --records -o csv`. `-` is standard input.
+    pub(crate) trace: PathBuf,
+    /// The GPUs of the cluster.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub(crate) gpus: u32,
+    /// The GPUs of each node. A larger job is a gang.
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    pub(crate) gpus_per_node: u32,
+    /// Replay only the jobs of these teams.
+    #[arg(long, value_name = "A,B", value_delimiter = ',')]
+    pub(crate) teams: Vec<String>,
+    /// Submit the jobs this many times as fast.
+    #[arg(long, value_name = "X", default_value_t = 1.0, value_parser = speed)]
+    pub(crate) speed: f64,
+    /// Make all jobs preemptible. Each preemption costs its victim 60 seconds.
+    #[arg(long)]
+    pub(crate) preemptible: bool,
+    /// Manifests of the queues and settings to try.
+    #[arg(long, short, value_name = "FILE")]
+    pub(crate) filename: Vec<PathBuf>,
 }
 
 /// `muster queue create`
@@ -81,6 +111,11 @@ pub(crate) struct CreateQueue {
     /// Print the objects instead of creating them.
     #[arg(long)]
     pub(crate) dry_run: bool,
+}
+
+fn speed(text: &str) -> Result<f64, String> {
+    let speed = text.parse().ok().filter(|speed| (0.001..=1e6).contains(speed));
+    speed.ok_or_else(|| "use a number from 0.001 to 1000000, such as 1.5".to_owned())
 }
 
 fn cores(text: &str) -> Result<u64, String> {

@@ -2,6 +2,7 @@
 
 mod create;
 mod list;
+mod replay;
 
 use std::process::ExitCode;
 
@@ -24,6 +25,7 @@ pub(super) fn run(global: &Global, args: &Queue) -> Result<ExitCode, Failure> {
             super::client(create::run(global, queue, namespace, args.output))
         }
         Some(QueueCommand::Delete { name }) => super::client(remove(global, name, args.output)),
+        Some(QueueCommand::Replay(trace)) => replay::run(trace, args.output),
     }
 }
 

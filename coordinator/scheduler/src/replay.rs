@@ -2,7 +2,12 @@
 //!
 //! Jobs start at once and never fail. The scheduler sees a generous time limit, not the duration.
 
+mod csv;
+mod policies;
 mod report;
+#[cfg(test)]
+mod tests;
+mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +19,7 @@ use muster_model::{
 };
 
 pub use self::report::{Report, Unscheduled, Waits};
+pub use self::trace::{CellProblem, TraceError, TraceJob, read_trace};
 use crate::Cluster;
 
 /// The time for which a victim keeps its GPUs without making progress.
@@ -22,36 +28,29 @@ pub const PREEMPTION_COST: Millis = Millis(60_000);
 /// A job gets the first of these limits, in hours, that is at least twice its duration.
 const TIME_LIMITS: [u64; 6] = [1, 4, 24, 3 * 24, 7 * 24, 120 * 24];
 
-/// A job of a trace.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TraceJob {
-    pub submitted: Timestamp,
-    pub duration: Millis,
-    /// The thousandths of GPUs. More than one GPU is rounded up to whole GPUs.
-    pub gpu_millis: u64,
-    pub user: UserName,
-    pub namespace: Namespace,
-    pub policy: SchedulingPolicy,
-}
-
 /// The cluster on which a trace runs.
 #[derive(Debug, Clone)]
 pub struct Setup {
     pub gpus: u32,
     pub gpus_per_node: u32,
     pub config: SchedulerConfig,
+    /// Whether all jobs are preemptible.
+    pub is_preemptible: bool,
 }
 
 /// Runs a trace to its end. `progress` gets the number of jobs that have finished.
-pub fn replay(trace: &[TraceJob], setup: Setup, progress: &mut dyn FnMut(usize)) -> Report {
+pub fn replay(trace: &[TraceJob], mut setup: Setup, progress: &mut dyn FnMut(usize)) -> Report {
     let mut trace: Vec<&TraceJob> = trace.iter().collect();
     trace.sort_by_key(|job| job.submitted);
+    policies::adapt(&mut setup.config, &trace);
     let submissions = trace.first().zip(trace.last());
     let (first, last) =
         submissions.map(|(first, last)| (first.submitted, last.submitted)).unwrap_or_default();
     let mut run = Run {
         cluster: Cluster::default(),
         gpus_per_node: setup.gpus_per_node.max(1).into(),
+        is_preemptible: setup.is_preemptible,
+        teams_without_queue: BTreeSet::new(),
         active: BTreeMap::new(),
         stops: BTreeSet::new(),
         usage: BTreeMap::new(),
@@ -90,7 +89,12 @@ pub fn replay(trace: &[TraceJob], setup: Setup, progress: &mut dyn FnMut(usize))
     let stuck = run.cluster.outlook(now);
     let finished =
         run.trace.iter().zip(&run.waits).filter_map(|(job, wait)| Some((*job, (*wait)?)));
-    Report::new(finished, run.gpus_per_node, utilization, run.preemptions, stuck)
+    Report {
+        utilization,
+        preemptions: run.preemptions,
+        teams_without_queue: run.teams_without_queue.into_iter().map(str::to_owned).collect(),
+        ..Report::new(finished, run.gpus_per_node, stuck)
+    }
 }
 
 struct Run<'t> {
@@ -98,6 +102,8 @@ struct Run<'t> {
     trace: Vec<&'t TraceJob>,
     cluster: Cluster,
     gpus_per_node: u64,
+    is_preemptible: bool,
+    teams_without_queue: BTreeSet<&'t str>,
     active: BTreeMap<JobId, Active>,
     /// When each placed job releases its GPUs.
     stops: BTreeSet<(Timestamp, JobId)>,
@@ -136,25 +142,36 @@ impl Run<'_> {
 
     fn submit(&mut self, id: JobId) {
         let job = self.trace[id.0 as usize];
-        let limits = TIME_LIMITS.iter().map(|hours| Millis::from_secs(hours * 3600));
-        let view = JobView {
+        let mut limits = TIME_LIMITS.iter().map(|hours| Millis::from_secs(hours * 3600));
+        let config = self.cluster.quotas.config();
+        let (namespace, policy) = policies::namespace_and_policy(config, job);
+        let namespace = namespace.unwrap_or_else(Namespace::default_namespace);
+        if config.has_queues() && matches!(config.local_queue(&policy, &namespace), Ok(None)) {
+            self.teams_without_queue.insert(&job.team);
+        }
+        let mut view = JobView {
             id,
             attempt: Attempt(0),
-            namespace: job.namespace.clone(),
+            namespace,
             user: job.user.clone(),
             submitted: job.submitted,
-            policy: job.policy.clone(),
+            policy: SchedulingPolicy { preemptible: self.is_preemptible, ..policy },
             roles: vec![self.role(job.gpu_millis)],
             optional: 0,
             demand: Demand::Gang,
             placed: Vec::new(),
             admission: None,
             is_releasing: false,
-            time_limit: limits.into_iter().find(|limit| limit.0 / 2 >= job.duration.0),
+            time_limit: limits.find(|limit| limit.0 / 2 >= job.duration.0),
             earlier_run_time: Millis(0),
             saving: Saving::OnRequest,
             nomination: None,
         };
+        // Users ask for no more than their queue allows.
+        let queue = config.open_queue(&view.policy, &view.namespace).ok().flatten();
+        if config.time_limit(queue, view.time_limit).is_err() {
+            view.time_limit = config.time_limit(queue, Some(Millis(0))).ok().flatten();
+        }
         self.cluster.set_job(view.clone());
         self.active.insert(id, Active { view, stop: Timestamp(0) });
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::{JobId, Millis, Pending, UserName, WHOLE_GPU, Wait};
+use muster_model::{JobId, Millis, Pending, WHOLE_GPU, Wait};
 
 use super::TraceJob;
 
@@ -12,11 +12,13 @@ pub struct Report {
     pub all: Waits,
     /// The jobs that need more than one node.
     pub gangs: Waits,
-    pub by_user: BTreeMap<UserName, Waits>,
+    pub by_team: BTreeMap<String, Waits>,
     /// The share of GPU time that was used between the first and the last submission, if they differ.
     pub utilization: Option<f64>,
     pub preemptions: u64,
     pub unscheduled: Vec<Unscheduled>,
+    /// The teams whose jobs ran outside of all quotas although there are queues.
+    pub teams_without_queue: Vec<String>,
 }
 
 /// The waits of some finished jobs. All are zero if there are no jobs.
@@ -40,15 +42,13 @@ impl Report {
     pub(super) fn new<'t>(
         finished: impl Iterator<Item = (&'t TraceJob, Millis)>,
         gpus_per_node: u64,
-        utilization: Option<f64>,
-        preemptions: u64,
         stuck: BTreeMap<JobId, Pending>,
     ) -> Self {
         let (mut all, mut gangs) = (Vec::new(), Vec::new());
-        let mut by_user: BTreeMap<&UserName, Vec<Millis>> = BTreeMap::new();
+        let mut by_team: BTreeMap<&String, Vec<Millis>> = BTreeMap::new();
         for (job, wait) in finished {
             all.push(wait);
-            by_user.entry(&job.user).or_default().push(wait);
+            by_team.entry(&job.team).or_default().push(wait);
             if job.gpu_millis > gpus_per_node * u64::from(WHOLE_GPU) {
                 gangs.push(wait);
             }
@@ -57,13 +57,14 @@ impl Report {
         for Pending { cause, .. } in stuck.into_values() {
             unscheduled.entry(cause.name()).or_insert(Unscheduled { jobs: 0, cause }).jobs += 1;
         }
-        let by_user = by_user.into_iter().map(|(user, waits)| (user.clone(), Waits::of(waits)));
+        let by_team = by_team.into_iter().map(|(team, waits)| (team.clone(), Waits::of(waits)));
         Self {
             all: Waits::of(all),
             gangs: Waits::of(gangs),
-            by_user: by_user.collect(),
-            utilization,
-            preemptions,
+            by_team: by_team.collect(),
+            utilization: None,
+            preemptions: 0,
+            teams_without_queue: Vec::new(),
             unscheduled: unscheduled.into_values().collect(),
         }
     }
