@@ -57,6 +57,12 @@ pub(crate) fn is_mapped(draft: &Draft<'_>, user: Option<&UserName>) -> bool {
 }
 
 impl State {
+    /// Whether the jobs that a user submits now run as an account of the user's own.
+    #[must_use]
+    pub fn has_account(&self, user: &UserName) -> bool {
+        self.tables().objects.get(&mapping_key(user)).is_some()
+    }
+
     /// Returns the account of a job's next replicas, or `None` if its namespace has no id yet.
     pub(crate) fn job_account(&self, job: &Job) -> Option<JobAccount> {
         let namespace = &job.key.namespace;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use muster_tests::{Job, Role};
+use muster_tests::{Job, Role, until};
 use serde_json::json;
 
 use super::{EVE, Node, assert_fails, assert_has, in_image, with_claim};
@@ -25,7 +25,7 @@ fn every_process_of_a_job_runs_as_its_account() {
     node.create_claim("ada");
     for (name, image) in [("plain", None), ("mounts", None), ("image", Some(image.as_str()))] {
         let script = format!(
-            "until [ -s /tmp/probed ]; do sleep 0.1; done; cat /tmp/probed; {report}; sleep 1000"
+            "mkdir -p /tmp; until [ -s /tmp/probed ]; do sleep 0.1; done; cat /tmp/probed; {report}; exec sleep 1000"
         );
         let job = Job::shell(name, 0, &script);
         let job = if name == "plain" { job } else { with_claim(job) };
@@ -48,6 +48,7 @@ fn every_process_of_a_job_runs_as_its_account() {
 
     // The replicas outlive their agent, and the next one runs programs in them.
     node.instance.kill(Role::Agent);
+    until("the session has ended", || (node.instance.sessions()? == 0).then_some(()));
     node.start_agent();
     for name in ["plain", "mounts", "image"] {
         let outcome = node.as_user("ada", &["exec", name, "--", "sh", "-c", report]).ok();
@@ -62,6 +63,11 @@ fn every_process_of_a_job_runs_as_its_account() {
     // Without a mapping, a job runs as its namespace's account, which has a name and a home.
     let own = node.run(EVE, Job::shell("own", 0, "touch ~/file && id -un && id -u")).ok();
     assert_has(&own.stdout, &["] muster-eve\n", "] 21"]);
+
+    // That account cannot write to the user's folder, so the job gets a copy although the node shares it.
+    fs::write(node.path("project-eve/work.sh"), "touch result && echo written")
+        .expect("it is ours");
+    assert_has(&node.run(EVE, Job::new("copy", 0, &["sh", "work.sh"])).ok().stdout, &["written"]);
 }
 
 #[test]
@@ -87,6 +93,9 @@ fn a_job_never_falls_back_to_another_account() {
     assert_has(&node.as_user("bob", &["describe", "homeless"]).stdout, &[&on_node, "home-bob"]);
 
     // Only an admin lets a manifest choose.
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ada"}});
+    fs::write(node.path("namespace.json"), namespace.to_string()).expect("it is ours");
+    node.admin(&["apply", "-f", &node.path("namespace.json").to_string_lossy()]);
     for (allowed, asked, expected) in [
         ("own-account", 61_002, "uid=61001 "),
         ("manifest-user", 61_002, "uid=61002 "),

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::chown;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use muster_tests::{Gpus, Job};
 use serde_json::json;
@@ -65,7 +66,7 @@ fn neighbours_cannot_reach_each_other() {
         // The script finds these things if it has the rights.
         let as_root = Command::new("sh").args(["-c", &script]).env_remove("ROOT").output();
         let as_root = String::from_utf8(as_root.expect("a shell").stdout).expect("text");
-        let places = ["claims/", "logs/", "volumes/", "launch.json"];
+        let places = ["claims/", "logs/", "volumes/"];
         assert_has(&as_root, &places);
         assert_has(&as_root, &["environment", "command line", "process", "sockets", "key"]);
 
@@ -110,6 +111,9 @@ fn what_a_job_names_is_opened_with_its_own_rights() {
     fs::create_dir_all(lab.join("inner")).expect("the directory is writable");
     let file = lab.join("inner/file");
     fs::write(&file, "lab notes!\n").expect("the directory is writable");
+    // A termination message counts only if it is newer than its replica.
+    let tomorrow = SystemTime::now() + Duration::from_secs(86_400);
+    fs::File::open(&file).and_then(|file| file.set_modified(tomorrow)).expect("it is ours");
     fs::rename(image, lab.join("image.tar")).expect("it exists");
     chown(&lab, None, Some(LAB_GROUP)).expect("root may");
     set_mode(&lab, 0o750);

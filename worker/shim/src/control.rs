@@ -178,7 +178,7 @@ impl Connection {
     }
 }
 
-/// Whether the other end is the shim's own user, or root.
+/// Whether the other end is root, or the user that created the listener.
 ///
 /// In a confined shim's user namespace, root has the same id as all other foreign users. There the
 /// mode of the socket's file keeps those out.

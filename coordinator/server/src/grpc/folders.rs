@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use muster_apiserver::{audit, caller};
 use muster_folders::{Digest, Error, FolderCache, Store, receive};
-use muster_model::{AccessRole, NodeId};
+use muster_model::{AccessRole, ISOLATION_LABEL, NodeId};
 use muster_proto::v1 as wire;
 use muster_proto::v1::folders_server::Folders;
 use muster_proto::v1::{answer, question};
+use muster_state::Node;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::api::ApiContext;
@@ -40,17 +41,21 @@ impl Folders for FoldersApi {
         let caller = caller(&request)?;
         let wire::FindFileRequest { path, namespace: job_namespace } = request.into_inner();
         caller.require(AccessRole::Editor, Some(&namespace(&job_namespace)?), "submit jobs")?;
+        let user = caller.user_name();
         let nodes = self
             .context
-            .read(|state| {
+            .read(move |state| {
+                // The account of a namespace has no rights in the user's directories.
+                let is_mapped = user.as_ref().is_some_and(|user| state.has_account(user));
+                let may_share = |node: &Node| is_mapped || node.label(ISOLATION_LABEL).is_none();
                 let ready = state.tables().nodes.iter().filter(|(_, node)| node.phase.is_ready());
-                ready.map(|(id, _)| *id).collect::<Vec<_>>()
+                ready.map(|(id, node)| may_share(node).then_some(*id)).collect::<Vec<_>>()
             })
             .await?;
         let answers =
             self.context.calls.ask_all(question::About::File(path), FILE_LOOKUP_TIMEOUT).await;
         let has_file = |node: &&NodeId| answers.get(node) == Some(&answer::What::HasFile(true));
-        let with_file = nodes.iter().filter(has_file).count();
+        let with_file = nodes.iter().flatten().filter(has_file).count();
         let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
         Ok(Response::new(wire::FindFileReply { nodes: count(nodes.len()), with: count(with_file) }))
     }

@@ -308,7 +308,11 @@ impl Agent {
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
             calls: Calls::new(Arc::clone(&runtime), folders, link.clone(), tasks.clone()),
-            inspector: NodeInspector::new(Arc::clone(&gpus.monitor), Arc::clone(&runtime)),
+            inspector: NodeInspector::new(
+                Arc::clone(&gpus.monitor),
+                Arc::clone(&runtime),
+                config.isolates_users,
+            ),
             gpus,
             capacity_changed_at: Millis(0),
             isolates_gpus,

@@ -19,16 +19,24 @@ use crate::runtime::{ProcessUsage, Runtime};
 
 const ANSWER: TaskKind = TaskKind { name: "answer", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
+/// How the names of the files begin with which clients find out whether nodes share a directory.
+const PROBE_PREFIX: &str = ".muster-";
+
 /// Inspects the node on demand.
 #[derive(Clone)]
 pub(super) struct NodeInspector {
     gpus: Arc<OnceLock<GpuMonitor>>,
     runtime: Arc<dyn Runtime>,
+    isolates_users: bool,
 }
 
 impl NodeInspector {
-    pub(super) fn new(gpus: Arc<OnceLock<GpuMonitor>>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { gpus, runtime }
+    pub(super) fn new(
+        gpus: Arc<OnceLock<GpuMonitor>>,
+        runtime: Arc<dyn Runtime>,
+        isolates_users: bool,
+    ) -> Self {
+        Self { gpus, runtime, isolates_users }
     }
 
     /// Computes the answer in the background and sends it to the coordinator.
@@ -48,7 +56,10 @@ impl NodeInspector {
                 }
                 question::About::AllReduce(_) => None,
                 question::About::File(path) => {
-                    Some(answer::What::HasFile(std::fs::symlink_metadata(path).is_ok()))
+                    // Root must not tell users which other files exist.
+                    let name = path.rsplit('/').next().unwrap_or_default();
+                    let may_ask = !inspector.isolates_users || name.starts_with(PROBE_PREFIX);
+                    Some(answer::What::HasFile(may_ask && std::fs::symlink_metadata(path).is_ok()))
                 }
             };
             if let Ok(Some(what)) = tokio::task::spawn_blocking(inspect).await {

@@ -155,7 +155,8 @@ def layer_packages(request: Any) -> str | None:
 def check_imports_are_current(request: Any, imported: set[str], root: str = "") -> None:
     """Raises an error if a fresh Python would find other modules than the `imported` ones."""
     packages = layer_packages(request)
-    if packages and any(name.endswith(("-info", ".egg-link")) for name in os.listdir(packages)):
+    installed = os.listdir(root + packages) if packages else []
+    if any(name.endswith(("-info", ".egg-link")) for name in installed):
         raise RuntimeError(
             "the replica has installed packages; name them in muster.dev/packages instead"
         )
