@@ -33,6 +33,14 @@ impl Quotas {
         }
     }
 
+    /// The last check of a preemption, with all of its victims released. A requeued job preempts only
+    /// within its queue's nominal quota. Otherwise a small job could reclaim quota, a large one of
+    /// its queue could displace it and borrow, and two queues could do that to each other for ever.
+    #[must_use]
+    pub fn may_have_victims(&self, preemptor: &Claim) -> bool {
+        !(preemptor.terms.is_requeued && self.would_borrow(preemptor))
+    }
+
     fn within_tree(
         &self,
         preemptor: &Claim,

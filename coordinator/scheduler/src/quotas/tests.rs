@@ -7,8 +7,8 @@ use muster_model::queues::{
     PriorityClass, Quota, ResourceGroup,
 };
 use muster_model::{
-    Attempt, Demand, JobId, Namespace, NodeId, NodeRules, PlacedReplica, PreemptionCause, Rank,
-    RoleIndex, RoleName, Saving, SchedulingPolicy, Taint, TaintEffect, TopologyRequest,
+    Attempt, JobId, Namespace, NodeId, NodeRules, PlacedReplica, PreemptionCause, Rank, RoleIndex,
+    RoleName, Saving, SchedulingPolicy, Taint, TaintEffect, TopologyRequest,
 };
 
 use super::*;

@@ -320,8 +320,12 @@ impl<'c> Round<'c> {
             self.discharge(holding.id);
             causes.push((holding.id, cause));
         }
+        let is_by_policy =
+            |offer: &&Offer| search.targets[&offer.holding.tier].0 == Grounds::Policy;
+        let is_allowed = !victims.iter().any(is_by_policy)
+            || self.quotas.may_have_victims(search.candidate.claim());
         causes.iter().for_each(|(id, _)| self.charge(*id));
-        (causes.len() == victims.len()).then_some(causes)
+        (is_allowed && causes.len() == victims.len()).then_some(causes)
     }
 
     fn victims_fit_elsewhere(&mut self, candidate: Candidate<'c>, clearance: &Clearance) -> bool {

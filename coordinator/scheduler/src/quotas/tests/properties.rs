@@ -78,29 +78,50 @@ fn balance(members: &[RandomMember], usage: &[i64], index: usize) -> Option<i64>
     (-spare <= may_borrow).then(|| spare.min(lending_limit.map_or(i64::MAX, |max| max as i64)))
 }
 
-/// Starts a job, if necessary in place of victims, which it returns.
+/// Starts a job, if necessary in place of victims, which it returns. As in a scheduling round, the
+/// victims are those of other queues first, each by priority, and only as many as are needed.
 fn admit(quotas: &mut Quotas, running: &mut Vec<Claim>, claim: &Claim) -> Option<Vec<Claim>> {
+    let is_own = |other: &Claim| other.terms.queue == claim.terms.queue;
+    let mut order: Vec<usize> = (0..running.len()).rev().collect();
+    order.sort_by_key(|&index| (is_own(&running[index]), running[index].terms.priority));
     let mut victims = Vec::new();
-    while !quotas.fit(claim).fits() {
-        let Some(index) =
-            running.iter().position(|other| quotas.may_preempt(claim, other).is_some())
-        else {
-            victims.iter().for_each(|victim| quotas.charge(victim));
-            running.extend(victims);
-            return None;
-        };
-        let victim = running.remove(index);
-        quotas.release(&victim);
-        victims.push(victim);
+    for index in order {
+        if !quotas.fit(claim).fits() && quotas.may_preempt(claim, &running[index]).is_some() {
+            quotas.release(&running[index]);
+            victims.insert(0, index);
+        }
     }
+    let mut is_allowed = quotas.fit(claim).fits();
+    victims.retain(|&index| {
+        quotas.charge(&running[index]);
+        let is_needed = !quotas.fit(claim).fits();
+        if is_needed {
+            quotas.release(&running[index]);
+        }
+        is_needed
+    });
+    victims.iter().for_each(|&index| quotas.charge(&running[index]));
+    victims.reverse();
+    victims.sort_by_key(|&index| !is_own(&running[index]));
+    for &index in &victims {
+        is_allowed &= quotas.may_preempt(claim, &running[index]).is_some();
+        quotas.release(&running[index]);
+    }
+    if !is_allowed || !victims.is_empty() && !quotas.may_have_victims(claim) {
+        victims.iter().for_each(|&index| quotas.charge(&running[index]));
+        return None;
+    }
+    victims.sort_unstable();
+    let victims = victims.into_iter().rev().map(|index| running.remove(index)).collect();
     quotas.charge(claim);
-    running.push(claim.clone());
+    running
+        .push(Claim { terms: Terms { is_requeued: true, ..claim.terms.clone() }, ..claim.clone() });
     Some(victims)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 500,
+        cases: 1000,
         rng_seed: RngSeed::Fixed(1),
         failure_persistence: None,
         ..ProptestConfig::default()
