@@ -42,7 +42,11 @@ const MAX_KEPT_GENERATIONS: usize = 10;
 
 /// Removes the logs of all generations except the first and the newest ones, so that a job that
 /// keeps restarting does not fill the disk. Open files stay readable to their end.
-pub(crate) fn remove_old_generations(folder: &Path, short_name: &str) {
+pub(crate) fn remove_old_generations(folder: &Path, short_name: &str, newest: Generation) {
+    // Listing the folder is slow for a job with thousands of replicas.
+    if newest.0 as usize <= MAX_KEPT_GENERATIONS {
+        return;
+    }
     let generations = generations(folder, short_name);
     let surplus = generations.len().saturating_sub(MAX_KEPT_GENERATIONS);
     for generation in generations.iter().skip(1).take(surplus) {
@@ -133,7 +137,7 @@ mod tests {
                 fs::write(rotated_path(&log, 1), "x").unwrap();
             }
         }
-        remove_old_generations(folder.path(), "worker-1");
+        remove_old_generations(folder.path(), "worker-1", Generation(25));
         let remaining: Vec<u32> =
             generations(folder.path(), "worker-1").iter().map(|generation| generation.0).collect();
         assert_eq!(remaining, [1, 17, 18, 19, 20, 21, 22, 23, 24, 25]);

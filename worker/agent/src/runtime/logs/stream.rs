@@ -196,6 +196,12 @@ fn select_generation(
     folder: &Path,
     newest_known: Option<Generation>,
 ) -> Result<Generation, LogError> {
+    // Listing the folder is slow for a job with thousands of replicas.
+    if let Some(wanted) = query.generation.filter(|_| !query.previous)
+        && (newest_known == Some(wanted) || files::path(folder, &query.short_name, wanted).exists())
+    {
+        return Ok(wanted);
+    }
     let name = || query.short_name.clone();
     let mut available = files::generations(folder, &query.short_name);
     if let Some(known) = newest_known

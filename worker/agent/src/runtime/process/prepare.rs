@@ -302,7 +302,11 @@ fn try_create_replica(
         .map_err(|error| failed("the replica's directory", &error))?;
     directory::create_private(&shared.data.logs_of(&spec.job_uid))
         .map_err(|error| failed("the job's log directory", &error))?;
-    remove_old_generations(&shared.data.logs_of(&spec.job_uid), &spec.short_name);
+    remove_old_generations(
+        &shared.data.logs_of(&spec.job_uid),
+        &spec.short_name,
+        spec.fence.generation,
+    );
     let limits: Vec<Limits> = containers(&spec.role.pod).map(Limits::of).collect();
     let account = chosen.as_ref().map(|chosen| &chosen.account);
     if shared.config.isolates_users {
