@@ -1,6 +1,7 @@
 //! `muster suspend` and `muster resume`
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_client::{Client, api};
 use muster_kinds::Resource;
@@ -55,7 +56,12 @@ async fn resume_failed(client: &Client, job: &api::Ref, target: &Target) -> Resu
     reopen::wait_until_stopped(client, job).await?;
     let before = reopen::summary(client, job).await?;
     let latest = training::latest_checkpoint(client, job).await?;
+    let keeps_results = AtomicBool::new(false);
     let change = |manifest: &mut Value, phase: &str| {
+        let spec = &manifest["spec"];
+        let is_array = spec["completions"].as_u64() > spec["parallelism"].as_u64()
+            || spec["scheduling"]["schedulingPolicy"]["basic"].is_object();
+        keeps_results.store(is_array, Ordering::Relaxed);
         reopen::request(manifest);
         Ok(phase == "Failed")
     };
@@ -65,6 +71,9 @@ async fn resume_failed(client: &Client, job: &api::Ref, target: &Target) -> Resu
     reopen::confirm(client, job, &before).await?;
     print_message(match latest {
         Some(checkpoint) => format!("{} continues from step {}", job.name, checkpoint.step),
+        None if keeps_results.load(Ordering::Relaxed) => {
+            format!("{} runs those indexes again that have not succeeded", job.name)
+        }
         None => {
             format!("{} has no checkpoint that Muster knows, so its program starts anew", job.name)
         }

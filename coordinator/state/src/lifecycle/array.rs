@@ -182,7 +182,7 @@ pub(super) fn on_exit(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
         set_index_run(draft, id, IndexRun { phase: IndexPhase::Pending, earlier_run_time, ..run });
     } else if exit.status == ExitStatus::Lost && !is_overdue {
         let message = format!("Index {} was lost; it runs again.", number(draft, id));
-        draft.event(job, Severity::Warning, "ReplicaFailed".into(), message);
+        draft.event(job, Severity::Warning, "IndexFailure".into(), message);
         let phase = retry_phase(draft, job, draft.policy.backoff_base);
         set_index_run(draft, id, IndexRun { phase, earlier_run_time, ..run });
     } else {
@@ -235,7 +235,7 @@ fn on_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: boo
         || policy.backoff_limit.is_some_and(|limit| failures > limit);
     let cause = describe_failure(draft, id, exit, is_overdue);
     let outlook = if is_final { "" } else { "; it runs again" };
-    draft.event(job, Severity::Warning, "ReplicaFailed".into(), format!("{cause}{outlook}."));
+    draft.event(job, Severity::Warning, "IndexFailure".into(), format!("{cause}{outlook}."));
 
     let phase = if is_final {
         status.failed_indexes += 1;
