@@ -27,7 +27,7 @@ const RUNNING_REPLICAS: usize = 140_000;
 const WAITING_JOBS: usize = 50_000;
 const USERS: u64 = 1_000;
 const QUEUES: u64 = 200;
-const DECISIONS: usize = 2_000;
+const DECISIONS: usize = 1_000;
 const DECISION_INTERVAL: Millis = Millis(200);
 const START: Timestamp = Timestamp(30 * 24 * 3_600_000);
 

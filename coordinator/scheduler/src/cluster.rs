@@ -12,7 +12,7 @@ use crate::job::{Job, Need};
 use crate::line::Line;
 use crate::nodes::Nodes;
 use crate::quotas::Quotas;
-use crate::round::{Memory, Round};
+use crate::round::{Commitments, Memory, Round};
 use crate::users::Users;
 
 /// Nodes, jobs, queues and usage. An update costs in proportion to the job or node that changes.
@@ -63,11 +63,11 @@ impl Cluster {
 
     /// Adds or updates a job. Free resources are derived from the replicas that jobs have placed.
     pub fn set_job(&mut self, view: JobView) {
-        let user = self.records.users.id(&view.user);
-        let mut job = Box::new(Job::new(view, user, &mut self.nodes, &self.quotas));
+        let mut job =
+            Box::new(Job::new(view, &mut self.records.users, &mut self.nodes, &self.quotas));
         if let Some(old) = self.take_job(job.view.id)
             && job.view.placed.is_empty()
-            && !job.is_array()
+            && !job.is_array
         {
             job.former = if old.view.placed.is_empty() { old.former } else { old.view.placed };
         }
@@ -93,7 +93,8 @@ impl Cluster {
         self.quotas = Quotas::new(config);
         self.memory.forget_classes();
         for old in jobs {
-            let job = Job::new(old.full_view(), old.user, &mut self.nodes, &self.quotas);
+            let job =
+                Job::new(old.full_view(), &mut self.records.users, &mut self.nodes, &self.quotas);
             self.put_job(Box::new(Job { former: old.former, ..job }));
         }
     }
@@ -106,6 +107,16 @@ impl Cluster {
     /// Sets whether plans may stop jobs. They may by default.
     pub fn set_preemption(&mut self, is_allowed: bool) {
         self.records.forbids_preemption = !is_allowed;
+    }
+
+    #[must_use]
+    pub fn commitments(&self) -> Commitments {
+        self.memory.commitments()
+    }
+
+    /// Adopts the commitments of the cluster that plans, for outlooks that agree with its plans.
+    pub fn set_commitments(&mut self, commitments: Commitments) {
+        self.memory = commitments.0;
     }
 
     /// Runs a round. Its actions change nothing here until their results come back through

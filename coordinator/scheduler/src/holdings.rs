@@ -194,9 +194,9 @@ impl Job {
             Grip::Changing
         } else if view.is_releasing || first.is_releasing {
             Grip::Leaving
-        } else if part != Part::Core && !self.is_array() {
+        } else if part != Part::Core && !self.is_array {
             Grip::Surplus
-        } else if view.policy.preemptible {
+        } else if view.settings.policy.preemptible {
             Grip::Preemptible
         } else {
             Grip::Firm

@@ -9,22 +9,23 @@ use crate::line::{Class, Entry, Position, Seniority};
 use crate::nodes::{FOREVER, Nodes, Shape};
 use crate::policy::TIME_SLICE;
 use crate::quotas::{Claim, Quotas, Request, Terms};
-use crate::users::UserId;
+use crate::stored::StoredView;
+use crate::users::{UserId, Users};
 
 #[derive(Debug)]
 pub(crate) struct Job {
-    /// Without its roles, which `shape` shares with all equal jobs. Unless the gang is under repair,
-    /// the replicas that are leaving come last in `placed`.
-    pub(crate) view: JobView,
+    /// Unless the gang is under repair, the replicas that are leaving come last in `placed`.
+    pub(crate) view: StoredView,
     pub(crate) shape: Shape,
     pub(crate) user: UserId,
     /// The number of replicas, at the front of `view.placed`, that can only stop together.
     pub(crate) core_size: usize,
+    pub(crate) is_array: bool,
     /// What `view.placed` takes from the quotas.
     pub(crate) held: Option<Claim>,
     pub(crate) need: Need,
     /// The replicas that the gang had before it lost its placement.
-    pub(crate) former: Vec<PlacedReplica>,
+    pub(crate) former: Box<[PlacedReplica]>,
 }
 
 #[derive(Debug)]
@@ -54,7 +55,13 @@ pub(crate) struct Resize {
 }
 
 impl Job {
-    pub(crate) fn new(mut view: JobView, user: UserId, nodes: &mut Nodes, quotas: &Quotas) -> Self {
+    pub(crate) fn new(
+        mut view: JobView,
+        users: &mut Users,
+        nodes: &mut Nodes,
+        quotas: &Quotas,
+    ) -> Self {
+        let user = users.id(&view.user);
         let shape = nodes.shape(&view.roles, view.policy.topology.as_ref());
         let last_node = view.placed.last().map(|replica| replica.slot.node);
         let held = last_node.map(|node| quotas.held(&view, nodes.labels(node)));
@@ -62,7 +69,8 @@ impl Job {
             Demand::Satisfied | Demand::Replicas(0) => Need::Nothing,
             Demand::Blocked(wait) => Need::Blocked(Box::new(wait.clone())),
             Demand::Gang | Demand::Replicas(_) => match claims(&view, held.as_ref(), quotas) {
-                Ok(claims) => {
+                Ok(mut claims) => {
+                    claims.shrink_to_fit();
                     let flavored = |claim| flavored_shape(&shape, claim, nodes, quotas);
                     let shapes = claims.iter().map(flavored).collect();
                     let position = position(&view, user, &shape, &claims[0].terms, quotas);
@@ -82,15 +90,14 @@ impl Job {
         if !matches!(view.demand, Demand::Repair { .. }) {
             view.placed.sort_by_key(|replica| (replica.is_releasing, replica.rank));
         }
-        view.roles = Vec::new();
-        view.placed.shrink_to_fit();
-        let core_size = core_size(&view, &shape);
-        Self { view, shape, user, core_size, held, need, former: Vec::new() }
+        let (core_size, is_array) = (core_size(&view, &shape), is_array(&view));
+        let view = StoredView::new(view, users.settings(user));
+        Self { view, shape, user, core_size, is_array, held, need, former: Box::default() }
     }
 
     /// The view from which the job was made.
     pub(crate) fn full_view(&self) -> JobView {
-        JobView { roles: self.shape.roles().to_vec(), ..self.view.clone() }
+        self.view.to_view(self.shape.roles())
     }
 
     pub(crate) fn waiter(&self) -> Option<&Waiter> {
@@ -100,13 +107,11 @@ impl Job {
         }
     }
 
-    pub(crate) fn is_array(&self) -> bool {
-        is_array(&self.view)
-    }
-
     /// When the job reaches its time limit if it is placed at `start`.
     pub(crate) fn end(&self, terms: &Terms, start: Timestamp) -> Timestamp {
-        remaining_time(&self.view, terms).map_or(FOREVER, |remaining| start.plus(remaining))
+        let used = if self.is_array { Millis(0) } else { self.view.earlier_run_time };
+        remaining_time(self.view.time_limit, used, terms)
+            .map_or(FOREVER, |remaining| start.plus(remaining))
     }
 
     /// The thousandths of a GPU that replicas of these roles count as.
@@ -175,10 +180,9 @@ fn core_size(view: &JobView, shape: &Shape) -> usize {
     }
 }
 
-fn remaining_time(view: &JobView, terms: &Terms) -> Option<Millis> {
-    let limit = view.time_limit.into_iter().chain(terms.time_limit).min()?;
-    let used = if is_array(view) { 0 } else { view.earlier_run_time.0 };
-    Some(Millis(limit.0.saturating_sub(used)))
+fn remaining_time(own_limit: Option<Millis>, used: Millis, terms: &Terms) -> Option<Millis> {
+    let limit = own_limit.into_iter().chain(terms.time_limit).min()?;
+    Some(Millis(limit.0.saturating_sub(used.0)))
 }
 
 fn claims(view: &JobView, held: Option<&Claim>, quotas: &Quotas) -> Result<Vec<Claim>, QueueWait> {
@@ -222,6 +226,7 @@ fn position(
     let last_start = view.placed.iter().map(|replica| replica.since).max();
     let waiting_since = last_start.unwrap_or(view.submitted.plus(view.earlier_run_time));
     let priority = quotas.config().priority(&view.policy, &view.namespace, &view.user);
+    let used = if is_array { Millis(0) } else { view.earlier_run_time };
     let had_turn = seniority == Seniority::HadTurn && !terms.is_strict_fifo;
     Position {
         class: Class {
@@ -236,7 +241,7 @@ fn position(
         },
         is_strict_fifo: terms.is_strict_fifo,
         user,
-        time_limit: remaining_time(view, terms).unwrap_or(Millis(u64::MAX)),
+        time_limit: remaining_time(view.time_limit, used, terms).unwrap_or(Millis(u64::MAX)),
         entry: Entry {
             priority: Reverse(terms.priority),
             place: if had_turn { waiting_since } else { view.submitted },

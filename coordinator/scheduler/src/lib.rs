@@ -15,8 +15,10 @@ mod policy;
 pub mod quotas;
 pub mod replay;
 mod round;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod users;
 
 pub use cluster::{Cluster, Plan};
+pub use round::Commitments;

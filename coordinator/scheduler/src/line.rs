@@ -67,10 +67,18 @@ pub(crate) struct RowKey {
     pub(crate) time_limit: Millis,
 }
 
+/// A round reads the first job of every row, so that job is stored in place.
+#[derive(Debug)]
+pub(crate) struct Row {
+    pub(crate) key: RowKey,
+    pub(crate) first: Entry,
+    pub(crate) rest: BTreeSet<Entry>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    /// The groups of one queue are adjacent. No group or row is empty.
-    pub(crate) groups: BTreeMap<GroupKey, BTreeMap<RowKey, BTreeSet<Entry>>>,
+    /// The groups of one queue are adjacent. No group is empty, and its rows are sorted by key.
+    pub(crate) groups: BTreeMap<GroupKey, Vec<Row>>,
 }
 
 impl Position {
@@ -86,18 +94,29 @@ impl Position {
 
 impl Line {
     pub(crate) fn insert(&mut self, position: &Position) {
-        let (group, row) = position.keys();
-        self.groups.entry(group).or_default().entry(row).or_default().insert(position.entry);
+        let ((group, key), entry) = (position.keys(), position.entry);
+        let rows = self.groups.entry(group).or_default();
+        match rows.binary_search_by_key(&key, |row| row.key) {
+            Ok(index) => {
+                let row = &mut rows[index];
+                row.rest.insert(row.first.max(entry));
+                row.first = row.first.min(entry);
+            }
+            Err(index) => rows.insert(index, Row { key, first: entry, rest: BTreeSet::new() }),
+        }
     }
 
     pub(crate) fn remove(&mut self, position: &Position) {
-        let (group, row) = position.keys();
+        let (group, key) = position.keys();
         let Some(rows) = self.groups.get_mut(&group) else { return };
-        if let Some(entries) = rows.get_mut(&row)
-            && entries.remove(&position.entry)
-            && entries.is_empty()
-        {
-            rows.remove(&row);
+        let Ok(index) = rows.binary_search_by_key(&key, |row| row.key) else { return };
+        let row = &mut rows[index];
+        if row.first != position.entry {
+            row.rest.remove(&position.entry);
+        } else if let Some(next) = row.rest.pop_first() {
+            row.first = next;
+        } else {
+            rows.remove(index);
         }
         if rows.is_empty() {
             self.groups.remove(&group);

@@ -9,12 +9,13 @@
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
-use std::collections::{BTreeSet, BinaryHeap, btree_set};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::ops::Bound;
 
 use muster_model::{JobId, Millis, Timestamp};
 
-use crate::line::{Entry, GroupKey, Line, RowKey, Seniority};
-use crate::policy::{OVERDUE_AFTER, OVERDUE_TURNS};
+use crate::line::{Entry, GroupKey, Line, Row, RowKey, Seniority};
+use crate::policy::{MAX_WAIT_FOR_TURNS, OVERDUE_AFTER, OVERDUE_TURNS};
 use crate::quotas::Precedence;
 use crate::users::{UserId, usage_of_start};
 
@@ -38,13 +39,22 @@ pub(crate) struct Turns {
 pub(crate) struct Standing {
     precedence: Precedence,
     priority: Reverse<i32>,
-    is_preemptible: bool,
+    deference: Deference,
 }
 
 impl Standing {
     pub(crate) fn outranked_by(self, other: Self) -> bool {
         other.priority < self.priority
     }
+}
+
+/// How far a job stands back among those of its priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Deference {
+    None,
+    Preemptible,
+    /// A preemptible job that has had a turn, and has not waited for very long.
+    HadTurn,
 }
 
 /// The job to try next.
@@ -62,7 +72,7 @@ pub(crate) struct Turn {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     priority: Reverse<i32>,
-    is_preemptible: bool,
+    deference: Deference,
     seniority: Seniority,
     usage: u64,
     place: Timestamp,
@@ -71,6 +81,9 @@ struct Key {
 
 /// Keys with the indexes of their owners, the smallest first.
 type Heap<K> = BinaryHeap<Reverse<(K, usize)>>;
+
+/// How often a group's rows are scanned for the best one before they are put into a heap.
+const SCANS_BEFORE_SORTING: u32 = 4;
 
 const LANES: [Lane; 2] = [Lane::Fair, Lane::Overdue];
 
@@ -84,14 +97,19 @@ pub(crate) struct Order<'l> {
 
 struct Group<'l> {
     key: &'l GroupKey,
-    rows: Vec<Row<'l>>,
-    heaps: [Heap<Key>; 2],
+    rows: &'l [Row],
+    /// The next job of the rows whose first job has been passed or skipped.
+    heads: BTreeMap<usize, Option<&'l Entry>>,
+    lanes: [GroupLane; 2],
 }
 
-struct Row<'l> {
-    key: RowKey,
-    head: Option<&'l Entry>,
-    rest: btree_set::Iter<'l, Entry>,
+/// Most groups are skipped after their best job, so the rows are only sorted once a few were needed.
+#[derive(Default)]
+struct GroupLane {
+    heap: Heap<Key>,
+    scans: u32,
+    /// Rows with at least this time limit are skipped.
+    skipped_from: Option<Millis>,
 }
 
 /// What keys are computed from.
@@ -113,23 +131,14 @@ impl<'l> Order<'l> {
         let mut groups: Vec<Group<'l>> = Vec::with_capacity(line.groups.len());
         let mut groups_of: Vec<[Heap<Key>; 2]> = Vec::new();
         for (key, rows) in &line.groups {
-            let rows = rows.iter().map(|(key, entries)| {
-                let mut rest = entries.iter();
-                Row { key: *key, head: rest.next(), rest }
-            });
-            let rows: Vec<Row<'l>> = rows.collect();
-            let heaps: [Heap<Key>; 2] = LANES.map(|lane| {
-                let keyed = |(index, row)| Some(Reverse((scale.key(key, row, lane)?, index)));
-                rows.iter().enumerate().filter_map(keyed).collect()
-            });
+            let mut group = Group { key, rows, heads: BTreeMap::new(), lanes: Default::default() };
             if groups.last().is_none_or(|last| last.key.class.queue != key.class.queue) {
                 groups_of.push(Default::default());
             }
-            for (of_queue, of_group) in groups_of.last_mut().into_iter().flatten().zip(&heaps) {
-                of_queue
-                    .extend(of_group.peek().map(|Reverse((key, _))| Reverse((*key, groups.len()))));
+            for (heap, lane) in groups_of.last_mut().into_iter().flatten().zip(LANES) {
+                heap.extend(group.first(lane, &scale).map(|key| Reverse((key, groups.len()))));
             }
-            groups.push(Group { key, rows, heaps });
+            groups.push(group);
         }
         let queues = LANES.map(|lane| {
             let offers = groups_of.iter().enumerate().filter_map(|(index, heaps)| {
@@ -158,16 +167,14 @@ impl<'l> Order<'l> {
     fn first(&mut self, lane: Lane, precedence: &dyn Fn(JobId) -> Precedence) -> Option<Turn> {
         let Self { queues, groups_of, groups, scale } = self;
         let ((precedence, key), queue) = settle(&mut queues[lane as usize], |queue| {
-            let (key, _) = settle(&mut groups_of[queue][lane as usize], |group| {
-                let Group { key, rows, heaps } = &mut groups[group];
-                Some(settle(&mut heaps[lane as usize], |row| scale.key(key, &rows[row], lane))?.0)
-            })?;
+            let heap = &mut groups_of[queue][lane as usize];
+            let (key, _) = settle(heap, |group| groups[group].first(lane, scale))?;
             Some((precedence(key.job), key))
         })?;
         let Reverse((_, group)) = *groups_of[queue][lane as usize].peek()?;
-        let Reverse((_, row)) = *groups[group].heaps[lane as usize].peek()?;
-        let Key { priority, is_preemptible, job, .. } = key;
-        let standing = Standing { precedence, priority, is_preemptible };
+        let Reverse((_, row)) = *groups[group].lanes[lane as usize].heap.peek()?;
+        let Key { priority, deference, job, .. } = key;
+        let standing = Standing { precedence, priority, deference };
         Some(Turn { job, lane, standing, overtakes: false, group, row })
     }
 
@@ -184,13 +191,16 @@ impl<'l> Order<'l> {
 
     /// Goes on to the job behind this one.
     pub(crate) fn pass(&mut self, turn: &Turn) {
-        let row = &mut self.groups[turn.group].rows[turn.row];
-        row.head = row.rest.next();
+        let group = &mut self.groups[turn.group];
+        let rest = &group.rows[turn.row].rest;
+        let behind =
+            |head| rest.range::<Entry, _>((Bound::Excluded(head), Bound::Unbounded)).next();
+        group.heads.insert(turn.row, group.head(turn.row).and_then(behind));
     }
 
     /// Skips the job and those of its class, user and time limit.
     pub(crate) fn skip_row(&mut self, turn: &Turn) {
-        self.groups[turn.group].rows[turn.row].head = None;
+        self.groups[turn.group].heads.insert(turn.row, None);
     }
 
     /// Skips the jobs of the class whose time limit is at least as long as this job's.
@@ -206,10 +216,12 @@ impl<'l> Order<'l> {
     /// The failure of a job in the fair lane leaves the overdue jobs of its class their try, because
     /// they have more rights.
     fn skip_from(&mut self, turn: &Turn, time_limit: Millis) {
-        let Group { rows, heaps, .. } = &mut self.groups[turn.group];
-        rows[turn.row].head = None;
-        for heap in &mut heaps[..=turn.lane as usize] {
-            heap.retain(|Reverse((_, row))| rows[*row].key.time_limit < time_limit);
+        let Group { rows, heads, lanes, .. } = &mut self.groups[turn.group];
+        heads.insert(turn.row, None);
+        for lane in &mut lanes[..=turn.lane as usize] {
+            lane.skipped_from =
+                Some(lane.skipped_from.map_or(time_limit, |from| from.min(time_limit)));
+            lane.heap.retain(|Reverse((_, row))| rows[*row].key.time_limit < time_limit);
         }
     }
 
@@ -218,23 +230,57 @@ impl<'l> Order<'l> {
     }
 }
 
+impl<'l> Group<'l> {
+    fn head(&self, row: usize) -> Option<&'l Entry> {
+        self.heads.get(&row).copied().unwrap_or(Some(&self.rows[row].first))
+    }
+
+    /// The key of the group's next job, whose row is then on top of the lane's heap.
+    fn first(&mut self, lane: Lane, scale: &Scale) -> Option<Key> {
+        let GroupLane { mut heap, mut scans, skipped_from } =
+            std::mem::take(&mut self.lanes[lane as usize]);
+        let key = |row: usize| scale.key(self.key, self.rows[row].key, self.head(row)?, lane);
+        let is_current =
+            heap.peek().is_some_and(|Reverse((stored, row))| key(*row) == Some(*stored));
+        if scans <= SCANS_BEFORE_SORTING && !is_current {
+            let rows = if skipped_from == Some(Millis(0)) { 0..0 } else { 0..self.rows.len() };
+            let rows = rows.filter(|row| {
+                skipped_from.is_none_or(|from| self.rows[*row].key.time_limit < from)
+            });
+            let keys = rows.filter_map(|row| Some(Reverse((key(row)?, row))));
+            scans += 1;
+            heap.clear();
+            match scans > SCANS_BEFORE_SORTING {
+                true => heap.extend(keys),
+                false => heap.extend(keys.max()),
+            }
+        }
+        let first = settle(&mut heap, key).map(|(key, _)| key);
+        self.lanes[lane as usize] = GroupLane { heap, scans, skipped_from };
+        first
+    }
+}
+
 impl Scale {
-    fn key(&self, group: &GroupKey, row: &Row<'_>, lane: Lane) -> Option<Key> {
-        let entry = row.head?;
-        let is_overdue = self.now.since(entry.waiting_since) >= OVERDUE_AFTER;
+    fn key(&self, group: &GroupKey, row: RowKey, entry: &Entry, lane: Lane) -> Option<Key> {
+        let waited = self.now.since(entry.waiting_since);
         let (seniority, usage, place) = match lane {
             Lane::Fair => {
-                let usage = row.key.user.map_or(0, |user| self.usage[user.0]);
+                let usage = row.user.map_or(0, |user| self.usage[user.0]);
                 (group.class.seniority, usage, entry.place)
             }
-            Lane::Overdue if !is_overdue => return None,
+            Lane::Overdue if waited < OVERDUE_AFTER => return None,
             Lane::Overdue if self.turns.pinned.contains(&entry.job) => {
                 (Seniority::Pinned, 0, entry.waiting_since)
             }
             Lane::Overdue => (Seniority::New, 0, entry.waiting_since),
         };
-        let (priority, is_preemptible) = (entry.priority, group.class.is_preemptible);
-        Some(Key { priority, is_preemptible, seniority, usage, place, job: entry.job })
+        let deference = match group.class.seniority {
+            Seniority::HadTurn if waited < MAX_WAIT_FOR_TURNS => Deference::HadTurn,
+            _ if group.class.is_preemptible => Deference::Preemptible,
+            _ => Deference::None,
+        };
+        Some(Key { priority: entry.priority, deference, seniority, usage, place, job: entry.job })
     }
 }
 

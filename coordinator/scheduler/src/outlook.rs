@@ -57,7 +57,7 @@ pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, 
             Need::Resize(_) if job.view.demand != Demand::Growth => Wait::NotTriedYet,
             _ => continue,
         };
-        let terms = round.quotas.terms(&job.view);
+        let terms = round.quotas.terms(&job.full_view());
         let queue = terms.queue.map(|queue| round.quotas.queue_name(queue).clone());
         let (ahead, priority) = (Vec::new(), terms.priority);
         let pending =

@@ -29,7 +29,7 @@ pub(crate) const DEFAULT_MIN_RUN_TIME: Millis = Millis(10_000);
 pub(crate) const TIME_SLICE: Millis = Millis(30 * MINUTE);
 
 /// A preemptible job that has waited this long in all no longer gives its turn to new jobs.
-pub(crate) const MAX_WAIT_FOR_TURNS: Millis = Millis(12 * HOUR);
+pub(crate) const MAX_WAIT_FOR_TURNS: Millis = Millis(7 * 24 * HOUR);
 
 /// What a victim is assumed to lose by stopping and starting, besides its unsaved work.
 pub(crate) const RESTART_COST: Millis = Millis(MINUTE);

@@ -39,9 +39,21 @@ pub(crate) struct Memory {
     /// Until when each evicted gang keeps its former nodes.
     homes: BTreeMap<JobId, Timestamp>,
     backoffs: BTreeMap<Class, Backoff>,
+    next_sample: NodeId,
 }
 
+/// The reservations and turns that rounds have promised to waiting jobs.
+#[derive(Debug, Clone, Default)]
+pub struct Commitments(pub(crate) Memory);
+
 impl Memory {
+    /// What holds for any cluster with the same jobs and nodes.
+    pub(crate) fn commitments(&self) -> Commitments {
+        let Self { turns, bookings, homes, .. } = self;
+        let (turns, bookings, homes) = (turns.clone(), bookings.clone(), homes.clone());
+        Commitments(Self { turns, bookings, homes, ..Self::default() })
+    }
+
     /// Forgets a job that no longer waits.
     pub(crate) fn forget(&mut self, job: JobId) {
         self.turns.pinned.remove(&job);
@@ -336,7 +348,7 @@ impl<'c> Round<'c> {
                 slots: Vec::new(),
                 admission: self.quotas.admission(&grant.claim),
             };
-            if grant.job.is_array() {
+            if grant.job.is_array {
                 extensions.entry(view.id).or_insert_with(placement).slots.extend(slots);
             } else {
                 actions.push(Action::Bind(Placement { slots: slots.collect(), ..placement() }));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use muster_model::{RecentUsage, Timestamp, UserName};
 
 use crate::policy::USAGE_LOOKAHEAD;
+use crate::stored::RecentSettings;
 
 /// An index into the result of [`Users::usage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -23,6 +24,7 @@ struct Account {
     running_weight: u128,
     /// The sum of weight times start time.
     weighted_starts: u128,
+    settings: RecentSettings,
 }
 
 impl Users {
@@ -34,6 +36,10 @@ impl Users {
         self.accounts.push(Account::default());
         self.ids.insert(name.clone(), id);
         id
+    }
+
+    pub(crate) fn settings(&mut self, user: UserId) -> &mut RecentSettings {
+        &mut self.accounts[user.0].settings
     }
 
     pub(crate) fn set_ended(&mut self, name: &UserName, usage: RecentUsage) {

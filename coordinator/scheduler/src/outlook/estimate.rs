@@ -85,6 +85,7 @@ impl<'c> Simulation<'_, 'c> {
             self.budget -= 1;
             for &(claim, shape) in &choices {
                 if self.round.quotas.fit(claim).fits()
+                    && (choices.len() > 1 || self.round.nodes.fits(shape, Timestamp(0)))
                     && let Some(slots) = self.round.nodes.fit(shape, 0, Timestamp(0))
                 {
                     self.round.nodes.keep(mark);

@@ -63,22 +63,23 @@ impl<'c> Round<'c> {
     }
 
     fn grounds(&self, candidate: Candidate<'_>, tier: &Tier) -> Option<Grounds> {
-        let class = candidate.waiter.class();
         if yields_to(tier, candidate) {
             Some(Grounds::Yield)
         } else if self.policy_may_allow(candidate, tier) {
             Some(Grounds::Policy)
         } else {
-            let is_peer = class.is_preemptible
-                && *tier
-                    == Tier {
-                        grip: Grip::Preemptible,
-                        queue: class.queue,
-                        priority: class.priority,
-                    };
-            let has_claim = is_new(candidate) || candidate.waiter.waited(self.now) >= OVERDUE_AFTER;
-            (is_peer && has_claim).then_some(Grounds::Turn)
+            self.takes_turns(candidate, tier).then_some(Grounds::Turn)
         }
+    }
+
+    /// Whether a job can claim a turn from some holdings of the tier.
+    pub(super) fn takes_turns(&self, candidate: Candidate<'_>, tier: &Tier) -> bool {
+        let class = candidate.waiter.class();
+        class.is_preemptible
+            && *tier
+                == Tier { grip: Grip::Preemptible, queue: class.queue, priority: class.priority }
+            && (is_new(candidate) || candidate.waiter.waited(self.now) >= OVERDUE_AFTER)
+            && self.can_preempt(candidate)
     }
 
     /// Whether `Quotas::may_preempt` can allow any holding of the tier.

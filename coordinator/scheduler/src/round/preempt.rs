@@ -11,15 +11,15 @@ use muster_model::{
 use super::grounds::{Grounds, Targets};
 use super::search::{Offer, Price, Pricing, WIDENING};
 use super::{Candidate, Round};
-use crate::holdings::{Grip, Holding, HoldingId, Part};
+use crate::holdings::{Grip, Holding, HoldingId, Members, Part};
 use crate::job::{flavored_shape, gpu_millis};
 use crate::nodes::{FOREVER, Nodes};
 use crate::order::Turn;
 use crate::policy::RESTART_COST;
 
 /// A round starts no search for victims after this much work. The rest waits for the next round.
-pub(super) const MAX_WORK: usize = 100_000;
-const OUT_OF_WORK_DELAY: Millis = Millis(20);
+pub(super) const MAX_WORK: usize = 20_000;
+const OUT_OF_WORK_DELAY: Millis = Millis(10);
 
 /// A failed search that took more work than this is not repeated at once for the same class of jobs.
 const CHEAP_WORK: usize = 256;
@@ -29,6 +29,10 @@ const MAX_DELAY: Millis = Millis(60_000);
 
 /// Up to this many possible victims, a search looks only at their nodes.
 const FEW_TARGETS: usize = 512;
+
+/// How many nodes a search compares at first. Jobs that take turns search often, and lose little.
+const SAMPLE: usize = 256;
+const SAMPLE_FOR_PREEMPTIBLE: usize = 32;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backoff {
@@ -89,7 +93,9 @@ impl<'c> Round<'c> {
             let work = self.work - work;
             let is_last_choice = candidate.choice + 1 == candidate.waiter.claims.len();
             if work > CHEAP_WORK && is_last_choice {
-                let doubled = backoff.map_or(0, |backoff| 2 * backoff.delay.0);
+                // Preemptible jobs are in no hurry.
+                let least = if class.is_preemptible { MAX_DELAY.0 } else { 0 };
+                let doubled = backoff.map_or(least, |backoff| 2 * backoff.delay.0);
                 let delay = Millis(doubled.max((work / WORK_PER_DELAY) as u64)).min(MAX_DELAY);
                 self.memory.backoffs.insert(class, Backoff { until: self.now.plus(delay), delay });
             }
@@ -122,6 +128,9 @@ impl<'c> Round<'c> {
         if self.quota_holder(candidate, until).is_some() {
             return None;
         }
+        if let Some(clearance) = self.without_victims(candidate, until) {
+            return Some(clearance);
+        }
         let moved = self.search(Search { candidate, targets: &movable, until });
         let moved = moved.filter(|moved| self.victims_fit_elsewhere(candidate, moved));
         let stopped = self.search(Search { candidate, targets: &targets, until });
@@ -130,7 +139,7 @@ impl<'c> Round<'c> {
     }
 
     fn search(&mut self, search: Search<'_, 'c>) -> Option<Clearance> {
-        let Search { candidate, targets, until } = search;
+        let Search { candidate, targets, .. } = search;
         if targets.is_empty() {
             return None;
         }
@@ -148,26 +157,75 @@ impl<'c> Round<'c> {
             }
             Some(round.price_of_victim(candidate, holding, *grounds))
         };
-        let (shape, few) = (candidate.shape(), self.nodes_of_few(targets));
-        let mut ranked = self.rank_nodes(shape, few.as_ref(), pricing);
-        ranked.retain(|node| !self.is_reserved(*node, until));
-        let lacks_quota = !self.quotas.fit(candidate.claim()).fits();
+        let clearance = match self.nodes_of_few(targets) {
+            Some(few) => self.search_among(search, Some(&few), pricing),
+            None => (self.sample(search))
+                .and_then(|sample| self.search_among(search, Some(&sample), pricing))
+                .or_else(|| self.search_among(search, None, pricing)),
+        };
+        if clearance.is_none() && next_exposure.get() < FOREVER {
+            self.wake_at(next_exposure.get());
+        }
+        clearance
+    }
+
+    fn search_among(
+        &mut self,
+        search: Search<'_, 'c>,
+        nodes: Option<&BTreeSet<NodeId>>,
+        pricing: Pricing<'_, 'c>,
+    ) -> Option<Clearance> {
+        let (shape, claim) = (search.candidate.shape(), search.candidate.claim());
+        let (mut ranked, releasable) = self.rank_nodes(shape, nodes, pricing);
+        if releasable.saturating_add(self.nodes.total_free_gpu_millis()) < gpu_millis(shape) {
+            return None;
+        }
+        ranked.retain(|node| !self.is_reserved(*node, search.until));
+        let lacks_quota = !self.quotas.fit(claim).fits();
         let mut width = Self::first_width(shape);
-        let clearance = loop {
+        loop {
             let (mut by_node, mut has_more) = self.offers_on(shape, &ranked, width, pricing);
             if lacks_quota {
                 has_more |= self.add_quota_offers(search, width * WIDENING, pricing, &mut by_node);
             }
             let clearance = self.cheapest_clearance(search, by_node);
             if clearance.is_some() || !has_more {
-                break clearance;
+                return clearance;
             }
             width *= WIDENING;
-        };
-        if clearance.is_none() && next_exposure.get() < FOREVER {
-            self.wake_at(next_exposure.get());
         }
-        clearance
+    }
+
+    /// On a large cluster, a search first looks at the nodes that follow those of the previous search,
+    /// and at those of the latest holdings that give way most readily.
+    fn sample(&mut self, search: Search<'_, 'c>) -> Option<BTreeSet<NodeId>> {
+        let Search { candidate, targets, .. } = search;
+        let is_preemptible = candidate.waiter.class().is_preemptible;
+        let least = if is_preemptible { SAMPLE_FOR_PREEMPTIBLE } else { SAMPLE };
+        let size = least.max(WIDENING * candidate.shape().size() as usize);
+        let (by_node, start) = (&self.records.holdings.by_node, self.memory.next_sample);
+        if by_node.len() <= size {
+            return None;
+        }
+        let mut nodes = by_node.range(start..).chain(by_node.range(..start)).map(|(node, _)| *node);
+        let mut sample: BTreeSet<NodeId> = nodes.by_ref().take(size).collect();
+        self.memory.next_sample = nodes.next()?;
+        let (_, (_, cheapest)) =
+            targets.iter().min_by_key(|(tier, _)| (tier.grip, tier.priority))?;
+        for (_, id) in cheapest.iter().rev().take(size / 4).filter(|_| targets.len() > 1) {
+            let replicas = self.records.jobs[&id.job].replicas(id.part);
+            sample.extend(replicas.iter().map(|replica| replica.slot.node));
+        }
+        Some(sample)
+    }
+
+    /// Finds room among what is leaving anyway.
+    fn without_victims(&mut self, candidate: Candidate<'c>, until: Timestamp) -> Option<Clearance> {
+        let targets = &Targets::new();
+        let nodes = self.nodes_of_few(targets).filter(|nodes| !nodes.is_empty())?;
+        let pricing: Pricing<'_, 'c> =
+            &|round, holding| round.is_leaving(holding).then(Price::default);
+        self.search_among(Search { candidate, targets, until }, Some(&nodes), pricing)
     }
 
     pub(super) fn is_leaving(&self, holding: &Holding) -> bool {
@@ -187,10 +245,14 @@ impl<'c> Round<'c> {
             tier.grip == Grip::Firm && tier.queue == candidate.waiter.terms().queue;
         let kind = tier.grip as u64 + u64::from(is_own_and_firm);
         let priority = u64::from(tier.priority.abs_diff(i32::MIN));
-        // Among jobs that take turns, those that have waited least go first.
-        let waited = if grounds == Grounds::Turn { holding.waited.0 } else { 0 };
-        let lost = self.now.since(holding.saved).0.saturating_add(RESTART_COST.0 + waited);
-        Price { rank: kind << 32 | priority, loss: lost.saturating_mul(holding.weight) }
+        let unsaved = self.now.since(holding.saved).0.saturating_mul(holding.weight);
+        // Among jobs that take turns, those that have waited least go first, whatever their size.
+        let delay = match grounds {
+            Grounds::Turn => holding.waited.0.saturating_add(RESTART_COST.0).saturating_mul(1000),
+            _ => RESTART_COST.0.saturating_mul(holding.weight),
+        };
+        let loss = unsaved.saturating_add(delay);
+        Price { rank: kind << 32 | priority, loss }
     }
 
     /// The nodes of the targets and of what is leaving, if those are few.
@@ -198,12 +260,13 @@ impl<'c> Round<'c> {
         let records = self.records;
         let leaving = records.holdings.tiers(Grip::Leaving).map(|(_, members)| members);
         let members = targets.values().map(|(_, members)| *members).chain(leaving);
-        let ids = members.flatten().map(|(_, id)| id).chain(&self.victims);
-        let ids: Vec<&HoldingId> = ids.take(FEW_TARGETS + 1).collect();
-        if ids.len() > FEW_TARGETS || records.holdings.by_node.len() <= ids.len() {
+        let members: Vec<&Members> = members.collect();
+        let count = members.iter().map(|members| members.len()).sum::<usize>() + self.victims.len();
+        if count > FEW_TARGETS || !targets.is_empty() && count >= records.holdings.by_node.len() {
             return None;
         }
-        let replicas = ids.iter().flat_map(|id| records.jobs[&id.job].replicas(id.part));
+        let ids = members.into_iter().flatten().map(|(_, id)| id).chain(&self.victims);
+        let replicas = ids.flat_map(|id| records.jobs[&id.job].replicas(id.part));
         Some(replicas.map(|replica| replica.slot.node).collect())
     }
 

@@ -4,16 +4,18 @@
 //! would still run then. It is computed when the first later job could start, which on a full
 //! cluster is rare.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::{JobId, Millis, NodeId, Resources, Slot, Timestamp, Wait};
 
+use super::grounds::Grounds;
 use super::preempt::MAX_WORK;
 use super::search::{Offer, Price, Pricing, WIDENING};
 use super::{Candidate, Round};
-use crate::holdings::{Grip, Holding, Part, Tier};
+use crate::holdings::{Grip, Holding, Tier};
 use crate::job::Job;
-use crate::nodes::{FOREVER, Nodes};
+use crate::nodes::{FOREVER, Nodes, Shape};
 use crate::order::{Lane, Standing, Turn};
 use crate::policy::{MIN_GUESSED_RUN_TIME, OVERDUE_AFTER, PATIENCE};
 use crate::quotas::Fit;
@@ -70,8 +72,13 @@ pub(super) struct QuotaHold<'c> {
 
 impl<'c> Round<'c> {
     pub(super) fn note_blocked(&mut self, candidate: Candidate<'c>, turn: &Turn, has_quota: bool) {
-        if let Some(queue) = candidate.waiter.terms().queue {
-            self.quota_holds.entry(queue).or_insert(QuotaHold { candidate, has_quota });
+        if let Some(queue) = candidate.waiter.terms().queue
+            && let Entry::Vacant(first) = self.quota_holds.entry(queue)
+        {
+            first.insert(QuotaHold { candidate, has_quota });
+            if turn.lane == Lane::Overdue && !has_quota {
+                self.memory.turns.pinned.insert(candidate.id());
+            }
         }
         if has_quota && self.blocked.len() < MAX_BLOCKED {
             self.blocked.push(Blocked { candidate, turn: *turn });
@@ -155,7 +162,7 @@ impl<'c> Round<'c> {
         for reservation in self.reservations.iter_mut().filter(|reserved| !reserved.is_binding) {
             let Some(Blocked { candidate, turn }) = reservation.holder else { continue };
             if overtaker.is_none_or(|overtaker| overtaker.outranked_by(turn.standing))
-                || candidate.job.view.attempt.0 > 0 && !candidate.job.is_array()
+                || candidate.job.view.attempt.0 > 0 && !candidate.job.is_array
                 || !reservation.due.is_guess
                 || has_lost_patience(candidate, reservation.due, self.now)
             {
@@ -192,7 +199,7 @@ impl<'c> Round<'c> {
             Some((self.earliest_room(candidate, &nodes, pricing)?, renew_at))
         });
         let renewed = || {
-            let mut ranked = self.rank_nodes(shape, None, pricing);
+            let (mut ranked, _) = self.rank_nodes(shape, None, pricing);
             ranked.retain(|node| !self.is_reserved(*node, FOREVER));
             let (due, amounts) = self.earliest_room(candidate, &ranked, pricing)?;
             // Guesses change as jobs come and go. A job that followed them would never let a node
@@ -224,6 +231,9 @@ impl<'c> Round<'c> {
         {
             end = end.min(holding.since.plus(self.min_run_time));
         }
+        if self.takes_turns(candidate, &holding.tier) {
+            end = end.min(self.exposed_from(candidate, holding, Grounds::Turn).unwrap_or(FOREVER));
+        }
         if end == FOREVER {
             let remaining = self.now.since(holding.since).max(MIN_GUESSED_RUN_TIME);
             return Price { rank: self.now.plus(remaining).0, loss: 1 };
@@ -249,13 +259,13 @@ impl<'c> Round<'c> {
                 self.nodes.fits(shape, FOREVER)
             });
             let slots = last.and_then(|_| self.nodes.fit(shape, 0, FOREVER)).unwrap_or_default();
+            let is_guess =
+                last.is_some_and(|last| self.needs_guesses(shape, &slots, &offers[..=last]));
             self.nodes.take_gang(shape, &slots);
             let nodes: BTreeSet<NodeId> = slots.iter().map(|slot| slot.node).collect();
             let spare: Vec<Resources> = nodes.iter().map(|node| self.nodes.free(*node)).collect();
             self.nodes.undo(mark);
             if let Some(last) = last {
-                let is_guess = |offer: &Offer| offer.price.loss > 0 && self.touches(offer, &nodes);
-                let is_guess = offers[..=last].iter().any(is_guess);
                 let due = Due { time: Timestamp(offers[last].price.rank), is_guess };
                 let needed = |(node, spare)| (node, self.nodes.free(node).saturating_sub(&spare));
                 return Some((due, nodes.iter().copied().zip(spare).map(needed).collect()));
@@ -267,18 +277,21 @@ impl<'c> Round<'c> {
         }
     }
 
-    fn touches(&self, offer: &Offer, nodes: &BTreeSet<NodeId>) -> bool {
-        let id = offer.holding.id;
-        match id.part {
-            Part::Granted(index) => self.grants[index as usize]
-                .replicas
-                .iter()
-                .any(|(_, slot)| nodes.contains(&slot.node)),
-            part => {
-                let replicas = self.records.jobs[&id.job].replicas(part);
-                replicas.iter().any(|replica| nodes.contains(&replica.slot.node))
-            }
+    /// Whether the slots depend on the end of a job without a time limit. Otherwise, these jobs stay.
+    fn needs_guesses(&mut self, shape: &Shape, slots: &[Slot], released: &[Offer]) -> bool {
+        let mut guesses = released.iter().filter(|offer| offer.price.loss > 0).peekable();
+        if guesses.peek().is_none() {
+            return false;
         }
+        let mark = self.nodes.mark();
+        guesses.for_each(|offer| self.change_slots(offer.holding.id, Nodes::take));
+        let is_needed = !self.nodes.slots_fit(shape, slots, FOREVER);
+        if is_needed {
+            self.nodes.undo(mark)
+        } else {
+            self.nodes.keep(mark)
+        }
+        is_needed
     }
 
     /// Keeps its former nodes for a gang that cannot be placed because some of them are closed, as

@@ -83,7 +83,7 @@ impl<'c> Round<'c> {
                 self.enlarge_placed(&mut gang);
             }
             let view = &gang.job.view;
-            let admission = view.admission.clone();
+            let admission = view.settings.admission.clone();
             self.actions.push(Action::Rebind(Placement {
                 job: view.id,
                 attempt: view.attempt,
@@ -96,7 +96,7 @@ impl<'c> Round<'c> {
         }
         for index in 0..self.grants.len() {
             let Grant { job, is_start, .. } = self.grants[index];
-            if is_start && job.view.optional > 0 && !job.is_array() {
+            if is_start && job.view.optional > 0 && !job.is_array {
                 self.enlarge_start(index);
             }
         }

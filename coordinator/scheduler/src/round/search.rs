@@ -56,20 +56,21 @@ pub(super) type Pricing<'p, 'c> = &'p dyn Fn(&Round<'c>, &Holding) -> Option<Pri
 
 impl<'c> Round<'c> {
     /// Returns those of `nodes` on which releases can make room for a replica, the cheapest first.
-    /// If the gang requires one domain, the nodes of each domain stay together.
+    /// If the gang requires one domain, the nodes of each domain stay together. Also returns the
+    /// thousandths of GPUs that releases can free on these nodes.
     pub(super) fn rank_nodes(
         &mut self,
         shape: &Shape,
         nodes: Option<&BTreeSet<NodeId>>,
         pricing: Pricing<'_, 'c>,
-    ) -> Vec<NodeId> {
+    ) -> (Vec<NodeId>, u64) {
         let roles = (0..shape.roles().len()).filter(|role| shape.roles()[*role].replicas > 0);
         let needs = roles.map(|role| shape.gpu_millis(RoleIndex(role)));
         let need = needs.filter(|need| *need > 0).min().unwrap_or(0);
         let by_node = &self.records.holdings.by_node;
         let mut ranked: Vec<(Price, NodeId)> = Vec::new();
         let mut offers: Vec<(Price, u64)> = Vec::new();
-        let mut work = 0;
+        let (mut work, mut releasable) = (0, 0u64);
         let mut rank = |node: NodeId, residents: &[Resident]| {
             work += residents.len();
             offers.clear();
@@ -79,7 +80,11 @@ impl<'c> Round<'c> {
             }));
             if !offers.is_empty() {
                 let missing = need.saturating_sub(self.nodes.free_gpu_millis(node));
-                ranked.extend(price_of_room(&mut offers, missing).map(|price| (price, node)));
+                if let Some(price) = price_of_room(&mut offers, missing) {
+                    ranked.push((price, node));
+                    releasable =
+                        offers.iter().fold(releasable, |sum, (_, gpus)| sum.saturating_add(*gpus));
+                }
             }
         };
         match nodes {
@@ -93,7 +98,7 @@ impl<'c> Round<'c> {
         if shape.requires_domain() {
             self.group_by_domain(shape, &mut ranked);
         }
-        ranked.into_iter().map(|(_, node)| node).collect()
+        (ranked.into_iter().map(|(_, node)| node).collect(), releasable)
     }
 
     /// Orders the domains by the price of as many of their cheapest nodes as the gang has replicas.
@@ -151,7 +156,8 @@ impl<'c> Round<'c> {
     pub(super) fn list_grants(&mut self) {
         for (index, grant) in self.grants.iter().enumerate().skip(self.listed_grants) {
             let (view, terms) = (&grant.job.view, &grant.claim.terms);
-            let grip = if view.policy.preemptible { Grip::Preemptible } else { Grip::Firm };
+            let grip =
+                if view.settings.policy.preemptible { Grip::Preemptible } else { Grip::Firm };
             let holding = Holding {
                 id: HoldingId { job: view.id, part: Part::Granted(index as u32) },
                 tier: Tier { grip, queue: terms.queue, priority: terms.priority },
