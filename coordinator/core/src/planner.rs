@@ -68,6 +68,11 @@ impl Planner {
         plan
     }
 
+    /// Adopts the reservations of the planner that decides, so that outlooks agree with its plans.
+    pub fn follow(&mut self, deciding: &Self) {
+        self.cluster.set_commitments(deciding.cluster.commitments());
+    }
+
     /// Returns why each pending job waits, and until when.
     pub fn outlook(
         &mut self,

@@ -150,8 +150,8 @@ impl Leader {
         }
         // These tasks are dropped when leadership is lost. The next leader derives them again.
         let mut running = JoinSet::new();
-        running.spawn(Arc::clone(self).publish_outlooks());
         let planner = SharedPlanner::default();
+        running.spawn(Arc::clone(self).publish_outlooks(Arc::clone(&planner)));
         loop {
             let (due, wakes_at) = {
                 let mut services = self.lock();
@@ -276,13 +276,15 @@ impl Leader {
 
     /// Publishes why jobs wait, after each round. This takes time in proportion to the waiting jobs,
     /// so it is paced, and has a planner of its own for which no placement has to wait.
-    async fn publish_outlooks(self: Arc<Self>) -> Result<(), DriverError> {
+    async fn publish_outlooks(self: Arc<Self>, deciding: SharedPlanner) -> Result<(), DriverError> {
         let shared = SharedPlanner::default();
         loop {
             self.round_ended.notified().await;
             let (planner, reasons) = (Arc::clone(&shared), Arc::clone(&self.pending_reasons));
             let connected = self.hub.connected();
+            let deciding = Arc::clone(&deciding);
             let publish = move |state: &State| {
+                planner.lock().follow(&deciding.lock());
                 let started = std::time::Instant::now();
                 let outlook = planner.lock().outlook(state, &connected, Clock.now());
                 (reasons.replace(outlook), started.elapsed())
