@@ -195,3 +195,23 @@ spec:
     let quota = instance.muster(&["get", "quota", "one-high", "-o", "json"]).ok().json();
     assert_eq!(quota["status"]["used"]["pods"], "1");
 }
+
+#[test]
+fn a_trace_is_replayed_with_and_without_quotas() {
+    let instance = Instance::up();
+    let trace = instance.data().join("trace.csv");
+    let rows = "Submit;Duration;GPUs;Team\r\n0;3600;8;vision\r\n0;3600;8;vision\r\n";
+    fs::write(&trace, rows).expect("the data directory is writable");
+    let trace = trace.to_string_lossy();
+    let replay = |options: &[&str]| {
+        instance.muster(&[&["queue", "replay", &trace, "--gpus", "16"], options].concat())
+    };
+    assert_eq!(replay(&["-o", "json"]).ok().json()["longestWaitHours"], 0.0);
+
+    let create = ["queue", "create", "vision", "--gpus", "8", "--dry-run", "-o", "yaml"];
+    let queues = write(&instance, &instance.muster(&create).ok().stdout);
+    assert_eq!(replay(&["-o", "json", "-f", &queues]).ok().json()["longestWaitHours"], 1.0);
+
+    let unknown = replay(&["--teams", "speech"]);
+    assert!(unknown.code == 2 && unknown.stderr.contains("it has vision"), "{unknown:?}");
+}
