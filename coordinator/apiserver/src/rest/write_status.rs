@@ -83,6 +83,9 @@ fn refusal_status(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStat
 fn commit_error_status(info: &ResourceInfo, name: &str, error: &DriverError) -> ApiStatus {
     let namespace = match error {
         DriverError::Rejected(Reason::NamespaceTerminating { namespace }) => namespace,
+        DriverError::Rejected(Reason::Invalid { errors, .. }) => {
+            return ApiStatus::invalid(info, name, errors.iter().map(cause).collect());
+        }
         DriverError::Rejected(reason @ Reason::QuotaExceeded { .. }) => {
             let message = format!("{} {name:?} is forbidden: {reason}", info.qualified());
             return ApiStatus::new(StatusReason::Forbidden, message).about(info, name);
