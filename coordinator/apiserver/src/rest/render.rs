@@ -2,7 +2,7 @@
 
 use muster_kinds::Resource;
 use muster_kinds::queues::API_VERSION as KUEUE_VERSION;
-use muster_model::{EventId, JobId, NodeId, ObjectKey, Rank, ReplicaId};
+use muster_model::{EventId, GangPhase, JobId, NodeId, ObjectKey, Rank, ReplicaId};
 use muster_state::{Job, State};
 use serde_json::Value;
 
@@ -66,8 +66,9 @@ pub(super) struct PodInputs {
 
 pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Option<PodInputs> {
     let (job, gang) = (state.job(id)?, state.gang(id)?);
-    let wait =
-        waits.get(id).map(|pending| pending_message(state, job, &pending)).unwrap_or_default();
+    // A running array has no pending pods, and its reason to wait changes with each index.
+    let pending = waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
+    let wait = pending.map(|pending| pending_message(state, job, &pending)).unwrap_or_default();
     let fence = gang.fence();
     let fingerprint = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
     Some(PodInputs { size: job.gang.size(), fingerprint })
