@@ -112,7 +112,8 @@ mod tests {
             limits.signal.filter(|_| problems.is_empty()).ok_or(problems)
         };
         assert!(read(Some("2"), "USR1@60").is_ok());
-        for (time, signal) in [(None, "USR1"), (Some("1"), "USR1@60"), (Some("5"), "USR9@60")] {
+        assert!(read(None, "USR1").is_ok(), "a preemption sends it, too");
+        for (time, signal) in [(Some("1"), "USR1@60"), (Some("5"), "USR9@60")] {
             assert_eq!(read(time, signal).unwrap_err().len(), 1, "{time:?} {signal}");
         }
     }
