@@ -38,6 +38,9 @@ fn differences(at: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
                 differences(&format!("{at}[{index}]"), value, new, found);
             }
         }
+        // Built-in roles cover the resources that were added since.
+        (Value::Array(old), Value::Array(new))
+            if at.starts_with("clusterroles ") && old.iter().all(|item| new.contains(item)) => {}
         _ if old == new => {}
         _ => found.push(format!("{at}: {old} is now {new}")),
     }

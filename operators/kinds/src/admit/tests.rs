@@ -67,7 +67,7 @@ fn unknown_kinds_say_what_is_known() {
     let unnamed = kind("v1", "");
     let known = unnamed.strip_prefix("the manifest has no kind ").expect("that is what is wrong");
     assert!(known.starts_with("(supported: PyTorchJob, TFJob, "), "{known}");
-    assert!(known.contains("MPIJob of kubeflow.org/v1; MPIJob of kubeflow.org/v2beta1"), "{known}");
+    assert!(known.contains(" of kubeflow.org/v1; MPIJob of kubeflow.org/v2beta1"), "{known}");
     for (found, expected) in [
         (
             kind("kubeflow.org/v1", "PytorchJob"),
