@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::{Excluded, NodeRules, Obstacle, ResourceName, Shortage, Timestamp, Wait};
+use muster_model::annotations::GPU_SHARING;
+use muster_model::{
+    Excluded, NodeRules, NodeView, Obstacle, ResourceName, Shortage, Timestamp, Wait,
+};
 
 use super::Nodes;
 use super::domains::path;
 use super::eligibility::Access;
 use super::fit::{Partial, group};
 use super::room::{CPU, GPU, Headroom, MEMORY};
+use super::row::Row;
 use super::shape::Shape;
 use super::trial::{Basis, Trial};
 
@@ -67,7 +71,20 @@ impl Nodes {
         let (view, share) = (&shape.roles()[role], shape.need(role).gpu_share);
         let shortage = trial.shortage(role);
         let blocks = trial.matching(role).map(|row| trial.room(row).largest_gpu_block);
-        if let Some(largest) = blocks.max().filter(|largest| *largest < share) {
+        let excluded = self.excluded(&view.rules);
+        // Free GPUs on nodes that do not share them would make a plain shortage look wrong.
+        let cannot_share = |row: &Row| {
+            let lacks_label = |node: &NodeView| {
+                view.rules
+                    .selector
+                    .get(GPU_SHARING)
+                    .is_some_and(|value| node.labels.get(GPU_SHARING) != Some(value))
+            };
+            row.room.amount(GPU) > 0 && row.view.as_ref().is_some_and(lacks_label)
+        };
+        if let Some(largest) = blocks.max().filter(|largest| *largest < share)
+            && !self.rows.iter().any(cannot_share)
+        {
             let (needs, largest) = (view.gpu_share, largest as u16);
             return Some(Wait::NoGpuShare { role: view.name.to_string(), needs, largest });
         }
@@ -76,7 +93,7 @@ impl Nodes {
             would_fit: placed,
             role: view.name.to_string(),
             shortage,
-            excluded: self.excluded(&view.rules),
+            excluded,
         })
     }
 

@@ -47,6 +47,17 @@ fn a_share_needs_a_gpu_that_is_neither_lost_nor_reserved() {
 }
 
 #[test]
+fn a_waiting_share_names_the_nodes_whose_free_gpus_cannot_be_shared() {
+    let label = muster_model::annotations::GPU_SHARING;
+    let mut nodes = cluster([labelled(node(0, gpu(4, 1)), label, "true"), node(1, gpu(4, 1))]);
+    nodes.occupy(0, gpu(1, 1));
+    let mut role = sharing(500);
+    role.rules.selector.insert(label.into(), "true".into());
+    let wait = nodes.wait(&[role]).to_string();
+    assert!(wait.ends_with("not used: 1 node without label muster.dev/gpu-sharing=true"), "{wait}");
+}
+
+#[test]
 fn cpu_is_kept_for_each_free_gpu() {
     let mut nodes = sized([gpu(64, 8)]);
     nodes.set_headroom(&cpu(4));
