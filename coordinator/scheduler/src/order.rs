@@ -225,6 +225,17 @@ impl<'l> Order<'l> {
         }
     }
 
+    /// Skips the groups that `keep` rejects, except for the next of each queue. It gets the number of
+    /// a group, its key and one of its jobs.
+    pub(crate) fn thin_out(&mut self, keep: &mut dyn FnMut(usize, &GroupKey, JobId) -> bool) {
+        for heap in self.groups_of.iter_mut().flatten() {
+            let next = heap.peek().map(|Reverse((_, group))| *group);
+            heap.retain(|Reverse((key, group))| {
+                Some(*group) == next || keep(*group, self.groups[*group].key, key.job)
+            });
+        }
+    }
+
     pub(crate) fn into_turns(self) -> Turns {
         self.scale.turns
     }

@@ -31,6 +31,10 @@ use crate::quotas::{Claim, Fit, Precedence, QueueId, Quotas};
 /// Limit for the starts of one round. The next round follows at once.
 const MAX_STARTS: usize = 512;
 
+/// After this many turns, a round goes on only with the jobs that have room and a few others.
+const TURNS_BEFORE_THINNING: usize = 512;
+const THINNED_ROUND_INTERVAL: Millis = Millis(1000);
+
 /// What rounds remember. None of it is needed for safety, so a new leader starts without it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Memory {
@@ -40,6 +44,8 @@ pub(crate) struct Memory {
     homes: BTreeMap<JobId, Timestamp>,
     backoffs: BTreeMap<Class, Backoff>,
     next_sample: NodeId,
+    /// The number of rounds that have tried the waiting jobs.
+    rounds: usize,
 }
 
 /// The reservations and turns that rounds have promised to waiting jobs.
@@ -189,7 +195,8 @@ impl<'c> Round<'c> {
             return true;
         }
         let mut order = self.order();
-        let mut is_complete = true;
+        let (mut is_complete, mut turns) = (true, 0usize);
+        self.memory.rounds = self.memory.rounds.wrapping_add(1);
         while let Some(turn) = self.next_turn(&mut order) {
             if self.grants.len() >= MAX_STARTS && self.grants.iter().any(|grant| grant.is_start) {
                 self.wake_at(self.now);
@@ -197,11 +204,43 @@ impl<'c> Round<'c> {
                 break;
             }
             self.take_turn(&mut order, &turn);
+            turns += 1;
+            if turns.is_multiple_of(TURNS_BEFORE_THINNING) {
+                self.thin_out(&mut order);
+            }
         }
         let pinned = std::mem::take(&mut self.memory.turns.pinned);
         self.memory.turns = order.into_turns();
         self.memory.turns.pinned = pinned;
         is_complete
+    }
+
+    /// Skips the classes that have no room, except for a part that rotates, so that each of them gets
+    /// to look for victims now and then.
+    fn thin_out(&mut self, order: &mut Order<'c>) {
+        let records = self.records;
+        let parts = records.line.groups.len().div_ceil(TURNS_BEFORE_THINNING);
+        let part = self.memory.rounds % parts;
+        // Only tolerations give a job nodes that it would not have without its queue.
+        let depends_on_queue =
+            self.quotas.config().flavors.values().any(|flavor| !flavor.tolerations.is_empty());
+        let mut has_room = BTreeMap::new();
+        order.thin_out(&mut |index, group, job| {
+            let class = group.class;
+            let fits = || {
+                let job = &records.jobs[&job];
+                let flavored = job.waiter().filter(|_| depends_on_queue).into_iter();
+                let mut shapes = flavored.flat_map(|waiter| &waiter.shapes).chain([&job.shape]);
+                shapes.any(|shape| self.nodes.fit(shape, 0, Timestamp(0)).is_some())
+            };
+            let key = (class.shape, class.queue.filter(|_| depends_on_queue));
+            index % parts == part
+                || group.is_strict_fifo
+                || *has_room.entry(key).or_insert_with(fits)
+        });
+        if parts > 1 {
+            self.wake_at(self.now.plus(THINNED_ROUND_INTERVAL));
+        }
     }
 
     pub(crate) fn order(&self) -> Order<'c> {

@@ -1,6 +1,6 @@
 //! `muster queue replay`: runs the scheduler on a trace, without a cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -32,6 +32,7 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
     }
     let config = read_config(&args.filename)?;
     let mut trace = read_jobs(&args.trace)?;
+    warn_of_similar_teams(&trace);
     select_teams(&mut trace, &args.teams)?;
     let rows = trace.len();
     trace.retain(|job| job.gpu_millis > 0);
@@ -94,6 +95,20 @@ fn read_jobs(path: &Path) -> Result<Vec<TraceJob>, Failure> {
     read_trace(&bytes).map_err(|errors| {
         refusal(format!("{name} cannot be replayed:\n  {}", list(errors.iter(), "\n  ")))
     })
+}
+
+/// Names that differ only in case or punctuation may be typing errors.
+fn warn_of_similar_teams(trace: &[TraceJob]) {
+    let teams: BTreeSet<&str> = trace.iter().map(|job| job.team.as_str()).collect();
+    let mut by_letters: BTreeMap<String, &str> = BTreeMap::new();
+    for team in teams {
+        let letters = team.to_lowercase().chars().filter(|c| c.is_alphanumeric()).collect();
+        if let Some(other) = by_letters.insert(letters, team) {
+            return print_message(format!(
+                "warning: {other:?} and {team:?} count as different teams"
+            ));
+        }
+    }
 }
 
 fn select_teams(trace: &mut Vec<TraceJob>, teams: &[String]) -> Result<(), Failure> {

@@ -103,7 +103,9 @@ impl<'c> Round<'c> {
         };
         self.memory.backoffs.remove(&class);
         self.grant(candidate, &slots, false);
-        if !victims.is_empty() {
+        // Room that needs no victims is found again in the next round, which saves a commit. Among
+        // preemptible jobs that is too common to repeat.
+        if !victims.is_empty() || class.is_preemptible {
             let victims = self.evict(&victims);
             let admission = self.quotas.admission(candidate.claim());
             let nomination = Nomination { slots, admission, since: self.now };
