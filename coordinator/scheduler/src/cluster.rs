@@ -170,6 +170,7 @@ impl Cluster {
     }
 
     fn take_job(&mut self, id: JobId) -> Option<Box<Job>> {
+        self.memory.note_change();
         let records = &mut self.records;
         let job = records.jobs.remove(&id)?;
         for replica in &job.view.placed {

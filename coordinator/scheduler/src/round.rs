@@ -46,6 +46,8 @@ pub(crate) struct Memory {
     next_sample: NodeId,
     /// The number of rounds that have tried the waiting jobs.
     rounds: usize,
+    /// How many of them there were when a job last changed.
+    rounds_at_change: usize,
 }
 
 /// The reservations and turns that rounds have promised to waiting jobs.
@@ -58,6 +60,10 @@ impl Memory {
         let Self { turns, bookings, homes, .. } = self;
         let (turns, bookings, homes) = (turns.clone(), bookings.clone(), homes.clone());
         Commitments(Self { turns, bookings, homes, ..Self::default() })
+    }
+
+    pub(crate) fn note_change(&mut self) {
+        self.rounds_at_change = self.rounds;
     }
 
     /// Forgets a job that no longer waits.
@@ -238,7 +244,7 @@ impl<'c> Round<'c> {
                 || group.is_strict_fifo
                 || *has_room.entry(key).or_insert_with(fits)
         });
-        if parts > 1 {
+        if self.memory.rounds.wrapping_sub(self.memory.rounds_at_change) < parts {
             self.wake_at(self.now.plus(THINNED_ROUND_INTERVAL));
         }
     }

@@ -25,6 +25,7 @@ const OUT_OF_WORK_DELAY: Millis = Millis(10);
 const CHEAP_WORK: usize = 256;
 /// The first delay is one millisecond for this much work. It doubles with each further failure.
 const WORK_PER_DELAY: usize = 100;
+const MIN_DELAY: Millis = Millis(50);
 const MAX_DELAY: Millis = Millis(60_000);
 
 /// Up to this many possible victims, a search looks only at their nodes.
@@ -92,9 +93,11 @@ impl<'c> Round<'c> {
         let Some(Clearance { slots, victims, .. }) = self.clearance(candidate, turn) else {
             let work = self.work - work;
             let is_last_choice = candidate.choice + 1 == candidate.waiter.claims.len();
-            if work > CHEAP_WORK && is_last_choice {
+            // Many queues can use up a round with cheap searches alone.
+            let is_crowded = class.queue.is_some() && work > 0 && self.work > MAX_WORK / 2;
+            if (work > CHEAP_WORK || is_crowded) && is_last_choice {
                 // Preemptible jobs are in no hurry.
-                let least = if class.is_preemptible { MAX_DELAY.0 } else { 0 };
+                let least = if class.is_preemptible { MAX_DELAY.0 } else { MIN_DELAY.0 };
                 let doubled = backoff.map_or(least, |backoff| 2 * backoff.delay.0);
                 let delay = Millis(doubled.max((work / WORK_PER_DELAY) as u64)).min(MAX_DELAY);
                 self.memory.backoffs.insert(class, Backoff { until: self.now.plus(delay), delay });

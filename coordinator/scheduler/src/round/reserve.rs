@@ -300,7 +300,11 @@ impl<'c> Round<'c> {
         if job.former.is_empty() {
             return false;
         }
-        let time = *self.memory.homes.entry(job.view.id).or_insert(self.now.plus(PATIENCE));
+        let time = *self.memory.homes.entry(job.view.id).or_insert_with(|| {
+            let shape = job.waiter().map_or(&job.shape, |waiter| &waiter.shapes[0]);
+            let may_return = matches!(self.nodes.misfit(shape), Wait::NodesUnavailable { .. });
+            if may_return { self.now.plus(PATIENCE) } else { self.now }
+        });
         if time > self.now
             && job.former.iter().all(|replica| self.nodes.labels(replica.slot.node).is_some())
         {

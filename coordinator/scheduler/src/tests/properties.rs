@@ -74,6 +74,23 @@ prop_compose! {
     }
 }
 
+#[test]
+fn a_job_with_room_starts_behind_a_thousand_classes_without() {
+    let common = JobSpec {
+        replicas: 1,
+        gpus: 8,
+        duration: Millis(HOUR),
+        never_preempts: true,
+        ..JobSpec::default()
+    };
+    let mut jobs: Vec<_> =
+        (1..=1100).map(|priority| JobSpec { priority, ..common.clone() }).collect();
+    jobs.push(JobSpec { gpus: 1, ..common });
+    let mut world = World::new(WorldSpec { nodes: vec![8, 1], jobs, ..WorldSpec::default() });
+    world.run_until(Timestamp(HOUR));
+    assert_eq!(world.runs.into_keys().collect::<Vec<_>>(), [JobId(1099), JobId(1100)]);
+}
+
 /// Whether a job starts if it is alone.
 fn is_possible(spec: &WorldSpec, job: JobId) -> bool {
     let jobs = vec![spec.jobs[job.0 as usize].clone()];
