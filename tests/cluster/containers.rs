@@ -63,6 +63,9 @@ fn a_gang_in_containers_survives_its_agent() {
 
 #[test]
 fn the_launcher_of_an_mpijob_reaches_the_containers_of_its_workers() {
+    if !muster_tests::is_long_run("MPI in containers") {
+        return;
+    }
     let Some(podman) = Podman::start() else { return };
     let mut instance = Instance::new();
     let socket = podman.socket().to_string_lossy().into_owned();

@@ -39,6 +39,9 @@ fn two_workers_of_tensorflow_train_together() {
 
 #[test]
 fn two_launchers_of_paddle_train_together() {
+    if !muster_tests::is_long_run("a training with PaddlePaddle") {
+        return;
+    }
     assert_example_prints("paddlejob/paddlejob.yaml", &["rank 0 of 2: y = 3.00 x + 1.00"]);
 }
 

@@ -32,6 +32,9 @@ fn assert_contains(text: &str, parts: &[&str]) {
 
 #[test]
 fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
+    if !muster_tests::is_long_run("building a project and its packages on a node") {
+        return;
+    }
     if !Command::new("unshare").args(["-m", "true"]).status().is_ok_and(|status| status.success()) {
         skip!(Machine, "mount namespaces cannot be created");
         return;

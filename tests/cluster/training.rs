@@ -124,6 +124,9 @@ fn a_killed_rank_restarts_the_gang_and_the_training_ends_well() {
 
 #[test]
 fn an_elastic_job_goes_on_when_torchrun_has_lost_a_process() {
+    if !muster_tests::is_long_run("an elastic job under torchrun") {
+        return;
+    }
     let instance = Instance::up();
     let folder = instance.data().to_string_lossy().into_owned();
     let script = script_path("steps.py");

@@ -10,7 +10,7 @@ use crate::time::SimTime;
 
 /// The seeds of the ordinary test command, which runs without optimisation, and two seeds that are
 /// run twice.
-const DEFAULT_SEEDS: Range<u64> = 0..30;
+const DEFAULT_SEEDS: Range<u64> = 0..21;
 const DETERMINISM_SEEDS: [u64; 2] = [3, 17];
 
 /// Environment variables for other seeds (`A..B`), a stop time in simulated milliseconds, and

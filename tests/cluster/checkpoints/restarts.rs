@@ -75,6 +75,9 @@ fn lose_node(instance: &Instance, mut node: Instance, ranks: &[RankStart]) {
 
 #[test]
 fn survivors_go_on_while_ranks_agent_and_coordinator_are_killed() {
+    if !muster_tests::is_long_run("survivors under repeated kills") {
+        return;
+    }
     let mut instance = Instance::up_separately();
     Training::submit(&instance, surviving());
     let first = ranks(&instance, 1, 3);

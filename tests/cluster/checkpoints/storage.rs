@@ -176,6 +176,9 @@ fn a_node_is_lost_with_its_disk_before_the_upload_and_all_disks_after_it() {
 
 #[test]
 fn a_bucket_that_hangs_holds_no_training_up_and_one_that_answers_replaces_disks() {
+    if !muster_tests::is_long_run("a bucket that hangs") {
+        return;
+    }
     let mut nodes = Nodes::start(3);
     let server = format!("127.0.0.1:{}", free_port());
     let Some(minio) = Minio::start(&nodes.path("storage"), &server) else { return };

@@ -37,6 +37,9 @@ fn tab_to(tab: &Tab<'_>, text: &str) {
 
 #[test]
 fn pages_fit_any_screen_and_work_by_keyboard() {
+    if !muster_tests::is_long_run("every page at every width") {
+        return;
+    }
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
     submit(&instance, with_gpus(Job::shell("pair", 1, "echo I am $RANK; exec sleep 3000"), 1));
@@ -71,6 +74,9 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
 
 #[test]
 fn long_lists_come_in_pages_and_twelve_tabs_are_live() {
+    if !muster_tests::is_long_run("long lists in twelve tabs") {
+        return;
+    }
     let Some(browser) = Browser::start() else { return };
     let instance = Instance::up();
     let job = |number| {

@@ -127,6 +127,9 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
 
 #[test]
 fn a_page_goes_on_when_the_leader_dies_that_the_user_has_logged_in_at() {
+    if !muster_tests::is_long_run("a browser during a failover") {
+        return;
+    }
     let Some(browser) = Browser::start() else { return };
     browser.expect_errors(FAILED_REQUEST);
     let mut members = Members::start_secure(3);
