@@ -139,6 +139,10 @@ impl Planner {
         if !changed_nodes.is_empty() || self.connected != *connected {
             jobs.extend(self.dependents.get(&ViewInput::Nodes).into_iter().flatten());
         }
+        // An evicted gang stops keeping its slots when one of its nodes is lost.
+        let is_lost = |id: &&NodeId| !state.node(**id).is_some_and(|node| node.phase.is_ready());
+        let lost = changed_nodes.iter().filter(is_lost);
+        jobs.extend(lost.flat_map(|node| state.replicas_on(*node)).map(|id| id.job));
         self.stale.nodes.extend(changed_nodes);
         if self.connected != *connected {
             self.stale.nodes.extend(self.connected.symmetric_difference(connected));

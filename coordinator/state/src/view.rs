@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use muster_model::{
-    Demand, GangPhase, JobId, JobView, NodeId, NodeView, ObjectKey, PlacedReplica, Rank, ReplicaId,
-    RoleIndex, RoleSpec, RoleView, Saving, Timestamp, Wait,
+    AfterStop, Demand, GangPhase, JobId, JobView, NodeId, NodeView, ObjectKey, PlacedReplica, Rank,
+    ReplicaId, RoleIndex, RoleSpec, RoleView, Saving, Timestamp, Wait,
 };
 
 use crate::contents::{KeyCache, missing_refs};
@@ -85,6 +85,16 @@ impl State {
     pub(crate) fn is_releasing(&self, id: ReplicaId) -> bool {
         self.gang(id.job).is_some_and(|gang| gang.releases(id.rank))
             || self.replica(id).is_some_and(Replica::is_stopping_index)
+    }
+
+    /// Whether the slots of an evicted gang's exited replicas count as taken until it waits again.
+    /// Otherwise younger jobs would get them first. An unreachable node may delay that for too long.
+    fn keeps_slots_until_stopped(&self, id: JobId, gang: &Gang) -> bool {
+        let is_reachable = |node| self.node(node).is_some_and(|node| node.phase.is_ready());
+        gang.phase == GangPhase::Stopping { next: AfterStop::Requeue }
+            && gang.preemption.is_none()
+            && self.job(id).is_some_and(|job| job.gang.parallelism.is_none())
+            && self.replicas_of(id).all(|(_, replica)| is_reachable(replica.node))
     }
 
     fn saving(&self, id: JobId) -> Saving {
@@ -185,7 +195,9 @@ impl JobViews<'_> {
             });
             return (Demand::Repair { min_size, max_size, replaceable }, placed.collect());
         }
-        let holders = state.replicas_of(id).filter(|(_, replica)| replica.holds_resources);
+        let keeps_all = state.keeps_slots_until_stopped(id, gang);
+        let holders =
+            state.replicas_of(id).filter(|(_, replica)| replica.holds_resources || keeps_all);
         let placed = holders.map(|(ReplicaId { rank, .. }, replica)| PlacedReplica {
             rank,
             role: replica.role,

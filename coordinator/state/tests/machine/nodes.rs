@@ -106,6 +106,26 @@ fn an_evicted_gang_leaves_all_its_nodes_and_starts_elsewhere_uncharged() {
 }
 
 #[test]
+fn a_younger_job_does_not_get_the_node_that_an_evicted_gang_leaves_first() {
+    let mut world = World::with_scheduler(&[2, 2], "0.3.0");
+    let job = world.submit("ddp", &Shape::ddp(3));
+    world.settle();
+    let younger = world.submit("younger", &Shape::ddp(1));
+    let drained = node(nodes_of(&world, job)[3]);
+    world.cordon(drained, true).unwrap();
+    world.evict(job, drained, None).unwrap();
+    for number in [0, 1] {
+        world.end_stopped(rank(job, number), ExitStatus::Code(0));
+    }
+    world.plan();
+    world.settle();
+    assert_eq!(world.phase(younger), Some(JobPhase::Queued));
+    world.cordon(drained, false).unwrap();
+    world.settle();
+    assert_eq!(world.phase(job), Some(JobPhase::Running));
+}
+
+#[test]
 fn an_evicted_gang_that_fits_nowhere_else_waits_and_comes_back() {
     let mut world = World::with_nodes(&[4]);
     let job = world.submit("ddp", &Shape::ddp(3));
