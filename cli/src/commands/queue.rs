@@ -44,6 +44,17 @@ fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
 }
 
+/// A team's controller restores its queue, and the team's jobs would have no quota meanwhile.
+fn refuse_queue_of_team(queue: &Value) -> Result<(), Failure> {
+    let mut owners = queue["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    let Some(team) = owners.find(|owner| owner["kind"] == "Profile") else { return Ok(()) };
+    let (name, team) = (metadata(queue, "name"), team["name"].as_str().unwrap_or_default());
+    Err(Failure::usage(format!(
+        "the queue {name} belongs to the team {team}; change its GPUs with `muster team update {team}`, and its \
+         other settings with `kubectl edit clusterqueue {name}`"
+    )))
+}
+
 /// Deletes a ClusterQueue and the LocalQueues that name it.
 async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
@@ -53,6 +64,7 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
         name: name.to_owned(),
     };
     let queue = serde_json::from_slice(&client.get(request).await?.json).unwrap_or_default();
+    refuse_queue_of_team(&queue)?;
     let QueueRow { running, waiting, .. } = QueueRow::of(&queue);
     let mut locals = objects(&client, LOCAL_QUEUES, "").await?;
     locals.retain(|local| local["spec"]["clusterQueue"] == name);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use muster_client::api::applied::Outcome;
-use muster_kinds::queues::{LOCAL_QUEUES, Team};
+use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, Team};
 use muster_model::annotations::{
     DEFAULT_RUN_TIME, MAX_GPUS_PER_USER, MAX_RUN_TIME, MAX_RUNNING_JOBS_PER_USER,
     MAX_WAITING_JOBS_PER_USER,
@@ -13,7 +13,7 @@ use muster_model::queues::{DEFAULT_QUEUE, Quota};
 use muster_model::{Namespace, ResourceName};
 use serde_json::json;
 
-use super::{metadata, objects, print_results, result};
+use super::{metadata, objects, print_results, refuse_queue_of_team, result};
 use crate::args::{CreateQueue, Format, Global};
 use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::connect;
@@ -35,6 +35,9 @@ pub(super) async fn run(
         return print_manifests(&team, format);
     }
     let client = connect(global)?;
+    let queues = objects(&client, CLUSTER_QUEUES, "").await?;
+    let mut existing = queues.iter().filter(|queue| metadata(queue, "name") == args.name);
+    existing.try_for_each(refuse_queue_of_team)?;
     let locals = objects(&client, LOCAL_QUEUES, namespace).await?;
     let default = locals.iter().find(|local| metadata(local, "name") == DEFAULT_QUEUE);
     if default.is_some_and(|local| local["spec"]["clusterQueue"] != args.name) {
