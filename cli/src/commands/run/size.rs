@@ -79,6 +79,8 @@ pub(super) enum DefaultGpus<'a> {
     OfQueue(&'a str),
     OnePerIndex,
     WholeNodes,
+    /// No node is ready, or the user may not list nodes.
+    UnknownNodes,
 }
 
 impl<'a> DefaultGpus<'a> {
@@ -89,6 +91,7 @@ impl<'a> DefaultGpus<'a> {
             None if flags.array.is_some() && cluster_nodes.iter().any(|node| node.gpus > 0) => {
                 Self::OnePerIndex
             }
+            None if cluster_nodes.is_empty() => Self::UnknownNodes,
             None => Self::WholeNodes,
         }
     }
@@ -98,7 +101,7 @@ impl<'a> DefaultGpus<'a> {
         let gpus = match self {
             Self::OfQueue(gpus) => Some(gpus.to_owned()),
             Self::OnePerIndex => Some("1".to_owned()),
-            Self::None | Self::WholeNodes => flags.gpus.clone(),
+            Self::None | Self::WholeNodes | Self::UnknownNodes => flags.gpus.clone(),
         };
         Program { gpus, ..flags.clone() }
     }
@@ -109,6 +112,7 @@ impl<'a> DefaultGpus<'a> {
             Self::OfQueue(gpus) => format!("{gpus}, the default of the queue"),
             Self::OnePerIndex => "1 for each index".to_owned(),
             Self::WholeNodes if gpus > 1 => format!("all {gpus} of each node"),
+            Self::UnknownNodes => "none, because you can see no node that is ready".to_owned(),
             Self::None | Self::WholeNodes => return None,
         };
         Some(format!("GPUs: {taken}; --gpus sets another number"))
