@@ -6,7 +6,7 @@
 //! `cpu_milli,memory_mib,gpu`, and those of the pods are `cpu_milli,memory_mib,num_gpu,gpu_milli`.
 //! Without arguments, a small made-up cluster is packed.
 
-mod common;
+mod fixtures;
 
 use muster_model::{NodeView, Resources, RoleView, WHOLE_GPU};
 use muster_scheduler::nodes::{FOREVER, Nodes};
@@ -14,7 +14,7 @@ use rand::SeedableRng as _;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
-use common::{cpu_time, gpus, node, role};
+use fixtures::{cpu_time, gpus, node, role};
 
 const SEEDS: std::ops::Range<u64> = 0..10;
 const REQUESTED_PERCENT: u64 = 130;

@@ -5,7 +5,7 @@
 //! argument `queues` adds 200 queues in 20 cohorts, and `priorities` three priority classes and
 //! preemptible jobs.
 
-mod common;
+mod fixtures;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -56,7 +56,7 @@ struct Bench {
 }
 
 fn main() {
-    if !common::is_measurement() {
+    if !fixtures::is_measurement() {
         return;
     }
     let has = |word: &str| std::env::args().any(|argument| argument == word);
@@ -70,9 +70,9 @@ fn main() {
         victims: Vec::new(),
         now: START,
     };
-    let start = common::cpu_time();
+    let start = fixtures::cpu_time();
     bench.fill();
-    println!("loading {} jobs: {:.2?}", bench.specs.len(), common::cpu_time() - start);
+    println!("loading {} jobs: {:.2?}", bench.specs.len(), fixtures::cpu_time() - start);
     let mut actions: BTreeMap<&str, usize> = BTreeMap::new();
     let mut times: Vec<Duration> = (0..DECISIONS).map(|_| bench.decide(&mut actions)).collect();
     times.sort_unstable();
@@ -80,9 +80,9 @@ fn main() {
         [DECISIONS / 2, DECISIONS * 99 / 100, DECISIONS - 1].map(|at| times[at]);
     println!("decision: median {median:.2?}, p99 {p99:.2?}, longest {longest:.2?}; {actions:?}");
     println!("peak memory: {}", peak_memory());
-    let start = common::cpu_time();
+    let start = fixtures::cpu_time();
     let explained = bench.cluster.outlook(bench.now).len();
-    println!("outlook of {explained} jobs: {:.2?}", common::cpu_time() - start);
+    println!("outlook of {explained} jobs: {:.2?}", fixtures::cpu_time() - start);
 }
 
 fn peak_memory() -> String {
@@ -99,7 +99,7 @@ impl Bench {
     fn fill(&mut self) {
         self.cluster.set_config(self.config());
         for id in 0..NODES {
-            let mut node = common::node(id, 8);
+            let mut node = fixtures::node(id, 8);
             node.capacity = node.capacity.with("cpu", 128_000).with("memory", 1 << 40);
             self.cluster.set_node(node);
             let sizes: &[u64] = if id % 4 == 0 { &[2, 2, 2, 2] } else { &[1; 8] };
@@ -188,9 +188,9 @@ impl Bench {
     fn view(&self, id: JobId) -> JobView {
         let Spec { user, replicas, gpus, cores, hours, class, submitted } =
             self.specs[id.0 as usize];
-        let mut view = common::job(id.0, &format!("user-{user}"), replicas, gpus);
+        let mut view = fixtures::job(id.0, &format!("user-{user}"), replicas, gpus);
         view.roles[0].request =
-            common::gpus(gpus).with("cpu", cores * 1000).with("memory", cores << 32);
+            fixtures::gpus(gpus).with("cpu", cores * 1000).with("memory", cores << 32);
         view.submitted = submitted;
         view.time_limit = (hours > 0).then_some(Millis(hours * 3_600_000));
         view.policy.queue = self.has_queues.then(|| format!("queue-{}", user % QUEUES));
@@ -227,7 +227,7 @@ impl Bench {
         let stopped: BTreeSet<JobId> = victims.iter().copied().collect();
         self.running.retain(|id| !stopped.contains(id));
         let ended = self.running.swap_remove(self.random.random_range(0..self.running.len()));
-        let start = common::cpu_time();
+        let start = fixtures::cpu_time();
         victims.into_iter().for_each(|id| self.cluster.set_job(self.view(id)));
         self.cluster.remove_job(ended);
         self.add_waiting(self.now);
@@ -245,6 +245,6 @@ impl Bench {
                 other => panic!("unexpected {other:?}"),
             }
         }
-        common::cpu_time() - start
+        fixtures::cpu_time() - start
     }
 }

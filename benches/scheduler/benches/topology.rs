@@ -1,7 +1,7 @@
 //! One decision that preempts for a gang with a topology request, in the dimensions of Kueue's
 //! `BenchmarkSchedulerTAS`: 1,000 full nodes with 30 resources, and 200 pods of half a node each.
 
-mod common;
+mod fixtures;
 
 use muster_model::queues::{PriorityClass, SchedulerConfig};
 use muster_model::{
@@ -10,7 +10,7 @@ use muster_model::{
 };
 use muster_scheduler::Cluster;
 
-use common::{cpu_time, gpus, is_measurement, job, node, role};
+use fixtures::{cpu_time, gpus, is_measurement, job, node, role};
 
 const NODES: u32 = 1000;
 const PODS: u32 = 200;

@@ -3,7 +3,7 @@
 //! Each argument is `PATH:GPUS[:TEAMS[:SPEED]]`, with teams separated by commas. `--preemptible` makes
 //! all jobs preemptible.
 
-mod common;
+mod fixtures;
 
 use muster_model::Millis;
 use muster_scheduler::replay::{Setup, read_trace, replay};
@@ -11,7 +11,7 @@ use muster_scheduler::replay::{Setup, read_trace, replay};
 fn main() {
     let cases: Vec<String> =
         std::env::args().skip(1).filter(|case| !case.starts_with("--")).collect();
-    if !common::is_measurement() || cases.is_empty() {
+    if !fixtures::is_measurement() || cases.is_empty() {
         return eprintln!("traces: skipped; pass PATH:GPUS[:TEAMS[:SPEED]] for each trace");
     }
     let is_preemptible = std::env::args().any(|argument| argument == "--preemptible");
@@ -28,7 +28,7 @@ fn main() {
         trace.retain(|job| teams.is_empty() || teams.split(',').any(|team| team == job.team));
         trace.iter_mut().for_each(|job| job.submitted.0 /= speed);
         let setup = Setup { gpus, gpus_per_node: 8, config: Default::default(), is_preemptible };
-        let start = common::cpu_time();
+        let start = fixtures::cpu_time();
         let report = replay(&trace, setup, &mut |_| ());
         let hours = |span: Millis| span.0 as f64 / 3.6e6;
         println!(
@@ -40,7 +40,7 @@ fn main() {
             hours(report.gangs.mean),
             100.0 * report.utilization.unwrap_or(0.0),
             report.preemptions,
-            (common::cpu_time() - start).as_secs_f64(),
+            (fixtures::cpu_time() - start).as_secs_f64(),
         );
     }
 }
