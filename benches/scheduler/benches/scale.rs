@@ -22,12 +22,12 @@ use muster_scheduler::Cluster;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-const NODES: u32 = 12_500;
+const NODE_COUNT: u32 = 12_500;
 const RUNNING_REPLICAS: usize = 140_000;
 const WAITING_JOBS: usize = 50_000;
-const USERS: u64 = 1_000;
-const QUEUES: u64 = 200;
-const DECISIONS: usize = 1_000;
+const USER_COUNT: u64 = 1_000;
+const QUEUE_COUNT: u64 = 200;
+const DECISION_COUNT: usize = 1_000;
 const DECISION_INTERVAL: Millis = Millis(200);
 const START: Timestamp = Timestamp(30 * 24 * 3_600_000);
 
@@ -74,10 +74,11 @@ fn main() {
     bench.fill();
     println!("loading {} jobs: {:.2?}", bench.specs.len(), fixtures::cpu_time() - start);
     let mut actions: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut times: Vec<Duration> = (0..DECISIONS).map(|_| bench.decide(&mut actions)).collect();
+    let mut times: Vec<Duration> =
+        (0..DECISION_COUNT).map(|_| bench.decide(&mut actions)).collect();
     times.sort_unstable();
     let [median, p99, longest] =
-        [DECISIONS / 2, DECISIONS * 99 / 100, DECISIONS - 1].map(|at| times[at]);
+        [DECISION_COUNT / 2, DECISION_COUNT * 99 / 100, DECISION_COUNT - 1].map(|at| times[at]);
     println!("decision: median {median:.2?}, p99 {p99:.2?}, longest {longest:.2?}; {actions:?}");
     println!("peak memory: {}", peak_memory());
     let start = fixtures::cpu_time();
@@ -98,7 +99,7 @@ impl Bench {
     /// Takes all GPUs with jobs of 1 or 2, and adds jobs without GPUs up to the number of replicas.
     fn fill(&mut self) {
         self.cluster.set_config(self.config());
-        for id in 0..NODES {
+        for id in 0..NODE_COUNT {
             let mut node = fixtures::node(id, 8);
             node.capacity = node.capacity.with("cpu", 128_000).with("memory", 1 << 40);
             self.cluster.set_node(node);
@@ -106,7 +107,7 @@ impl Bench {
             sizes.iter().for_each(|gpus| self.add_running(NodeId(id), *gpus));
         }
         for index in self.running.len()..RUNNING_REPLICAS {
-            self.add_running(NodeId(index as u32 % NODES), 0);
+            self.add_running(NodeId(index as u32 % NODE_COUNT), 0);
         }
         for _ in 0..WAITING_JOBS {
             let age = self.random.random_range(0..8 * 3_600_000);
@@ -120,10 +121,11 @@ impl Bench {
             let class = PriorityClass { value, ..PriorityClass::default() };
             config.priority_classes.insert(format!("class-{value}"), class);
         }
-        for index in (0..QUEUES).filter(|_| self.has_queues) {
+        for index in (0..QUEUE_COUNT).filter(|_| self.has_queues) {
             let (name, flavor) = (format!("queue-{index}"), FlavorName("default".into()));
             config.flavors.insert(flavor.clone(), Flavor::default());
-            let quota = Quota { nominal: u64::from(NODES) * 8 / QUEUES, ..Quota::default() };
+            let quota =
+                Quota { nominal: u64::from(NODE_COUNT) * 8 / QUEUE_COUNT, ..Quota::default() };
             let quotas = BTreeMap::from([(ResourceName::nvidia_gpu(), quota)]);
             let queue = ClusterQueue {
                 member: Member {
@@ -148,7 +150,7 @@ impl Bench {
 
     fn add(&mut self, replicas: u32, gpus: u64, submitted: Timestamp) -> JobId {
         self.specs.push(Spec {
-            user: self.random.random_range(0..USERS),
+            user: self.random.random_range(0..USER_COUNT),
             replicas,
             gpus,
             cores: gpus.max(1) * self.random.random_range(1..=8),
@@ -165,7 +167,7 @@ impl Bench {
         let Spec { user, class, .. } = self.specs[id.0 as usize];
         let flavor = (ResourceName::nvidia_gpu(), FlavorName("default".into()));
         let admission = Admission {
-            queue: self.has_queues.then(|| QueueName(format!("queue-{}", user % QUEUES))),
+            queue: self.has_queues.then(|| QueueName(format!("queue-{}", user % QUEUE_COUNT))),
             flavors: self.has_queues.then_some(flavor).into_iter().collect(),
             priority: if self.has_priorities { i32::from(class % 3) } else { 0 },
             ..Admission::default()
@@ -193,7 +195,7 @@ impl Bench {
             fixtures::gpus(gpus).with("cpu", cores * 1000).with("memory", cores << 32);
         view.submitted = submitted;
         view.time_limit = (hours > 0).then_some(Millis(hours * 3_600_000));
-        view.policy.queue = self.has_queues.then(|| format!("queue-{}", user % QUEUES));
+        view.policy.queue = self.has_queues.then(|| format!("queue-{}", user % QUEUE_COUNT));
         view.policy.priority_class = self.has_priorities.then(|| format!("class-{}", class % 3));
         view.policy.preemptible = self.has_priorities && class == 3;
         view

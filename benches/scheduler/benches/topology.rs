@@ -12,10 +12,10 @@ use muster_scheduler::Cluster;
 
 use fixtures::{cpu_time, gpus, is_measurement, job, node, role};
 
-const NODES: u32 = 1000;
-const PODS: u32 = 200;
+const NODE_COUNT: u32 = 1000;
+const POD_COUNT: u32 = 200;
 const JOBS_PER_NODE: u32 = 4;
-const RESOURCES: u32 = 30;
+const RESOURCE_COUNT: u32 = 30;
 /// Late enough for every running job to have had its minimum run time.
 const NOW: Timestamp = Timestamp(86_400_000);
 
@@ -27,8 +27,8 @@ fn main() {
     for (name, block_size, request) in cases {
         let decide = |_| {
             let mut cluster = full_cluster(block_size);
-            let mut gang = job(u64::from(NODES * JOBS_PER_NODE), "alice", PODS, 0);
-            gang.roles = vec![role(PODS, eighths_of_a_node(4))];
+            let mut gang = job(u64::from(NODE_COUNT * JOBS_PER_NODE), "alice", POD_COUNT, 0);
+            gang.roles = vec![role(POD_COUNT, eighths_of_a_node(4))];
             gang.roles[0].topology = Some(request.clone());
             gang.policy.priority_class = Some("high".into());
             let start = cpu_time();
@@ -50,7 +50,7 @@ fn main() {
 
 fn eighths_of_a_node(eighths: u64) -> Resources {
     let common = gpus(eighths).with("cpu", eighths * 12_000).with("memory", eighths << 36);
-    (3..RESOURCES)
+    (3..RESOURCE_COUNT)
         .fold(common, |all, index| all.with(format!("example.com/r{index}").as_str(), eighths))
 }
 
@@ -59,13 +59,13 @@ fn full_cluster(block_size: u32) -> Cluster {
     let high = PriorityClass { value: 100, ..PriorityClass::default() };
     let priority_classes = [("high".to_owned(), high)].into();
     cluster.set_config(SchedulerConfig { priority_classes, ..SchedulerConfig::default() });
-    for id in 0..NODES {
+    for id in 0..NODE_COUNT {
         let mut view = node(id, 0);
         view.capacity = eighths_of_a_node(8);
         view.labels.insert("block".into(), format!("block-{}", id / block_size));
         cluster.set_node(view);
     }
-    for index in 0..NODES * JOBS_PER_NODE {
+    for index in 0..NODE_COUNT * JOBS_PER_NODE {
         let mut running = job(index.into(), "bob", 1, 0);
         running.roles = vec![role(1, eighths_of_a_node((8 / JOBS_PER_NODE).into()))];
         running.demand = Demand::Satisfied;

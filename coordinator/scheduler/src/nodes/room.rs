@@ -10,7 +10,7 @@ pub(super) const MEMORY: usize = 1;
 pub(super) const GPU: usize = 2;
 
 /// The thousandths of a GPU.
-pub(super) const MILLIS: u64 = WHOLE_GPU as u64;
+pub(super) const MILLIS_PER_GPU: u64 = WHOLE_GPU as u64;
 
 /// What one replica needs.
 #[derive(Debug, Clone, Default)]
@@ -71,7 +71,7 @@ impl Room {
 
     pub(super) fn free_gpu_millis(&self) -> u64 {
         let shared: u64 = self.shared.iter().map(|gpu| gpu.left).sum();
-        self.amount(GPU).saturating_mul(MILLIS).saturating_add(shared)
+        self.amount(GPU).saturating_mul(MILLIS_PER_GPU).saturating_add(shared)
     }
 
     /// Returns the room of a gang that would run until then.
@@ -99,7 +99,7 @@ impl Room {
             }
             count = count.min(free / amount);
         }
-        if let Some(per_gpu) = MILLIS.checked_div(need.gpu_share) {
+        if let Some(per_gpu) = MILLIS_PER_GPU.checked_div(need.gpu_share) {
             let on_shared: u64 = self.shared.iter().map(|gpu| gpu.left / need.gpu_share).sum();
             count = count.min(self.amount(GPU).saturating_mul(per_gpu).saturating_add(on_shared));
         }
@@ -115,7 +115,7 @@ impl Room {
     /// replica that needs no more than is kept for its own GPUs is never limited.
     pub(super) fn count_beside_headroom(&self, need: &Need, resource: usize, per_gpu: u64) -> u64 {
         let needed = if resource == CPU { need.cpu } else { need.memory };
-        let scaled = |amount: u64| u128::from(amount) * u128::from(MILLIS);
+        let scaled = |amount: u64| u128::from(amount) * u128::from(MILLIS_PER_GPU);
         let kept_for = |gpu_millis: u64| u128::from(per_gpu) * u128::from(gpu_millis);
         let excess = scaled(needed).saturating_sub(kept_for(need.gpu_millis));
         let spare = scaled(self.amount(resource)).saturating_sub(kept_for(self.free_gpu_millis()));
@@ -137,7 +137,7 @@ impl Room {
     pub(super) fn gpus_for(&self, share: u64) -> impl Iterator<Item = SharedGpu> {
         let is_unused = |number: &u16| self.shared.iter().all(|gpu| gpu.number != *number);
         let unused = if self.amount(GPU) > 0 { (0..=u16::MAX).find(is_unused) } else { None };
-        let whole = unused.map(|number| SharedGpu { number, left: MILLIS });
+        let whole = unused.map(|number| SharedGpu { number, left: MILLIS_PER_GPU });
         self.shared.iter().copied().chain(whole).filter(move |gpu| gpu.left >= share)
     }
 
@@ -145,9 +145,9 @@ impl Room {
     pub(super) fn subtract_share(&mut self, number: u16, share: u64) -> bool {
         match self.shared.binary_search_by_key(&number, |gpu| gpu.number) {
             Ok(index) if self.shared[index].left >= share => self.shared[index].left -= share,
-            Err(index) if self.amount(GPU) > 0 && share <= MILLIS => {
+            Err(index) if self.amount(GPU) > 0 && share <= MILLIS_PER_GPU => {
                 self.free[GPU] -= 1;
-                self.shared.insert(index, SharedGpu { number, left: MILLIS - share });
+                self.shared.insert(index, SharedGpu { number, left: MILLIS_PER_GPU - share });
             }
             _ => return false,
         }
@@ -158,7 +158,7 @@ impl Room {
     pub(super) fn update_largest_block(&mut self) {
         self.largest_gpu_block = match self.amount(GPU) {
             0 => self.shared.iter().map(|gpu| gpu.left).max().unwrap_or(0),
-            whole => whole.saturating_mul(MILLIS),
+            whole => whole.saturating_mul(MILLIS_PER_GPU),
         };
     }
 }

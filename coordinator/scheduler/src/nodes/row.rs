@@ -7,7 +7,7 @@ use muster_model::annotations::SPARE;
 use muster_model::{NodeId, NodeView};
 
 use super::Step;
-use super::room::{GPU, MILLIS, Need, Room, SharedGpu};
+use super::room::{GPU, MILLIS_PER_GPU, Need, Room, SharedGpu};
 use super::shape::Interner;
 
 #[derive(Debug, Default)]
@@ -115,7 +115,7 @@ impl Row {
         self.room.shared.extend(self.used_shares.iter().map(|(number, used)| SharedGpu {
             number: *number,
             // After the loss of a GPU, any of the shared ones may be the one that is gone.
-            left: if whole_left.is_some() { MILLIS.saturating_sub(*used) } else { 0 },
+            left: if whole_left.is_some() { MILLIS_PER_GPU.saturating_sub(*used) } else { 0 },
         }));
         self.room.update_largest_block();
     }

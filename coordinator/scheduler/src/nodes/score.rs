@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use muster_model::NodeId;
 
 use super::Step;
-use super::room::{CPU, GPU, MEMORY, MILLIS, Need, Room};
+use super::room::{CPU, GPU, MEMORY, MILLIS_PER_GPU, Need, Room};
 
 /// Limit for the requests that count as typical.
 const MAX_TYPICAL_REQUESTS: usize = 64;
@@ -99,7 +99,7 @@ impl Workload {
         let left_over = |resource: usize| {
             let left = match resource {
                 GPU => u128::from(after.free_gpu_millis()),
-                _ => u128::from(after.free[resource]) * u128::from(MILLIS),
+                _ => u128::from(after.free[resource]) * u128::from(MILLIS_PER_GPU),
             };
             (left / u128::from(after.capacity[resource].max(1))) as u64
         };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use muster_model::{ResourceName, Resources, RoleIndex, RoleView, TopologyRequest};
 
-use super::room::{CPU, GPU, MEMORY, MILLIS, Need};
+use super::room::{CPU, GPU, MEMORY, MILLIS_PER_GPU, Need};
 use super::row::Row;
 
 /// The number of shapes and resource names up to which unused ones are kept.
@@ -355,7 +355,7 @@ impl Interner {
         Need {
             cpu: amount(CPU),
             memory: amount(MEMORY),
-            gpu_millis: amount(GPU).saturating_mul(MILLIS).max(gpu_share),
+            gpu_millis: amount(GPU).saturating_mul(MILLIS_PER_GPU).max(gpu_share),
             gpu_share,
             amounts,
         }
