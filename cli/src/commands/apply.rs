@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
-use muster_client::api::applied::Outcome;
 use serde_json::{Value, json};
 
 use super::folder;
-use super::submit::{ApplyOptions, check_all, refused, show_warnings, submit};
+use super::submit::{ApplyOptions, check_all, outcome_word, refused, show_warnings, submit};
 use crate::args::{Apply, Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -29,11 +28,7 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
         }
         for applied in reply.applied {
             show_warnings(&applied);
-            let outcome = match applied.outcome() {
-                Outcome::Created => "created",
-                Outcome::Configured => "configured",
-                Outcome::Unchanged | Outcome::Unspecified => "unchanged",
-            };
+            let outcome = outcome_word(&applied);
             let reference = applied.r#ref.unwrap_or_default();
             let name = format!("{}/{}", reference.kind.to_lowercase(), reference.name);
             match args.output.output {

@@ -1,5 +1,6 @@
 //! Submits manifests.
 
+use muster_client::api::applied::Outcome;
 use muster_client::{Client, Error as ClientError, api};
 use muster_kinds::{Runtimes, parse_documents};
 use muster_model::ErrorCode;
@@ -121,6 +122,15 @@ fn with_runtimes(manifest: &Manifest, earlier: &[Manifest]) -> Option<Manifest> 
         directory: manifest.directory.clone(),
         folder: manifest.folder.clone(),
     })
+}
+
+/// Returns what happened to an applied object, in the words of `kubectl apply`.
+pub(crate) fn outcome_word(applied: &api::Applied) -> &'static str {
+    match applied.outcome() {
+        Outcome::Created => "created",
+        Outcome::Configured => "configured",
+        Outcome::Unchanged | Outcome::Unspecified => "unchanged",
+    }
 }
 
 /// Prints the warnings for an applied object.

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use muster_client::api::applied::Outcome;
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, Team};
 use muster_model::annotations::{
     DEFAULT_RUN_TIME, MAX_GPUS_PER_USER, MAX_RUN_TIME, MAX_RUNNING_JOBS_PER_USER,
@@ -15,7 +14,7 @@ use serde_json::json;
 
 use super::{metadata, objects, print_results, refuse_queue_of_team, result};
 use crate::args::{CreateQueue, Format, Global};
-use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::commands::submit::{ApplyOptions, outcome_word, refused, show_warnings, submit};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -62,11 +61,7 @@ pub(super) async fn run(
     let mut results = Vec::new();
     for applied in reply.applied {
         show_warnings(&applied);
-        let outcome = match applied.outcome() {
-            Outcome::Created => "created",
-            Outcome::Configured => "configured",
-            Outcome::Unchanged | Outcome::Unspecified => "unchanged",
-        };
+        let outcome = outcome_word(&applied);
         results.push(result(&applied.r#ref.unwrap_or_default(), outcome));
     }
     if let Some(name) = &team.local_name {
