@@ -55,7 +55,7 @@ pub fn encode_call(stream: u64, kind: Kind) -> coordinator_message::Body {
                 files,
             })
         }
-        Kind::Files(FilesCall { job_uid, replica, generation, files }) => {
+        Kind::Files(FilesCall { job_uid, replica, generation, files, .. }) => {
             let files = Some(files.unwrap_or_default());
             Body::LogOpen(LogOpen {
                 stream,
@@ -80,7 +80,7 @@ pub fn decode_log_open(open: LogOpen) -> Call {
     let LogOpen { stream, job_uid, replica, generation, follow, tail, container, files } = open;
     let kind = match files {
         None => Kind::Log(LogCall { job_uid, replica, generation, follow, tail, container }),
-        Some(_) => Kind::Files(FilesCall { job_uid, replica, generation, files }),
+        Some(_) => Kind::Files(FilesCall { job_uid, replica, generation, files, claims_of: None }),
     };
     Call { id: stream, kind: Some(kind) }
 }
@@ -212,6 +212,7 @@ mod tests {
                 replica: "worker-0".into(),
                 generation: 2,
                 files,
+                claims_of: None,
             }),
             Kind::Exec(ExecCall { replica }),
             Kind::Port(PortCall { replica, port: 80 }),

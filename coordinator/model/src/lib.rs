@@ -13,6 +13,7 @@ mod condition;
 mod container;
 mod content;
 pub mod copies;
+mod curve;
 mod dependency;
 mod early_signal;
 mod elastic;
@@ -65,6 +66,7 @@ pub use container::{
     Projection, PullPolicy, Volume, VolumeMount, VolumeSource,
 };
 pub use content::{Content, Datum, LOGIN_KEYS, MissingRef, Reference, SourceKind, SourceRef};
+pub use curve::Curves;
 pub use dependency::{
     Dependency, DependencyState, InvalidDependency, RequiredOutcome, UnmetDependency,
 };

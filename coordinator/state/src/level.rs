@@ -117,6 +117,8 @@ pub enum Feature {
     Checkpoints,
     /// Copies of checkpoints between nodes, without a storage.
     CheckpointReplication,
+    /// The curves of the values that a program reports with its steps.
+    Curves,
     /// Gangs whose size changes.
     ElasticScaling,
     /// Pins, several checkpoints of one step, and barriers that ranks do not wait for.
@@ -179,6 +181,7 @@ impl Feature {
             | Self::ResourceStatus
             | Self::TerminationMessages => Level::V0_2,
             Self::CheckpointReplication
+            | Self::Curves
             | Self::NodeHistory
             | Self::ExtendedCheckpoints
             | Self::Arrays
@@ -222,6 +225,7 @@ impl fmt::Display for Feature {
             Self::Checkpoints => "checkpoints",
             Self::Accounts => "separate accounts for users",
             Self::CheckpointReplication => "copies of its checkpoints on other nodes",
+            Self::Curves => "curves of its values",
             Self::ElasticScaling => "elastic scaling",
             Self::ExtendedCheckpoints => "pinned checkpoints",
             Self::FailureHistory => "a history of failures",

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 
 use muster_model::pins::PinRequest;
 use muster_model::{
-    Ack, Arrival, CheckpointId, Fault, Generation, Millis, Offer, ProcessRank, Rank, Shards, Stack,
-    Survival, TrainingOrder, TrainingReport, TrainingStep,
+    Ack, Arrival, CheckpointId, Curves, Fault, Generation, Millis, Offer, ProcessRank, Rank,
+    Shards, Stack, Survival, TrainingOrder, TrainingReport, TrainingStep,
 };
 
 use background::Background;
@@ -62,6 +62,7 @@ pub struct Trainers {
     /// The training time up to the last commit, which a restarted process resumes with.
     saved: Millis,
     values: BTreeMap<String, String>,
+    curves: Curves,
     is_stopping: bool,
     /// The copier's latest report, while it is connected.
     copier: Option<CopierReport>,
@@ -243,6 +244,9 @@ impl Trainers {
                     self.values = values
                         .map(|(name, value)| (sanitize_text(name), sanitize_text(value)))
                         .collect();
+                    for (name, value) in self.values.iter().filter(|_| self.replica == Rank(0)) {
+                        self.curves.push(name, step, value);
+                    }
                 }
                 None
             }
@@ -408,6 +412,7 @@ impl Trainers {
             let without_pauses = add(self.first_step.unwrap_or(now), first.trained);
             self.report.paused = Millis(first.since.0.saturating_sub(without_pauses.0));
             self.report.values.clone_from(&self.values);
+            self.report.curves.clone_from(&self.curves);
             self.updated_at = now;
         }
     }

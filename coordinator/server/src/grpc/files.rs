@@ -40,6 +40,7 @@ pub(super) async fn files(
                 directory: job.submit_dir.clone().unwrap_or_default(),
                 ..files
             }),
+            claims_of: None,
         };
         Some((require_own_account(&caller, job), record.map(|record| record.node), request))
     });

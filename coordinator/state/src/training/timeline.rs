@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Cause, Checkpoint, Fault, Fence, JobId, JobPhase, Millis, Rank, ReplicaId, Timestamp,
+    Cause, Checkpoint, Curves, Fault, Fence, JobId, JobPhase, Millis, Rank, ReplicaId, Timestamp,
     TrainingReport, TrainingStep,
 };
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,9 @@ pub struct Timeline {
     pub spans: Vec<Span>,
     /// The values that rank 0 reported with a recent step.
     pub values: BTreeMap<String, String>,
+    /// The values that rank 0 reported with its steps, over all generations.
+    #[serde(default, skip_serializing_if = "Curves::is_empty")]
+    pub curves: Curves,
     /// The total time for which generations before `spans` held nodes.
     earlier: Millis,
     /// The training time contained in the checkpoint that the last generation resumed from.
@@ -171,6 +174,9 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         if id.rank == Rank(0) {
             span.paused = report.paused;
             timeline.values.clone_from(&report.values);
+            if draft.supports(Feature::Curves) {
+                timeline.curves.continue_with(&report.curves);
+            }
         }
         // Ignore errors from before the latest checkpoint, because the program has survived them.
         let should_record = |fault: &&Fault| {

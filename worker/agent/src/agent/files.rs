@@ -7,6 +7,7 @@ use std::path::{Component, Path};
 use std::sync::Arc;
 
 use muster_folders::List;
+use muster_model::Namespace;
 use muster_proto::v1 as wire;
 use muster_proto::v1::call_output::Body as Output;
 use tar::Builder;
@@ -29,8 +30,15 @@ pub(super) async fn send(
 ) -> io::Result<()> {
     let wanted = call.files.unwrap_or_default();
     let query = logs::query(call.job_uid, &call.replica, call.generation);
-    let folder =
-        runtime.working_folder(&query, Path::new(&wanted.directory)).map_err(io::Error::other)?;
+    let folder = match call.claims_of {
+        Some(namespace) => {
+            let namespace = Namespace::new(namespace).map_err(io::Error::other)?;
+            runtime.claims_folder(&query, &namespace)?
+        }
+        None => runtime
+            .working_folder(&query, Path::new(&wanted.directory))
+            .map_err(io::Error::other)?,
+    };
     let archiving = tokio::task::spawn_blocking(move || {
         let sent = folder.sent.as_ref().and_then(|name| folders.list(name));
         let write = || write_archive(&folder, sent.as_ref(), &wanted, &outputs);

@@ -108,6 +108,18 @@ pub trait Runtime: Send + Sync + 'static {
         self.logs(query)?;
         Ok(WorkingFolder { path: submitted.to_owned(), sent: None, rights: None })
     }
+
+    /// Returns the folder that holds the claims of a replica's namespace.
+    ///
+    /// # Errors
+    /// When the replica has no log on this node, or the node has no claims.
+    fn claims_folder(
+        &self,
+        _query: &LogQuery,
+        _namespace: &muster_model::Namespace,
+    ) -> io::Result<WorkingFolder> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// A folder in which replicas run.

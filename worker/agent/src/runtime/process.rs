@@ -159,4 +159,17 @@ impl Runtime for ProcessRuntime {
         let rights = is_confined.then(|| isolation::file_rights(data, &query.job, account));
         Ok(WorkingFolder { rights, ..folder::working_folder(data, &query.job, submitted) })
     }
+
+    fn claims_folder(
+        &self,
+        query: &LogQuery,
+        namespace: &muster_model::Namespace,
+    ) -> io::Result<WorkingFolder> {
+        let path = std::fs::canonicalize(&self.shared.config.claims)?.join(namespace.as_str());
+        let mut rights = self.working_folder(query, &path).map_err(io::Error::other)?.rights;
+        if let Some(rights) = &mut rights {
+            rights.paths.push(path.clone());
+        }
+        Ok(WorkingFolder { path, sent: None, rights })
+    }
 }
