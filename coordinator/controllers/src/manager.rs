@@ -251,6 +251,10 @@ impl Manager {
                 self.due.insert(Concern::Object(key.clone()));
             }
         }
+        self.due.extend(after.scales.changed_since(&before.scales).cloned().map(Concern::Object));
+        if old.gateway_url() != new.gateway_url() {
+            self.due.extend(after.routings.iter().map(|(key, _)| Concern::Object(key.clone())));
+        }
         // Pods and nodes can be owners, too.
         for id in after.gangs.changed_since(&before.gangs) {
             self.replicas_changed(old, new, *id);
@@ -380,7 +384,11 @@ impl Manager {
         if let Some(at) = outcome.wake {
             self.wakes.schedule(concern, at);
         }
-        let step = outcome.step;
+        let mut step = outcome.step;
+        step.routing.take_if(|routing| match state.routing(key) {
+            Some(published) => *published == *routing,
+            None => routing.is_empty(),
+        });
         let body =
             if step != Step::default() && (step.status != object.status || has_effects(&step)) {
                 tracked.used = tracked.answers.keys().cloned().collect();
@@ -420,7 +428,11 @@ impl Manager {
 
 /// Returns whether a step does more than write the status.
 fn has_effects(step: &Step) -> bool {
-    !step.create.is_empty() || !step.delete.is_empty() || !step.events.is_empty() || step.release
+    !step.create.is_empty()
+        || !step.delete.is_empty()
+        || !step.events.is_empty()
+        || step.routing.is_some()
+        || step.release
 }
 
 /// Returns the next command of an owner's foreground deletion, if there is one.

@@ -41,6 +41,7 @@ mod quantity;
 pub mod queues;
 mod reason;
 mod resources;
+pub mod routes;
 mod scheduling;
 mod security;
 mod seeded;

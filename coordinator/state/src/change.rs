@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use muster_model::routes::Routing;
 use muster_model::{
     EventId, JobId, MemberId, Metric, NodeId, ObjectKey, RecentUsage, ReplicaId, RequestId,
     StepOutputs, TokenId, Uid, UserName,
@@ -16,6 +17,7 @@ use crate::record::{
     Contents, Gang, Job, JobStatus, Member, Meta, Node, Object, ObjectEvent, Replica,
     RequestRecord, Revocation, Timer, TimerKey, Token,
 };
+use crate::routes::Scales;
 use crate::table::{Index, Table, TableId};
 use crate::training::{Timeline, Training};
 use crate::usage::{Allocation, SummaryKey, UsageId, UsageRecord, UsageSummary};
@@ -135,6 +137,10 @@ tables! {
     25 monthly_usage: MonthlyUsage(SummaryKey => UsageSummary);
     /// The Unix id that is reserved for each namespace, by its name.
     26 namespace_accounts: NamespaceAccount(String => NamespaceAccount);
+    /// What the gateway serves, by the object whose controller published it.
+    30 routings: Routing(ObjectKey => Routing);
+    /// The replica counts that the autoscaler has decided, by the same keys.
+    31 scales: Scales(ObjectKey => Scales);
 }
 
 /// The id of the table that stores the outcomes of requests.

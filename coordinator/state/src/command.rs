@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use muster_model::all_reduce::Measurement;
+use muster_model::routes::Routing;
 use muster_model::{
     Action, CheckpointId, EventReason, Exit, Fence, GangSpec, JobId, JobKey, JoinRole, MemberId,
     Metric, Millis, NodeId, NodeName, ObjectKey, Progress, Reason, ReplicaId, RequestId, Resources,
@@ -17,6 +18,7 @@ use crate::owners::Owned;
 use crate::quorum::Quorum;
 use crate::quota::Quota;
 use crate::record::TokenPurpose;
+use crate::routes::{AnnounceGateway, Scale};
 use crate::table::Index;
 
 /// A request or an observation that may change the state.
@@ -102,6 +104,10 @@ pub enum Body {
     RemoveCheckpoints(RemoveCheckpoints),
     /// Moves a pin to one of a job's checkpoints, or removes it.
     PinCheckpoint(PinCheckpoint),
+    /// The autoscaler changes the number of a backend's replicas.
+    Scale(Scale),
+    /// A member announces the URL of its gateway.
+    AnnounceGateway(AnnounceGateway),
     /// Fires the timers that are due.
     Tick,
 }
@@ -198,6 +204,8 @@ pub struct Step {
     pub status: Option<String>,
     /// See [`crate::Object::phase`]; written with the status.
     pub phase: String,
+    /// What the gateway is to serve for the object. `None` keeps what is published.
+    pub routing: Option<Routing>,
     /// Events to record on the object.
     pub events: Vec<Notice>,
     /// Whether to finish the object's deletion, because all its dependents are gone.

@@ -9,6 +9,7 @@ mod accounting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use muster_model::routes::Routing;
 use muster_model::{
     Event, EventId, EventReason, GangSpec, JobId, JobKey, MemberId, Metric, NAMESPACE_IDS,
     Namespace, NodeId, ObjectKey, Rank, Reason, ReplicaId, RequestId, Severity, StepOutputs,
@@ -26,6 +27,7 @@ use crate::record::{
     Contents, Gang, Job, JobStatus, Member, Meta, Node, Object, ObjectEvent, Replica,
     RequestRecord, Revocation, Timer, TimerKey, TimerKind, Token,
 };
+use crate::routes::Scales;
 use crate::state::State;
 use crate::table::{Table, TableKey};
 use crate::training::{Timeline, Training};
@@ -97,6 +99,8 @@ pub(crate) struct Draft<'a> {
     trainings: Overlay<'a, JobId, Training>,
     timelines: Overlay<'a, JobId, Timeline>,
     quorums: Overlay<'a, String, Quorum>,
+    routings: Overlay<'a, ObjectKey, Routing>,
+    scales: Overlay<'a, ObjectKey, Scales>,
     namespace_accounts: Overlay<'a, String, NamespaceAccount>,
 }
 
@@ -129,6 +133,8 @@ impl<'a> Draft<'a> {
             trainings: Overlay::new(&tables.trainings),
             timelines: Overlay::new(&tables.timelines),
             quorums: Overlay::new(&tables.quorums),
+            routings: Overlay::new(&tables.routings),
+            scales: Overlay::new(&tables.scales),
             namespace_accounts: Overlay::new(&tables.namespace_accounts),
         }
     }
@@ -157,7 +163,7 @@ impl<'a> Draft<'a> {
             timers => Timer, requests => Request, events => Event, members => Member,
             tokens => Token, revocations => Revocation, objects => Object, contents => Contents,
             object_events => ObjectEvent, metrics => Metrics, trainings => Training,
-            timelines => Timeline, quorums => Quorum,
+            timelines => Timeline, quorums => Quorum, routings => Routing, scales => Scales,
             namespace_accounts => NamespaceAccount, outputs => Outputs
         );
         deletes.reverse();
@@ -267,9 +273,11 @@ impl<'a> Draft<'a> {
         quotas.try_for_each(|(key, quota)| quota.check(&key.name, &used, new))
     }
 
-    /// Writes an object, or deletes it with its events and metrics.
+    /// Writes an object, or deletes it with its events, metrics and routes.
     pub(crate) fn set_object(&mut self, key: ObjectKey, object: Option<Object>) {
         if object.is_none() {
+            self.set_routing(key.clone(), None);
+            self.set_scales(key.clone(), None);
             if key.resource == "namespaces" {
                 self.namespace_accounts.set(key.name.clone(), None);
             }
@@ -404,6 +412,14 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_quorum(&mut self, lighthouse: String, quorum: Quorum) {
         self.quorums.set(lighthouse, Some(quorum));
+    }
+
+    pub(crate) fn set_routing(&mut self, object: ObjectKey, routing: Option<Routing>) {
+        self.routings.set(object, routing);
+    }
+
+    pub(crate) fn set_scales(&mut self, object: ObjectKey, scales: Option<Scales>) {
+        self.scales.set(object, scales);
     }
 
     pub(crate) fn revoke(&mut self, subject: String, revocation: Revocation) {

@@ -143,6 +143,8 @@ pub enum Feature {
     ResourceEvents,
     /// The status of resources other than jobs.
     ResourceStatus,
+    /// The gateway's routes, replica counts and addresses.
+    Routes,
     /// The running time of a job, against which its time limits count.
     RunTime,
     /// Admissions, nominations and preemptions.
@@ -185,6 +187,7 @@ impl Feature {
             | Self::NodeHistory
             | Self::ExtendedCheckpoints
             | Self::Arrays
+            | Self::Routes
             | Self::RunTime
             | Self::Scheduling
             | Self::SchedulingRequests
@@ -238,6 +241,7 @@ impl fmt::Display for Feature {
             Self::Preflight => "preflight checks",
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",
+            Self::Routes => "the gateway",
             Self::RunTime => "limits of the running time",
             Self::Scheduling => "queues and preemption",
             Self::SchedulingRequests => {

@@ -35,6 +35,7 @@ mod policy;
 mod quorum;
 mod quota;
 mod record;
+mod routes;
 mod run_time;
 mod shared_gpus;
 mod state;
@@ -69,6 +70,7 @@ pub use record::{
     NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Preemption, Replica, RequestRecord,
     Revocation, RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
 };
+pub use routes::{AnnounceGateway, Scale, Scales};
 pub use run_time::RunTime;
 pub use shared_gpus::SharedGpus;
 pub use state::{State, Tables};

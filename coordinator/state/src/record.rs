@@ -356,6 +356,9 @@ pub struct Member {
     /// When it was added.
     pub joined: Timestamp,
     pub phase: MemberPhase,
+    /// The URL at which clients reach the member's gateway, without a trailing slash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<String>,
 }
 
 /// An authentication token. Its secret is never stored.

@@ -151,6 +151,12 @@ impl State {
             Change::NamespaceAccount(key, new) => {
                 replace!(namespace_accounts, key, new);
             }
+            Change::Routing(key, new) => {
+                replace!(routings, key, new);
+            }
+            Change::Scales(key, new) => {
+                replace!(scales, key, new);
+            }
             Change::Quorum(key, new) => {
                 replace!(quorums, key, new);
             }

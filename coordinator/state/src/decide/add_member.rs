@@ -26,6 +26,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, add: &AddMember) -> Result<Accepted,
         version: add.version.clone(),
         joined: draft.now,
         phase: MemberPhase::Staying,
+        gateway: None,
     };
     draft.set_member(id, Some(member));
     Ok(Accepted::Member(id))

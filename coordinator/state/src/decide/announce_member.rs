@@ -25,6 +25,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, announce: &AnnounceMember) -> Result
         address: announce.address.clone(),
         version: announce.version.clone(),
         joined: old.as_ref().map_or(draft.now, |old| old.joined),
+        gateway: old.as_ref().and_then(|old| old.gateway.clone()),
         phase: old.map_or(MemberPhase::Staying, |old| old.phase),
     };
     draft.set_member(id, Some(member));

@@ -35,6 +35,7 @@ use crate::draft::Draft;
 use crate::policy::Policy;
 use crate::quorum;
 use crate::record::{Node, RequestRecord};
+use crate::routes;
 use crate::state::State;
 use crate::training;
 
@@ -105,6 +106,8 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::NodesMeasured(measured) => hardware::measured(draft, measured),
         Body::NodeTopology(report) => hardware::topology(draft, report),
         Body::ChangeQuorum(change) => quorum::decide(draft, change),
+        Body::Scale(scale) => routes::scale(draft, scale),
+        Body::AnnounceGateway(announce) => routes::announce_gateway(draft, announce),
         Body::Tick => Ok(tick::decide(draft)),
     }
 }

@@ -11,13 +11,14 @@ use crate::level::Feature;
 use crate::lifecycle;
 use crate::owners::Owned;
 use crate::record::Object;
+use crate::routes;
 
 pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Accepted, Reason> {
     let Reconcile { object: key, uid, based_on, step } = reconcile;
     let found = draft.object(key).filter(|object| object.uid == *uid).cloned();
     let old = found.ok_or_else(|| Reason::ObjectNotFound { object: key.clone() })?;
     object::check_version(draft, key, *based_on)?;
-    let Step { create, put, delete, status, phase, events, release } = step;
+    let Step { create, put, delete, status, phase, routing, events, release } = step;
     for job in create {
         create_job::decide(draft, &CreateJob { owner: old.owner.clone(), ..job.clone() })?;
     }
@@ -26,6 +27,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     }
     for target in delete {
         start_deletion(draft, target);
+    }
+    if let Some(routing) = routing {
+        routes::publish(draft, key, routing)?;
     }
     for event in events {
         draft.object_event(key, uid, event);
