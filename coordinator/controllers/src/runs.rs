@@ -29,6 +29,7 @@ use crate::controller::{Controller, Outcome, View};
 use crate::question::Question;
 use parsed::ParsedRun;
 pub use progress::{RunProgress, run_progress, run_spec};
+pub(crate) use storage::{ARTIFACT_CLAIM, CLAIM_ROOT, SECRET as STORAGE_SECRET};
 
 /// The API version of runs, recurring runs and step results.
 pub(crate) const API_VERSION: &str = "muster.dev/v1";

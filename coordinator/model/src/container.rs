@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::annotations::{GPU_SHARING, PodOptions};
 use crate::content::SourceRef;
+use crate::model_source::ModelSource;
 use crate::node_rules::{NodeRules, NodeTerm};
 use crate::probe::Probes;
 use crate::resources::{ResourceName, Resources};
@@ -206,6 +207,8 @@ pub enum VolumeSource {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         of_job: bool,
     },
+    /// A model. The agent fetches it, and gives the shim a volume of another kind in its place.
+    Model(Box<ModelSource>),
 }
 
 /// A source of a volume's files.

@@ -187,6 +187,7 @@ impl PodSpec {
                     key: None,
                     optional: false,
                 }),
+                VolumeSource::Model(model) => references.extend(model.reference()),
                 VolumeSource::EmptyDir { .. }
                 | VolumeSource::HostPath { .. }
                 | VolumeSource::Claim { .. } => {}

@@ -10,13 +10,13 @@ use super::error::StepError;
 use super::job::merge;
 
 /// The name of the Secret that holds the bucket endpoint and credentials.
-pub(super) const SECRET: &str = "pipeline-storage";
+pub(crate) const SECRET: &str = "pipeline-storage";
 /// The name of the workspace volume.
 pub(super) const WORKSPACE_VOLUME: &str = "workspace";
 /// The name of the claim, and of its volume, that holds a namespace's artifacts where users are isolated.
-pub(super) const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
+pub(crate) const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
 /// The pipeline root that stands for that claim.
-pub(super) const CLAIM_ROOT: &str = "/pipeline-artifacts/";
+pub(crate) const CLAIM_ROOT: &str = "/pipeline-artifacts/";
 /// The prefix of the names of the volumes of input artifacts.
 const INPUT_VOLUME_PREFIX: &str = "input-";
 

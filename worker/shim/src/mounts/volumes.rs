@@ -95,6 +95,10 @@ impl Volumes {
                     }
                     Root::Host(path)
                 }
+                VolumeSource::Model(_) => {
+                    let name = &volume.name;
+                    return Err(Failure::permanent(format!("volume {name} has not been fetched")));
+                }
             };
             volumes.roots.insert(volume.name.clone(), root);
         }

@@ -1,0 +1,160 @@
+//! Resolves the address of a model to the place of its files and the Secret that opens it.
+
+mod credentials;
+mod outputs;
+
+use std::collections::BTreeMap;
+
+use muster_model::{
+    ModelLocation, ModelMount, ModelSource, Namespace, ObjectKey, StorageUri, StorageUriError,
+};
+use muster_state::State;
+use serde_json::Value;
+
+/// What a manifest says about one model.
+#[derive(Debug, Clone, Copy)]
+pub struct ModelRequest<'a> {
+    pub address: ModelAddress<'a>,
+    /// The folder in the containers, usually [`muster_model::MODEL_DIR`].
+    pub mount_path: &'a str,
+    /// `serviceAccountName`, whose Secrets hold the credentials.
+    pub service_account: Option<&'a str>,
+    /// The annotation `serving.kserve.io/storageSecretName`, which takes precedence.
+    pub secret: Option<&'a str>,
+    /// See [`ModelSource::revision`].
+    pub revision: &'a str,
+}
+
+/// The two ways in which KServe names a model.
+#[derive(Debug, Clone, Copy)]
+pub enum ModelAddress<'a> {
+    /// `storageUri`.
+    Uri(&'a str),
+    /// `storage`, with its `key`, `path` and `parameters`.
+    Storage(&'a Value),
+}
+
+/// Why a model cannot be located. Except for [`ModelError::Uri`], this may change with the state.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ModelError {
+    #[error("storageUri: {0}")]
+    Uri(#[from] StorageUriError),
+    #[error("{kind} {name} does not exist in namespace {namespace}")]
+    Missing { kind: &'static str, name: String, namespace: Namespace },
+    #[error("the Secret storage-config has no entry {0:?} that holds a JSON object")]
+    StorageKey(String),
+    #[error("storage needs the type s3 or gs and a bucket, in its parameters or in its Secret")]
+    StorageBucket,
+    #[error(
+        "job {job} has no checkpoint{}; for a file in its working directory, use job://{job}/FILE",
+        .pin.as_ref().map(|pin| format!(" with the pin {pin}")).unwrap_or_default()
+    )]
+    NoCheckpoint { job: String, pin: Option<String> },
+    #[error("job {0} has not run on a node that is still in the cluster")]
+    NoNode(String),
+    #[error("job {0} had no working directory that outlives it; write the model to a volume")]
+    NoDirectory(String),
+    #[error(
+        "run {run} has no artifact {wanted}; it has {}",
+        if .found.is_empty() { "none so far".to_owned() } else { .found.join(", ") }
+    )]
+    NoArtifact { run: String, wanted: String, found: Vec<String> },
+}
+
+/// The place of a model, and the only node that has it.
+struct Place {
+    location: ModelLocation,
+    node: Option<String>,
+}
+
+impl From<ModelLocation> for Place {
+    fn from(location: ModelLocation) -> Self {
+        Self { location, node: None }
+    }
+}
+
+/// The objects of one namespace.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    state: &'a State,
+    namespace: &'a Namespace,
+}
+
+impl Scope<'_> {
+    fn key(&self, resource: &str, name: &str) -> ObjectKey {
+        let namespace = self.namespace.to_string();
+        ObjectKey { resource: resource.to_owned(), namespace, name: name.to_owned() }
+    }
+
+    fn object(&self, resource: &str, name: &str) -> Option<Value> {
+        serde_json::from_str(&self.state.tables().objects.get(&self.key(resource, name))?.json).ok()
+    }
+
+    fn missing(&self, kind: &'static str, name: &str) -> ModelError {
+        ModelError::Missing { kind, name: name.to_owned(), namespace: self.namespace.clone() }
+    }
+}
+
+/// Locates a model. "The latest checkpoint" changes over time, so callers store the result.
+///
+/// # Errors
+/// If the address is malformed, or names something that does not exist.
+pub fn resolve_model(
+    state: &State,
+    namespace: &Namespace,
+    request: &ModelRequest<'_>,
+) -> Result<ModelMount, ModelError> {
+    let scope = Scope { state, namespace };
+    let (uri, place, is_copied) = match request.address {
+        ModelAddress::Storage(storage) => {
+            let (uri, location) = credentials::from_storage_config(scope, storage)?;
+            (uri, Place::from(location), false)
+        }
+        ModelAddress::Uri(uri) => {
+            let parsed = StorageUri::parse(uri)?;
+            let place = match parsed {
+                StorageUri::S3
+                | StorageUri::Gcs
+                | StorageUri::Http { .. }
+                | StorageUri::HuggingFace { .. } => {
+                    Place::from(credentials::remote(scope, uri, parsed, request)?)
+                }
+                StorageUri::Claim { name, path } => Place::from(ModelLocation::Claim {
+                    name: name.to_owned(),
+                    path: path.to_owned(),
+                    of_job: false,
+                }),
+                StorageUri::Path(path) => Place::from(ModelLocation::Path(path.to_owned())),
+                StorageUri::Checkpoint { job, pin, path } => {
+                    outputs::checkpoint(scope, job, pin, path)?
+                }
+                StorageUri::JobFile { job, path } => outputs::job_file(scope, job, path)?,
+                StorageUri::Artifact { run, task, output } => {
+                    outputs::artifact(scope, run, task, output)?
+                }
+            };
+            let is_output = matches!(
+                parsed,
+                StorageUri::Checkpoint { .. }
+                    | StorageUri::JobFile { .. }
+                    | StorageUri::Artifact { .. }
+            );
+            (uri.to_owned(), place, is_output)
+        }
+    };
+    let revision = request.revision.to_owned();
+    Ok(ModelMount {
+        source: ModelSource { uri, location: place.location, revision, is_copied },
+        path: request.mount_path.to_owned(),
+        node: place.node,
+    })
+}
+
+/// A remote location whose Secret, if any, holds one setting in each entry.
+fn remote(
+    uri: String,
+    secret: Option<String>,
+    settings: BTreeMap<String, String>,
+) -> ModelLocation {
+    ModelLocation::Remote { uri, secret, secret_key: None, settings }
+}

@@ -1,0 +1,171 @@
+//! Locates what jobs and pipeline runs have written.
+
+use std::collections::BTreeMap;
+
+use muster_model::copies::Durability;
+use muster_model::{ContainerSpec, EnvSource, ModelLocation, SourceKind, VolumeSource};
+use muster_pipelines::in_bucket;
+use muster_state::{Job, Owned};
+
+use super::{ModelError, Place, Scope, remote};
+use crate::runs::{ARTIFACT_CLAIM, CLAIM_ROOT, STORAGE_SECRET, run_progress};
+
+/// Returns the newest job with this name, of whatever kind.
+fn find_job<'a>(scope: Scope<'a>, name: &str) -> Result<&'a Job, ModelError> {
+    let ids = scope.state.in_namespace(scope.namespace).map_while(|found| match found {
+        Owned::Job(id) => Some(id),
+        Owned::Object(_) => None,
+    });
+    let named =
+        ids.filter_map(|id| scope.state.job(id)).filter(|job| job.key.name.as_str() == name);
+    named.max_by_key(|job| job.id).ok_or_else(|| scope.missing("job", name))
+}
+
+fn join(folder: &str, path: &str) -> String {
+    if path.is_empty() {
+        folder.to_owned()
+    } else {
+        format!("{}/{path}", folder.trim_end_matches('/'))
+    }
+}
+
+pub(super) fn checkpoint(
+    scope: Scope<'_>,
+    name: &str,
+    pin: Option<&str>,
+    path: &str,
+) -> Result<Place, ModelError> {
+    let job = find_job(scope, name)?;
+    let none = || ModelError::NoCheckpoint { job: name.to_owned(), pin: pin.map(str::to_owned) };
+    let training = scope.state.tables().trainings.get(&job.id).ok_or_else(none)?;
+    let found = match pin {
+        Some(pin) => training.kept.iter().find(|kept| kept.pins.iter().any(|name| name == pin)),
+        None => training.latest(),
+    };
+    let found = found.ok_or_else(none)?;
+    let inside = join(&found.id.to_string(), path);
+    let upload = training.settings.upload.as_deref();
+    match upload.filter(|_| found.durability == Durability::Uploaded) {
+        Some(upload) => {
+            let uploaded = join(&join(upload, &job.uid.0), &inside);
+            if in_bucket(&uploaded) {
+                return Ok(bucket_of_job(job, uploaded).into());
+            }
+            Ok(locate(scope, job, &uploaded)?.location.into())
+        }
+        None => locate(scope, job, &join(&training.settings.folder, &inside)),
+    }
+}
+
+pub(super) fn job_file(scope: Scope<'_>, name: &str, path: &str) -> Result<Place, ModelError> {
+    let job = find_job(scope, name)?;
+    let pod = &job.gang.roles[0].pod;
+    let start = pod.main_container().working_dir.as_deref().unwrap_or(".");
+    if start.starts_with('/') {
+        return locate(scope, job, &join(start, path));
+    }
+    let submitted = job.submit_dir.as_deref();
+    let path = join(start, path);
+    if pod.options().folder().is_some() {
+        // The node's copy has the name of the original.
+        let copy = submitted.and_then(|path| path.rsplit('/').find(|part| !part.is_empty()));
+        return in_sent_folder(scope, job, join(copy.unwrap_or("folder"), &path));
+    }
+    let submitted = submitted.ok_or_else(|| ModelError::NoDirectory(name.to_owned()))?;
+    Ok(ModelLocation::Path(join(submitted, &path)).into())
+}
+
+/// Translates a path that rank 0 of a job sees.
+fn locate(scope: Scope<'_>, job: &Job, path: &str) -> Result<Place, ModelError> {
+    if let Some((_, inside)) = path.split_once(&format!("/folders/{}/copy/", job.uid)) {
+        return in_sent_folder(scope, job, inside.to_owned());
+    }
+    let pod = &job.gang.roles[0].pod;
+    let mounts = pod.main_container().mounts.iter().filter_map(|mount| {
+        let rest = path.strip_prefix(mount.path.trim_end_matches('/'))?;
+        (rest.is_empty() || rest.starts_with('/')).then_some((mount, rest))
+    });
+    let Some((mount, rest)) = mounts.min_by_key(|(_, rest)| rest.len()) else {
+        return Ok(ModelLocation::Path(path.to_owned()).into());
+    };
+    let inside = format!("{}{rest}", mount.sub_path).trim_start_matches('/').to_owned();
+    match pod.volumes.iter().find(|volume| volume.name == mount.volume).map(|volume| &volume.source)
+    {
+        Some(VolumeSource::Claim { name, of_job, .. }) => {
+            Ok(ModelLocation::Claim { name: name.clone(), path: inside, of_job: *of_job }.into())
+        }
+        Some(VolumeSource::HostPath { path, .. }) => Ok(Place {
+            location: ModelLocation::Path(join(path, &inside)),
+            node: Some(first_node(scope, job)?),
+        }),
+        _ => Err(ModelError::NoDirectory(job.key.name.to_string())),
+    }
+}
+
+fn in_sent_folder(scope: Scope<'_>, job: &Job, path: String) -> Result<Place, ModelError> {
+    let location = ModelLocation::JobFolder { job: job.uid.clone(), path };
+    Ok(Place { location, node: Some(first_node(scope, job)?) })
+}
+
+/// The node of rank 0.
+fn first_node(scope: Scope<'_>, job: &Job) -> Result<String, ModelError> {
+    let id = scope.state.replicas_of(job.id).next().map(|(_, replica)| replica.node);
+    let node = id.and_then(|id| scope.state.node(id));
+    node.map(|node| node.name.to_string())
+        .ok_or_else(|| ModelError::NoNode(job.key.name.to_string()))
+}
+
+/// Reaches a bucket in the way in which the job that uploaded to it did.
+fn bucket_of_job(job: &Job, uri: String) -> ModelLocation {
+    let ContainerSpec { env, env_from, .. } = job.gang.roles[0].pod.main_container();
+    let mut settings = BTreeMap::new();
+    let mut sources: Vec<_> = env_from.iter().map(|from| &from.source).collect();
+    for variable in env {
+        match (variable.name.as_str(), &variable.source) {
+            ("AWS_SECRET_ACCESS_KEY", EnvSource::Key { source, .. }) => sources.push(source),
+            ("AWS_ENDPOINT_URL" | "AWS_REGION" | "AWS_DEFAULT_REGION", EnvSource::Value(value)) => {
+                settings.insert(variable.name.clone(), value.clone());
+            }
+            _ => {}
+        }
+    }
+    let secret = sources.into_iter().rfind(|source| source.kind == SourceKind::Secret);
+    remote(uri, secret.map(|source| source.name.clone()), settings)
+}
+
+pub(super) fn artifact(
+    scope: Scope<'_>,
+    run: &str,
+    task: &str,
+    output: &str,
+) -> Result<Place, ModelError> {
+    let key = scope.key(muster_kinds::pipeline::RUNS, run);
+    let found = run_progress(scope.state, &key).ok_or_else(|| scope.missing("PipelineRun", run))?;
+    let mut uris = BTreeMap::new();
+    for progress in &found.progress.tasks {
+        for (name, artifacts) in &progress.outputs.artifacts {
+            if let Some(artifact) = artifacts.iter().find(|artifact| !artifact.no_file) {
+                let path = progress.path.trim_start_matches('/');
+                uris.insert(format!("{path}/{name}"), artifact.uri.clone());
+            }
+        }
+    }
+    let wanted = format!("{task}/{output}");
+    let Some(uri) = uris.remove(&wanted) else {
+        let found = uris.into_keys().take(20).collect();
+        return Err(ModelError::NoArtifact { run: run.to_owned(), wanted, found });
+    };
+    let location = if let Some(path) = uri.strip_prefix(CLAIM_ROOT) {
+        ModelLocation::Claim {
+            name: ARTIFACT_CLAIM.to_owned(),
+            path: path.to_owned(),
+            of_job: true,
+        }
+    } else if in_bucket(&uri) {
+        let secret = scope.object("secrets", STORAGE_SECRET).map(|_| STORAGE_SECRET.to_owned());
+        remote(uri.replacen("minio://", "s3://", 1), secret, BTreeMap::new())
+    } else {
+        ModelLocation::Path(uri.strip_prefix("file://").unwrap_or(&uri).to_owned())
+    };
+    Ok(location.into())
+}

@@ -1,0 +1,271 @@
+//! The models that a pod declares. The agent provides each of them as a read-only volume.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::container::{PodSpec, Volume, VolumeMount, VolumeSource};
+use crate::content::{Reference, SourceKind, SourceRef};
+use crate::ids::Uid;
+use crate::node_rules::{NameRule, NodeTerm};
+
+/// The image of the built-in model servers. The agent replaces it with the environment that the
+/// pod's model needs.
+pub const MODEL_SERVER_IMAGE: &str = "muster.dev/model-server";
+/// Where KServe's servers expect their model.
+pub const MODEL_DIR: &str = "/mnt/models";
+
+/// The name of a model's volume, before its number.
+const VOLUME_PREFIX: &str = "muster-model-";
+
+/// A parsed `storageUri`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StorageUri<'a> {
+    /// `s3://BUCKET[/KEY]`.
+    S3,
+    /// `gs://BUCKET[/KEY]`.
+    Gcs,
+    /// `http(s)://HOST/FILE`.
+    Http { host: &'a str },
+    /// `hf://OWNER/MODEL[:REVISION]`.
+    HuggingFace { repository: &'a str, revision: &'a str },
+    /// `pvc://CLAIM[/PATH]`.
+    Claim { name: &'a str, path: &'a str },
+    /// `file://PATH`, or a path without a scheme.
+    Path(&'a str),
+    /// `checkpoint://JOB[:PIN][/PATH]`: a job's latest checkpoint, or a pinned one.
+    Checkpoint { job: &'a str, pin: Option<&'a str>, path: &'a str },
+    /// `job://JOB[/PATH]`: what a job wrote to its working directory.
+    JobFile { job: &'a str, path: &'a str },
+    /// `run://RUN/TASK/OUTPUT`: an artifact of a pipeline run.
+    Artifact { run: &'a str, task: &'a str, output: &'a str },
+}
+
+/// Why a text is not a `storageUri`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StorageUriError {
+    #[error(
+        "{0}:// is not supported; use pvc://, file://, http(s)://, s3://, gs://, hf://, \
+         checkpoint://, job:// or run://"
+    )]
+    Scheme(String),
+    /// The address does not have the form that this holds.
+    #[error("must have the form {0}")]
+    Form(&'static str),
+    #[error("must not contain `..` or control characters")]
+    UnsafePath,
+    #[error("must not contain a user or a password; put a header in a Secret instead")]
+    UserInfo,
+    #[error("Git repositories are not cloned; name an archive of the repository, or use hf://")]
+    Git,
+}
+
+impl<'a> StorageUri<'a> {
+    /// # Errors
+    /// If the scheme is not supported, or the rest does not have its form.
+    pub fn parse(text: &'a str) -> Result<Self, StorageUriError> {
+        if text.contains(char::is_control) {
+            return Err(StorageUriError::UnsafePath);
+        }
+        let (scheme, rest) = text.split_once("://").unwrap_or(("file", text));
+        if scheme != "file" && rest.split('/').any(|part| part == "..") {
+            return Err(StorageUriError::UnsafePath);
+        }
+        let (first, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let path = path.trim_matches('/');
+        let (parsed, form) = match scheme {
+            "s3" => (Self::S3, "s3://BUCKET/PATH"),
+            "gs" => (Self::Gcs, "gs://BUCKET/PATH"),
+            "http" | "https" if first.contains('@') => return Err(StorageUriError::UserInfo),
+            "http" | "https" if path.ends_with(".git") => return Err(StorageUriError::Git),
+            "http" | "https" => (Self::Http { host: first }, "https://HOST/FILE"),
+            "hf" => {
+                let (repository, revision) = rest.split_once(':').unwrap_or((rest, "main"));
+                let repository = repository.trim_end_matches('/');
+                (Self::HuggingFace { repository, revision }, "hf://OWNER/MODEL[:REVISION]")
+            }
+            "pvc" => (Self::Claim { name: first, path }, "pvc://CLAIM/PATH"),
+            "file" => (Self::Path(rest), "file:///PATH"),
+            "checkpoint" => {
+                let (job, pin) = first.split_once(':').map_or((first, None), |(a, b)| (a, Some(b)));
+                (Self::Checkpoint { job, pin, path }, "checkpoint://JOB[:PIN][/PATH]")
+            }
+            "job" => (Self::JobFile { job: first, path }, "job://JOB/PATH"),
+            "run" => {
+                let (task, output) = path.rsplit_once('/').unwrap_or(("", path));
+                (Self::Artifact { run: first, task, output }, "run://RUN/TASK/OUTPUT")
+            }
+            _ => return Err(StorageUriError::Scheme(scheme.to_owned())),
+        };
+        let is_complete = match parsed {
+            Self::Path(path) => !path.is_empty(),
+            Self::Http { host } => !host.is_empty() && !path.is_empty(),
+            Self::HuggingFace { repository, revision } => {
+                let is_name = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+                repository.split('/').map(str::is_empty).eq([false, false])
+                    && repository.chars().all(is_name)
+                    && !revision.is_empty()
+            }
+            Self::Checkpoint { job, pin, .. } => !job.is_empty() && pin != Some(""),
+            Self::Artifact { run, task, .. } => !run.is_empty() && !task.is_empty(),
+            Self::S3 | Self::Gcs | Self::Claim { .. } | Self::JobFile { .. } => !first.is_empty(),
+        };
+        if is_complete { Ok(parsed) } else { Err(StorageUriError::Form(form)) }
+    }
+}
+
+/// Returns an address without its query, which may hold a signature.
+#[must_use]
+pub fn without_query(uri: &str) -> &str {
+    if uri.starts_with("http") { uri.split('?').next().unwrap_or(uri) } else { uri }
+}
+
+/// Where a volume's model comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModelSource {
+    /// The address as the user wrote it, for messages.
+    pub uri: String,
+    pub location: ModelLocation,
+    /// Identifies the deployment. A node that has fetched the model for it does not ask the source
+    /// again, so all its replicas there serve the same files.
+    pub revision: String,
+    /// Whether a local model is copied instead of mounted, because its owner may delete it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_copied: bool,
+}
+
+/// The place of a model's files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ModelLocation {
+    /// A bucket, a web server or a model hub.
+    Remote {
+        uri: String,
+        /// The Secret with the credentials. Without one, requests are anonymous.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        secret: Option<String>,
+        /// The entry of the Secret that holds all settings as JSON, as in KServe's `storage-config`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        secret_key: Option<String>,
+        /// Settings that are not secret, named like the variables of the storage's own tools.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        settings: BTreeMap<String, String>,
+    },
+    /// A path in a PersistentVolumeClaim.
+    Claim {
+        name: String,
+        path: String,
+        /// See [`VolumeSource::Claim`].
+        of_job: bool,
+    },
+    /// A path of the node. A relative one starts from the pod's submit directory.
+    Path(String),
+    /// A path in the node's copies of the folder that was sent with another job of the namespace.
+    JobFolder { job: Uid, path: String },
+}
+
+impl ModelSource {
+    /// The object that must exist before the model can be fetched.
+    pub(crate) fn reference(&self) -> Option<Reference> {
+        let (kind, name, key) = match &self.location {
+            ModelLocation::Remote { secret: Some(name), secret_key, .. } => {
+                (SourceKind::Secret, name, secret_key.clone())
+            }
+            ModelLocation::Claim { name, of_job: false, .. } => {
+                (SourceKind::PersistentVolumeClaim, name, None)
+            }
+            _ => return None,
+        };
+        Some(Reference { source: SourceRef { kind, name: name.clone() }, key, optional: false })
+    }
+}
+
+/// A model, and where a pod's containers see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModelMount {
+    pub source: ModelSource,
+    /// The folder in the containers. A model that is one file appears in it.
+    pub path: String,
+    /// The only node that has the model's files, if it is not shared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+}
+
+impl PodSpec {
+    /// Mounts a model in all containers. Manifests cannot do this, because a [`ModelLocation`] may
+    /// name the files of any job.
+    pub fn add_model(&mut self, model: &ModelMount) {
+        let name = format!("{VOLUME_PREFIX}{}", self.volumes.len());
+        for container in &mut self.containers {
+            container.mounts.push(VolumeMount {
+                volume: name.clone(),
+                path: model.path.clone(),
+                read_only: true,
+                ..VolumeMount::default()
+            });
+        }
+        self.volumes
+            .push(Volume { name, source: VolumeSource::Model(Box::new(model.source.clone())) });
+        if let Some(node) = &model.node {
+            for term in self.node_affinity.get_or_insert_with(|| vec![NodeTerm::default()]) {
+                term.names.push(NameRule::Is(node.clone()));
+            }
+        }
+    }
+
+    /// The sources of the pod's models.
+    pub fn models(&self) -> impl Iterator<Item = &ModelSource> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            VolumeSource::Model(source) => Some(&**source),
+            _ => None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_parsed() {
+        for (text, expected) in [
+            ("s3://mnist", StorageUri::S3),
+            ("https://host:8/a.zip?x=1", StorageUri::Http { host: "host:8" }),
+            ("hf://a/b", StorageUri::HuggingFace { repository: "a/b", revision: "main" }),
+            (
+                "hf://a/b:refs/pr/1",
+                StorageUri::HuggingFace { repository: "a/b", revision: "refs/pr/1" },
+            ),
+            ("pvc://models/a/b/", StorageUri::Claim { name: "models", path: "a/b" }),
+            ("file:///m", StorageUri::Path("/m")),
+            ("../m", StorageUri::Path("../m")),
+            (
+                "checkpoint://t:best/m",
+                StorageUri::Checkpoint { job: "t", pin: Some("best"), path: "m" },
+            ),
+            ("job://t", StorageUri::JobFile { job: "t", path: "" }),
+            ("run://r/loop/t/m", StorageUri::Artifact { run: "r", task: "loop/t", output: "m" }),
+        ] {
+            assert_eq!(StorageUri::parse(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn malformed_addresses_are_refused() {
+        for text in [
+            "",
+            "s3://",
+            "hdfs://a/b",
+            "hf://gpt2",
+            "hf://a/b/c",
+            "hf://a/b?x",
+            "pvc://a/../b",
+            "https://u:p@host/m",
+            "https://host",
+            "https://host/r.git",
+            "run://r/m",
+            "job://t/\n",
+        ] {
+            assert!(StorageUri::parse(text).is_err(), "{text:?}");
+        }
+    }
+}
