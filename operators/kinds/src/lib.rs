@@ -34,6 +34,7 @@ mod roles;
 mod run_policy;
 mod scheduling;
 mod schema;
+pub mod serving;
 mod status;
 mod suggest;
 mod syntax;
