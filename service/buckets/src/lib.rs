@@ -1,6 +1,10 @@
 //! L2: files and folders in S3-compatible storage, by URIs such as `s3://bucket/key`. A folder is the objects below a key.
 
 mod objects;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod transport;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,10 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::aws::AmazonS3Builder;
 use object_store::buffered::BufWriter;
 use object_store::path::Path as Key;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::fs::{self, File};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 
@@ -32,6 +35,8 @@ pub enum Error {
     /// The scheme has no default endpoint, and none is configured.
     #[error("set AWS_ENDPOINT_URL to the address of the server")]
     NoEndpoint,
+    #[error("AWS_CA_BUNDLE holds no certificate; set it to a readable PEM file, or to its text")]
+    Authorities,
     /// Neither an object nor a folder has the key.
     #[error("it is not there")]
     Missing,
@@ -55,6 +60,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 #[derive(Debug)]
 pub struct Location {
     store: Arc<dyn ObjectStore>,
+    bucket: Arc<transport::Bucket>,
     key: Key,
 }
 
@@ -65,42 +71,17 @@ impl Location {
     /// # Errors
     /// Fails if the URI or the settings are invalid.
     pub fn new(uri: &str, setting: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
-        let setting =
-            |name: &str| Some(setting(name)?.trim().to_owned()).filter(|value| !value.is_empty());
         let (scheme, rest) = uri.split_once("://").ok_or(Error::Uri)?;
-        let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-        // This fails only if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let options =
-            ClientOptions::new().with_timeout_disabled().with_read_timeout(REQUEST_TIMEOUT);
-        let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
-        let mut store = AmazonS3Builder::new()
-            .with_client_options(options.with_allow_http(true))
-            .with_retry(RetryConfig { retry_timeout: REQUEST_TIMEOUT, ..RetryConfig::default() })
-            .with_region(region.unwrap_or_else(|| "us-east-1".into()))
-            .with_bucket_name(bucket);
-        let endpoint = setting("AWS_ENDPOINT_URL");
-        let mut keys = setting("AWS_ACCESS_KEY_ID").zip(setting("AWS_SECRET_ACCESS_KEY"));
-        match (scheme, endpoint) {
-            ("gs", endpoint) => {
-                let google = "https://storage.googleapis.com";
-                // Do not send the credentials for another server to Google.
-                keys = keys.filter(|_| endpoint.as_deref() == Some(google));
-                store = store.with_endpoint(google);
-            }
-            (_, Some(endpoint)) => store = store.with_endpoint(endpoint),
-            ("s3", None) => {}
-            (_, None) => return Err(Error::NoEndpoint),
-        }
-        store = store.with_skip_signature(keys.is_none());
-        // Set the keys even if they are empty, so that the library does not look for other
-        // credentials.
-        let (id, secret) = keys.unwrap_or_default();
-        store = store.with_access_key_id(id).with_secret_access_key(secret);
-        if let Some(token) = setting("AWS_SESSION_TOKEN") {
-            store = store.with_token(token);
-        }
-        Ok(Self { store: Arc::new(store.build()?), key: Key::parse(key)? })
+        let (name, key) = rest.split_once('/').unwrap_or((rest, ""));
+        let settings::Client { store, bucket } = settings::client(scheme, name, &setting)?;
+        Ok(Self { store: Arc::new(store), bucket, key: Key::parse(key)? })
+    }
+
+    /// Takes the keys that listings and downloads have left out so far because they cannot be
+    /// paths, such as `a//b`.
+    #[must_use]
+    pub fn take_skipped_keys(&self) -> Vec<String> {
+        std::mem::take(&mut self.bucket.skipped_keys.lock())
     }
 
     /// Returns whether an object or a folder exists at this location.
@@ -131,38 +112,40 @@ impl Location {
     pub async fn download(&self, to: &Path) -> Result<(), Error> {
         // Some servers and tools have an empty object for each folder.
         let size = self.size().await?;
-        let mut children: Vec<Key> = Vec::new();
+        let mut children = Vec::new();
         if size.is_none_or(|size| size == 0) {
-            children = self
-                .store
-                .list(Some(&self.key))
-                .map_ok(|object| object.location)
-                .try_collect()
-                .await?;
-            children.retain(|key| *key != self.key);
+            children = self.store.list(Some(&self.key)).try_collect().await?;
         }
+        let is_folder = !children.is_empty();
+        children.retain(|child| child.location != self.key);
         if children.is_empty() {
-            size.ok_or(Error::Missing)?;
-            return self.fetch(&self.key, to).await;
+            return match size {
+                Some(_) => self.fetch(&self.key, to).await,
+                None if is_folder => Ok(fs::create_dir_all(to).await?),
+                None => Err(Error::Missing),
+            };
         }
         let mut files = Vec::new();
-        for key in &children {
+        for child in children {
             // A key has no part such as `..`.
-            let parts = key.prefix_match(&self.key).into_iter().flatten();
+            let parts = child.location.prefix_match(&self.key).into_iter().flatten();
             let path = parts.fold(to.to_owned(), |path, part| path.join(part.as_ref()));
             fs::create_dir_all(path.parent().unwrap_or(to)).await?;
-            files.push((key, path));
+            files.push((child, path));
         }
-        let files = stream::iter(files.iter().filter(|(_, path)| !path.is_dir()));
-        files
-            .map(|(key, path)| self.fetch(key, path))
-            .buffer_unordered(CONCURRENT_TRANSFERS)
-            .try_collect()
-            .await
+        files.retain(|(_, path)| !path.is_dir());
+        let downloads = stream::iter(files).map(|(child, path)| async move {
+            match self.fetch(&child.location, &path).await {
+                // The key of an empty folder ends in a slash, which the listing has dropped.
+                Err(Error::Missing) if child.size == 0 => Ok(fs::create_dir_all(path).await?),
+                fetched => fetched,
+            }
+        });
+        downloads.buffer_unordered(CONCURRENT_TRANSFERS).try_collect().await
     }
 
     async fn fetch(&self, key: &Key, to: &Path) -> Result<(), Error> {
-        let mut chunks = self.store.get(key).await?.into_stream();
+        let mut chunks = self.stream(key.clone()).await?;
         fs::create_dir_all(to.parent().unwrap_or(to)).await?;
         let mut file = File::create(to).await?;
         while let Some(chunk) = chunks.try_next().await? {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
-use object_store::ObjectStoreExt as _;
 use object_store::buffered::BufWriter;
 use object_store::path::Path as Key;
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::{Error, Location, MAX_PARTS, PART_BYTES};
@@ -35,10 +36,30 @@ impl Location {
         &self,
         name: &str,
     ) -> Result<impl Stream<Item = Result<Bytes, Error>> + use<>, Error> {
-        match self.store.get(&self.child_key(name)?).await {
-            Err(object_store::Error::NotFound { .. }) => Err(Error::Missing),
-            found => Ok(found?.into_stream().err_into()),
-        }
+        self.stream(self.child_key(name)?).await
+    }
+
+    /// Streams an object, and resumes a broken download for as long as each attempt makes progress.
+    pub(crate) async fn stream(
+        &self,
+        key: Key,
+    ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+        let response = match self.store.get(&key).await {
+            Err(object_store::Error::NotFound { .. }) => return Err(Error::Missing),
+            response => response?,
+        };
+        let download = Download {
+            store: Arc::clone(&self.store),
+            key,
+            e_tag: response.meta.e_tag.clone(),
+            chunks: response.into_stream(),
+            position: 0,
+            resumed_at: 0,
+        };
+        let chunks = stream::try_unfold(download, |mut download| async move {
+            Ok(download.next_chunk().await?.map(|chunk| (chunk, download)))
+        });
+        Ok(chunks.boxed())
     }
 
     /// Writes an object of about `size` bytes. The object appears only if the whole stream
@@ -75,5 +96,38 @@ impl Location {
     pub async fn delete(&self, folder: &str) -> Result<(), Error> {
         let keys = self.store.list(Some(&self.child_key(folder)?)).map_ok(|object| object.location);
         Ok(self.store.delete_stream(keys.boxed()).map_ok(drop).try_collect().await?)
+    }
+}
+
+/// A download in progress. object_store resumes one only until its retry timeout.
+struct Download {
+    store: Arc<dyn ObjectStore>,
+    key: Key,
+    /// Identifies the version of the object, so that parts of two versions are never joined.
+    e_tag: Option<String>,
+    chunks: BoxStream<'static, object_store::Result<Bytes>>,
+    position: u64,
+    resumed_at: u64,
+}
+
+impl Download {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        loop {
+            match self.chunks.try_next().await {
+                Ok(chunk) => {
+                    self.position += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+                    return Ok(chunk);
+                }
+                Err(_) if self.e_tag.is_some() && self.position > self.resumed_at => {}
+                Err(error) => return Err(error.into()),
+            }
+            self.resumed_at = self.position;
+            let options = GetOptions {
+                range: Some(GetRange::Offset(self.position)),
+                if_match: self.e_tag.clone(),
+                ..GetOptions::default()
+            };
+            self.chunks = self.store.get_opts(&self.key, options).await?.into_stream();
+        }
     }
 }

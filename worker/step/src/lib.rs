@@ -77,7 +77,14 @@ async fn prepare(folder: &str, inputs: &[String]) -> Result<(), Error> {
     }
     for uri in inputs {
         log(&format!("fetching {uri}"));
-        let download = async { location(uri)?.download(local_path(uri).as_ref()).await };
+        let download = async {
+            let location = location(uri)?;
+            location.download(local_path(uri).as_ref()).await?;
+            for key in location.take_skipped_keys() {
+                log(&format!("warning: {key:?} was skipped, because it is not a valid path"));
+            }
+            Ok(())
+        };
         download.await.map_err(|source| Error::Download { uri: uri.clone(), source })?;
     }
     Ok(())

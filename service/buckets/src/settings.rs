@@ -1,0 +1,98 @@
+//! Builds the client of a bucket from the environment variables of the AWS tools.
+
+use std::io;
+use std::sync::Arc;
+
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
+use object_store::{Certificate, ClientOptions, RetryConfig};
+
+use crate::transport::{Bucket, Connector};
+use crate::{Error, REQUEST_TIMEOUT};
+
+const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
+const MAX_BUNDLE_BYTES: u64 = 4 << 20;
+
+/// The client of a bucket.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) store: AmazonS3,
+    pub(crate) bucket: Arc<Bucket>,
+}
+
+pub(crate) fn client(
+    scheme: &str,
+    name: &str,
+    setting: &dyn Fn(&str) -> Option<String>,
+) -> Result<Client, Error> {
+    let setting =
+        |name: &str| Some(setting(name)?.trim().to_owned()).filter(|value| !value.is_empty());
+    // This fails only if a provider is already installed.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut options = ClientOptions::new()
+        .with_allow_http(true)
+        .with_timeout_disabled()
+        .with_read_timeout(REQUEST_TIMEOUT);
+    if let Some(bundle) = setting("AWS_CA_BUNDLE") {
+        options =
+            authorities(&bundle)?.into_iter().fold(options, ClientOptions::with_root_certificate);
+    }
+    let mut endpoint = setting("AWS_ENDPOINT_URL_S3").or_else(|| setting("AWS_ENDPOINT_URL"));
+    let mut keys = setting("AWS_ACCESS_KEY_ID").zip(setting("AWS_SECRET_ACCESS_KEY"));
+    if scheme == "gs" {
+        // The variable that Google's own clients read.
+        let emulator = setting("STORAGE_EMULATOR_HOST");
+        let google = emulator.as_deref().unwrap_or(GOOGLE_ENDPOINT);
+        // Do not send the credentials for another server to Google.
+        keys = keys.filter(|_| endpoint.as_deref() == Some(google));
+        endpoint =
+            Some(if google.contains("://") { google.into() } else { format!("http://{google}") });
+    } else if scheme != "s3" && endpoint.is_none() {
+        return Err(Error::NoEndpoint);
+    }
+    let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
+    let region = region.unwrap_or_else(|| "us-east-1".into());
+    let is_virtual = setting("AWS_S3_ADDRESSING_STYLE").as_deref() == Some("virtual");
+    let is_anonymous = keys.is_none();
+    let (key_id, secret_key) = keys.unwrap_or_default();
+    let token = setting("AWS_SESSION_TOKEN");
+    let mut builder = AmazonS3Builder::new()
+        .with_client_options(options)
+        .with_retry(RetryConfig { retry_timeout: REQUEST_TIMEOUT, ..RetryConfig::default() })
+        .with_region(&region)
+        .with_bucket_name(name)
+        .with_virtual_hosted_style_request(is_virtual)
+        // Google Cloud Storage and Alibaba OSS lack `DeleteObjects`.
+        .with_disable_bulk_delete(true)
+        .with_skip_signature(is_anonymous)
+        // Set the keys even if they are empty, so that the library does not look for others.
+        .with_access_key_id(&key_id)
+        .with_secret_access_key(&secret_key);
+    if let Some(token) = &token {
+        builder = builder.with_token(token);
+    }
+    if let Some(endpoint) = endpoint {
+        builder = builder.with_endpoint(match is_virtual {
+            true => endpoint.trim_end_matches('/').replacen("://", &format!("://{name}."), 1),
+            false => endpoint,
+        });
+    }
+    let bucket = Arc::new(Bucket {
+        credential: (!is_anonymous).then_some(AwsCredential { key_id, secret_key, token }),
+        configured_region: region,
+        actual_region: Default::default(),
+        skipped_keys: Default::default(),
+    });
+    let store = builder.with_http_connector(Connector(Arc::clone(&bucket))).build()?;
+    Ok(Client { store, bucket })
+}
+
+/// Reads certificates from PEM text, as in a Secret, or from the file that `bundle` names.
+fn authorities(bundle: &str) -> Result<Vec<Certificate>, Error> {
+    let read = || match std::fs::metadata(bundle)? {
+        file if file.is_file() && file.len() <= MAX_BUNDLE_BYTES => std::fs::read(bundle),
+        _ => Err(io::ErrorKind::InvalidInput.into()),
+    };
+    let pem = if bundle.contains("-----BEGIN") { Ok(bundle.into()) } else { read() };
+    let certificates = pem.ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
+    certificates.filter(|certificates| !certificates.is_empty()).ok_or(Error::Authorities)
+}
