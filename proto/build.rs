@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "muster/v1/trust.proto",
             "muster/v1/folder.proto",
             "muster/v1/blobs.proto",
+            "muster/v1/gateway.proto",
             "katib/v1beta1/api.proto",
             "torchft/lighthouse.proto",
         ],
@@ -27,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".muster.v1.FilesPiece.data")
         .bytes(".muster.v1.BlobChunk.data")
         .bytes(".muster.v1.FolderPart.data")
+        .bytes(".muster.v1.GatewayBytes.data")
         .bytes(".muster.v1.ImagePart.data")
         .bytes(".muster.v1.Object.json")
         .bytes(".muster.v1.PeerMessages.messages")

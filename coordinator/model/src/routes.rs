@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use graph::{Graph, GraphNode, GraphStep, NodeKind, ROOT_NODE, StepTarget};
+pub use graph::{Graph, GraphNode, GraphStep, NodeKind, ROOT_NODE, StepTarget, check_condition};
 pub use scaling::{InvalidAnnotation, ScaleMetric, Scaling};
 
 use crate::ids::JobId;

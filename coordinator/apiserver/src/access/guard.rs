@@ -220,9 +220,11 @@ fn authorize_service(caller: &Caller, path: &str) -> Result<(), Status> {
     let is_user = matches!(caller, Caller::Owner | Caller::User { .. });
     let allowed = match (service.trim_start_matches("muster.v1."), method) {
         (_, _) if *caller == Caller::Owner => true,
-        ("Peers", _) => matches!(caller, Caller::Member(_)),
+        ("Peers" | "Gateways", _) => matches!(caller, Caller::Member(_)),
         ("Agents" | "Witness", _) => matches!(caller, Caller::Agent { .. }),
-        ("Blobs" | "FolderParts", _) => matches!(caller, Caller::Agent { .. } | Caller::Member(_)),
+        ("Blobs" | "FolderParts", _) => {
+            matches!(caller, Caller::Agent { .. } | Caller::Member(_))
+        }
         ("Trust", "Enrol") => matches!(caller, Caller::Joiner { .. }),
         ("Trust", "Renew") => matches!(caller, Caller::Agent { .. } | Caller::User { .. }),
         ("Trust", "WhoAmI") => !matches!(caller, Caller::Joiner { .. }),
@@ -288,6 +290,7 @@ mod tests {
             ("/muster.v1.Witness/Ask", [false, true, false, false]),
             ("/muster.v1.Blobs/GetBlobs", [true, true, false, false]),
             ("/muster.v1.FolderParts/GetParts", [true, true, false, false]),
+            ("/muster.v1.Gateways/Connect", [true, false, false, false]),
             ("/muster.v1.Folders/SendFolder", [false, false, false, true]),
             ("/muster.v1.Trust/Enrol", [false, false, true, false]),
             ("/muster.v1.Trust/Renew", [false, true, false, true]),

@@ -59,6 +59,8 @@ const TRANSPORT: &[&str] = &[
     "Agents/Session",
     "Blobs/GetBlobs",
     "FolderParts/GetParts",
+    "Gateways/Connect",
+    "Gateways/ReportLoad",
     "ImageParts/Get",
     "Muster/Change",
     "Peers/Announce",

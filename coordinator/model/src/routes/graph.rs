@@ -8,6 +8,27 @@ use crate::time::Millis;
 
 /// The node at which every request starts.
 pub const ROOT_NODE: &str = "root";
+const MAX_CONDITION_BYTES: usize = 256;
+
+/// Checks that a GJSON path is cheap to evaluate. A path can otherwise multiply its input at each
+/// of its parts, in the coordinator's memory.
+///
+/// # Errors
+/// The rule that the path breaks.
+pub fn check_condition(path: &str) -> Result<(), &'static str> {
+    // The contents of strings are compared, not evaluated.
+    let syntax: String = path.split('"').step_by(2).collect();
+    let is_plain = |text: &str| !text.contains(['@', '[', '{']);
+    if path.len() > MAX_CONDITION_BYTES {
+        Err("must have at most 256 characters")
+    } else if is_plain(syntax.strip_prefix("[@this]").unwrap_or(&syntax))
+        && path.matches(['@', '[', '{']).count() <= 4
+    {
+        Ok(())
+    } else {
+        Err("may use neither modifiers nor multipaths, except [@this] at its start")
+    }
+}
 
 /// A graph without cycles, which includes [`ROOT_NODE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
