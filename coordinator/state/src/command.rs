@@ -200,6 +200,8 @@ pub struct Step {
     pub put: Vec<PutOwned>,
     /// Jobs and objects to delete. Those that are gone or already being deleted are ignored.
     pub delete: Vec<Owned>,
+    /// Jobs to end as failed, which keeps their logs. Those that have ended or are gone are ignored.
+    pub fail: Vec<FailJob>,
     /// The new status of the object in JSON, if it has one.
     pub status: Option<String>,
     /// See [`crate::Object::phase`]; written with the status.
@@ -210,6 +212,14 @@ pub struct Step {
     pub events: Vec<Notice>,
     /// Whether to finish the object's deletion, because all its dependents are gone.
     pub release: bool,
+}
+
+/// See [`Step::fail`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailJob {
+    pub job: JobId,
+    /// The message of the job's `Failed` condition.
+    pub message: String,
 }
 
 /// See [`Step::put`].

@@ -50,11 +50,11 @@ pub use change::{Change, Changes, REQUESTS_TABLE, Write};
 pub use codec::CodecError;
 pub use command::{
     Accepted, AddMember, AnnounceMember, Apply, Body, ChangeQuorum, Collect, Command, CordonNode,
-    CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang, LabelNode,
-    MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice, PinCheckpoint,
-    Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile, RegisterNode,
-    RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply, ReportReplicas,
-    Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
+    CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang, FailJob,
+    LabelNode, MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice,
+    PinCheckpoint, Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile,
+    RegisterNode, RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply,
+    ReportReplicas, Reported, Revoke, Step, TaintNode, UpdateJob, UseToken,
 };
 pub use decide::decide;
 pub use desired::{BlockedJobs, Order, ReplicaOrder};

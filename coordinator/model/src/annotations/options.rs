@@ -111,6 +111,18 @@ impl<'a> PodOptions<'a> {
         self.text(keys::PROCESS_PACKAGES)
     }
 
+    /// The names of the packages that are installed without their dependencies.
+    pub fn packages_without_dependencies(self) -> impl Iterator<Item = &'a str> {
+        self.text(keys::NO_DEPS).into_iter().flat_map(|list| list.split(',')).map(str::trim)
+    }
+
+    /// Whether the pod's changes to this volume are its own.
+    #[must_use]
+    pub fn is_copy_on_write(self, volume: &str) -> bool {
+        let mut names = self.text(keys::COPY_ON_WRITE).into_iter().flat_map(|list| list.split(','));
+        names.any(|name| name.trim() == volume)
+    }
+
     /// The digest of the folder that was sent for the job.
     #[must_use]
     pub fn folder(self) -> Option<&'a str> {

@@ -126,6 +126,19 @@ keys! {
         description: "Packages to add only if the image is mapped to an environment. Pipelines set it to a step's \
             `packages_to_install`.",
     }
+    NO_DEPS = "muster.dev/no-deps" {
+        scopes: POD,
+        value_type: ValueType::List("package names"),
+        default: "",
+        description: "The names of those packages that are installed without their dependencies, as by `pip install --no-deps`.",
+    }
+    COPY_ON_WRITE = "muster.dev/copy-on-write" {
+        scopes: POD,
+        value_type: ValueType::List("volumes"),
+        default: "",
+        description: "The pod may change these `hostPath` volumes and claims, but its changes are discarded with it. \
+            Pipelines set it to a step's input artifacts.",
+    }
     IMAGE = "muster.dev/image" {
         scopes: POD,
         value_type: ValueType::Choice(&["required"]),

@@ -112,6 +112,7 @@ fn progress(
         error: status.error,
         tasks: progress.tasks.iter().map(|task| task_to_wire(state, leader, task)).collect(),
         outputs: json!(progress.outputs).to_string().into_bytes(),
+        warnings: Vec::new(),
     })
 }
 
@@ -141,5 +142,6 @@ fn task_to_wire(state: &State, leader: LeaderView<'_>, task: &TaskProgress) -> w
         ended_ms: at(status.and_then(|status| status.completed)),
         inputs: task.inputs.to_string().into_bytes(),
         outputs: json!(task.outputs).to_string().into_bytes(),
+        earlier_attempts: Vec::new(),
     }
 }

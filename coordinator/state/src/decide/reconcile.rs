@@ -4,7 +4,7 @@ use muster_model::{ObjectKey, Reason, Uid, UserName, seeded_bug};
 
 use super::{create_job, object};
 use crate::command::{
-    Accepted, Collect, CreateJob, DeleteObject, PutObject, PutOwned, Reconcile, Step,
+    Accepted, Collect, CreateJob, DeleteObject, FailJob, PutObject, PutOwned, Reconcile, Step,
 };
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -18,7 +18,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     let found = draft.object(key).filter(|object| object.uid == *uid).cloned();
     let old = found.ok_or_else(|| Reason::ObjectNotFound { object: key.clone() })?;
     object::check_version(draft, key, *based_on)?;
-    let Step { create, put, delete, status, phase, routing, events, release } = step;
+    let Step { create, put, delete, fail, status, phase, routing, events, release } = step;
     for job in create {
         create_job::decide(draft, &CreateJob { owner: old.owner.clone(), ..job.clone() })?;
     }
@@ -30,6 +30,12 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     }
     if let Some(routing) = routing {
         routes::publish(draft, key, routing)?;
+    }
+    for FailJob { job, message } in fail {
+        let exists = draft.job(*job).is_some_and(|job| job.deleting.is_none());
+        if exists && !draft.expect_status(*job).phase.is_final() {
+            lifecycle::fail(draft, *job, message.clone());
+        }
     }
     for event in events {
         draft.object_event(key, uid, event);

@@ -54,7 +54,9 @@ impl NodeInspector {
                 question::About::Stacks(job) => {
                     Some(answer::What::Stacks(inspector.stacks(JobId(job))))
                 }
-                question::About::AllReduce(_) => None,
+                question::About::AllReduce(_)
+                | question::About::Artifact(_)
+                | question::About::ArtifactSweep(_) => None,
                 question::About::File(path) => {
                     // Root must not tell users which other files exist.
                     let name = path.rsplit('/').next().unwrap_or_default();
