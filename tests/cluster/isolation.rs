@@ -6,6 +6,7 @@ mod accounts;
 mod caches;
 mod moving;
 mod neighbours;
+mod registries;
 mod workloads;
 
 use std::fs::{self, Permissions};

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use muster_blobs::Digest;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// An error from pulling or opening an image.
@@ -19,8 +20,8 @@ pub enum Error {
     #[error("{registry} has no image {image}; check its name and tag")]
     Unknown { image: String, registry: String },
     /// The registry denies access to the image.
-    #[error("{registry} refuses {image} {}", if *has_login { "to the login that was given; check the login and what it may read" } else { "without a login; check the image's name, or log in (docker login, podman login, imagePullSecrets)" })]
-    Login { image: String, registry: String, has_login: bool },
+    #[error("{registry} refuses {image}{} {}", reason.as_ref().map(|reason| format!(" ({reason:?})")).unwrap_or_default(), if *has_login { "to the login that was given; check the login and what it may read" } else { "without a login; check the image's name, or log in (docker login, podman login, imagePullSecrets)" })]
+    Login { image: String, registry: String, has_login: bool, reason: Option<String> },
     /// The image is not available for this machine's architecture.
     #[error("{image} is not made for {wanted} but for {}; use an image for {wanted}, or nodes of another architecture", found.join(", "))]
     Architecture {
@@ -88,25 +89,45 @@ pub enum Error {
     /// The image was removed before the caller could use it.
     #[error("the image was removed while it was pulled; pull it again")]
     Gone,
+    /// An error of a [worker process](crate::worker).
+    #[error("{message}")]
+    Worker { message: String, class: ErrorClass },
     /// A file system operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
+/// Whether and when a retry may help.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ErrorClass {
+    /// A retry fails in the same way unless somebody changes the job or the image.
+    Permanent,
+    /// The registry's limit of pulls is reached, which can last for hours.
+    RateLimited,
+    Unreachable,
+    Transient,
+}
+
 impl Error {
+    #[must_use]
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Self::Worker { class, .. } => *class,
+            Self::Busy { .. } => ErrorClass::RateLimited,
+            Self::Unreachable { .. } => ErrorClass::Unreachable,
+            Self::TooLarge { .. }
+            | Self::Full { .. }
+            | Self::Cancelled
+            | Self::Gone
+            | Self::Io { .. } => ErrorClass::Transient,
+            _ => ErrorClass::Permanent,
+        }
+    }
+
     /// Whether a retry fails in the same way unless somebody changes the job or the image.
     #[must_use]
     pub fn is_permanent(&self) -> bool {
-        !matches!(
-            self,
-            Self::TooLarge { .. }
-                | Self::Full { .. }
-                | Self::Busy { .. }
-                | Self::Unreachable { .. }
-                | Self::Cancelled
-                | Self::Gone
-                | Self::Io { .. }
-        )
+        self.class() == ErrorClass::Permanent
     }
 
     /// The message without advice for the user, for errors that are still being retried.

@@ -44,9 +44,10 @@ pub struct Configuration {
     #[serde(rename = "Env", deserialize_with = "or_empty")]
     pub environment: Vec<String>,
     /// The working directory; empty for `/`.
-    #[serde(rename = "WorkingDir")]
+    #[serde(rename = "WorkingDir", deserialize_with = "or_empty")]
     pub working_directory: String,
     /// `user`, `uid`, and either with `:group` or `:gid`; empty for root.
+    #[serde(deserialize_with = "or_empty")]
     pub user: String,
     /// The directories that the image declares as volumes.
     #[serde(deserialize_with = "volume_names")]
@@ -71,7 +72,9 @@ fn volume_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String
     })
 }
 
-/// Deserializes null as an empty list, because Go writes empty lists as null.
-fn or_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+/// Deserializes null as an empty value, because any optional field of an image may be null.
+pub(crate) fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
 }

@@ -17,13 +17,13 @@ use rustix::fs::{Mode, OFlags, openat, syncfs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::compression::decompress;
 use crate::download::{Verification, VerifyingReader};
 use crate::error::Error;
 use crate::json;
 use crate::manifest::Descriptor;
 use crate::store::Progress;
 use crate::unpack::{UnpackError, Unpacked, unpack};
+use crate::worker;
 
 const MARKER_FILE: &str = "complete.json";
 const SYNCED_FILE: &str = "synced";
@@ -53,6 +53,7 @@ pub(crate) struct LayerSlot {
     /// Where the finished download is kept for other machines, if the pull is shared.
     pub(crate) recent: Option<PathBuf>,
     pub(crate) trash: Trash,
+    pub(crate) uses_workers: bool,
     pub(crate) _lock: File,
 }
 
@@ -65,7 +66,7 @@ impl LayerSlot {
         layer: &Descriptor,
         progress: &watch::Sender<Progress>,
     ) -> Result<(bool, Self), Error> {
-        let verification = unpack_layer(stream, layer, &self.folder, progress);
+        let verification = unpack_layer(stream, layer, &self, progress);
         let is_valid = matches!(verification, Ok(Verification::Valid));
         if !is_valid {
             self.trash.discard(&self.folder).map_err(Error::io("move away", &self.folder))?;
@@ -109,14 +110,16 @@ impl Layer {
 fn unpack_layer(
     stream: impl Read,
     layer: &Descriptor,
-    folder: &Path,
+    slot: &LayerSlot,
     progress: &watch::Sender<Progress>,
 ) -> Result<Verification, Error> {
+    let folder = &slot.folder;
     let files = create_files_dir(folder)?;
     let mut stream = VerifyingReader::new(stream, layer, progress);
-    let unpacked = decompress(&mut stream)
-        .map_err(UnpackError::Read)
-        .and_then(|archive| unpack(archive, &files));
+    let unpacked = match slot.uses_workers {
+        true => worker::unpack(&mut stream, &files),
+        false => unpack(&mut stream, &files),
+    };
     if let Err(UnpackError::Write(path, error)) = unpacked {
         return Err(Error::io("unpack", &files.join(path))(error));
     }
@@ -145,9 +148,7 @@ fn create_files_dir(folder: &Path) -> Result<PathBuf, Error> {
 }
 
 fn write_marker(folder: &Path, unpacked: Unpacked) -> Result<(), Error> {
-    let Unpacked { size, mut implied } = unpacked;
-    // JSON cannot hold paths that are not UTF-8, and real images have none.
-    implied.retain(|path| path.to_str().is_some());
+    let Unpacked { size, implied } = unpacked;
     json::write(&folder.join(MARKER_FILE), &Marker { size, implied, boot: boot_id() })
 }
 

@@ -6,6 +6,7 @@
 
 mod archive;
 mod authorization;
+mod client;
 mod compression;
 mod download;
 mod error;
@@ -24,8 +25,9 @@ mod sharing;
 mod source;
 mod store;
 mod unpack;
+pub mod worker;
 
-pub use error::Error;
+pub use error::{Error, ErrorClass};
 pub use image::{Configuration, Image};
 pub use muster_blobs::Digest;
 pub use prune::{Pruned, StoredImage};

@@ -7,7 +7,7 @@ use muster_blobs::Digest;
 use serde::Deserialize;
 
 use crate::error::Error;
-use crate::image::Configuration;
+use crate::image::{Configuration, or_empty};
 use crate::source::Source;
 
 /// The supported manifest media types, for the `Accept` header.
@@ -23,7 +23,7 @@ pub(crate) const MANIFEST_MEDIA_TYPES: [&str; 4] = [
 pub(crate) struct Manifest {
     pub(crate) manifests: Option<Vec<Descriptor>>,
     pub(crate) config: Option<Descriptor>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     pub(crate) layers: Vec<Descriptor>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Descriptor {
     pub(crate) size: u64,
     #[serde(default)]
     pub(crate) platform: Option<Platform>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     pub(crate) annotations: BTreeMap<String, String>,
     /// The path of the blob in an archive that is not organized by digest.
     #[serde(skip)]
@@ -45,6 +45,7 @@ pub(crate) struct Descriptor {
 pub(crate) struct Platform {
     architecture: String,
     os: String,
+    variant: Option<String>,
 }
 
 /// The digest, configuration and layers of an image, read from its source.
@@ -81,7 +82,13 @@ pub(crate) fn choose(index: Vec<Descriptor>, image: &Source) -> Result<Descripto
     let platforms = index.iter().filter_map(|entry| entry.platform.as_ref());
     let found: BTreeSet<String> =
         platforms.filter(|platform| platform.os != "unknown").map(Platform::name).collect();
-    index.into_iter().find(is_native).ok_or_else(|| wrong_platform(image, found))
+    // The lowest variant runs on every processor, and one without a variant is the lowest.
+    let variant = |entry: &Descriptor| entry.platform.as_ref()?.variant.clone();
+    index
+        .into_iter()
+        .filter(is_native)
+        .min_by_key(variant)
+        .ok_or_else(|| wrong_platform(image, found))
 }
 
 /// Parses the configuration of an image and checks that the image is for this machine's platform.

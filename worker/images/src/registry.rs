@@ -4,10 +4,12 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::sharing::Sharing;
 
 /// Settings for accessing registries. The default suits most machines.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Registries {
     /// Mirrors, which are tried in this order before the registry that they mirror.
     pub mirrors: Vec<Mirror>,
@@ -18,11 +20,12 @@ pub struct Registries {
     pub plain_http: Vec<String>,
     pub retry_policy: RetryPolicy,
     /// Sharing of downloads with other machines that pull the same image.
+    #[serde(skip)]
     pub sharing: Option<Sharing>,
 }
 
 /// An alternative source for the images of a registry.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Mirror {
     /// The mirrored registry, such as `docker.io`.
     pub registry: String,
@@ -32,7 +35,7 @@ pub struct Mirror {
 }
 
 /// Credentials for a registry.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum Login {
     /// A user with a password or an access token.
     Password { user: String, password: String },
@@ -50,7 +53,7 @@ impl fmt::Debug for Login {
 }
 
 /// How transient errors are retried: rate limits, server errors and broken connections.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RetryPolicy {
     /// The number of attempts for a request that makes no progress.
     pub max_attempts: u32,

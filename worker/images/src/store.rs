@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::archive::Archive;
+use crate::client::{RegistryClient, tls_config};
 use crate::error::Error;
 use crate::image::{Configuration, Image};
 use crate::json;
@@ -36,10 +37,12 @@ use crate::lock::{LockMode, lock, lock_shared};
 use crate::manifest::{Descriptor, ResolvedImage};
 use crate::origin::Origin;
 use crate::parents;
+use crate::reference::Reference;
 use crate::registry::{Login, Registries};
-use crate::remote::Remote;
+use crate::remote::{Connection, Manifests, Remote};
 use crate::sharing::SharedPull;
 use crate::source::Source;
+use crate::worker::Downloader;
 
 /// The number of layers that are fetched and unpacked concurrently.
 const MAX_CONCURRENT_LAYERS: usize = 4;
@@ -53,6 +56,10 @@ pub struct Store {
     pub(crate) root: PathBuf,
     /// The file that is read in place of an archive's path.
     archive: Option<Arc<File>>,
+    /// Whether downloads and unpacking run in confined [worker processes](crate::worker).
+    uses_workers: bool,
+    /// Identifies the login without which the references pulled here are not found again.
+    audience: Option<Digest>,
 }
 
 /// The progress of a pull, in bytes of the layers as they are transferred.
@@ -80,6 +87,8 @@ pub(crate) struct ImageRecord {
 pub(crate) struct NameRecord {
     pub(crate) name: String,
     pub(crate) digest: Digest,
+    #[serde(default)]
+    manifests: Manifests,
 }
 
 impl Store {
@@ -93,7 +102,7 @@ impl Store {
             private.create(&folder).map_err(Error::io("create", &folder))?;
         }
         let root = fs::canonicalize(root).map_err(Error::io("find", root))?;
-        Ok(Self { root, archive: None })
+        Ok(Self { root, archive: None, uses_workers: false, audience: None })
     }
 
     /// Makes a pull from an archive read this file, which was opened with another user's rights.
@@ -102,11 +111,50 @@ impl Store {
         Self { archive: Some(Arc::new(file)), ..self }
     }
 
+    /// Downloads and unpacks in confined processes. The executable must run
+    /// [`worker::run`](crate::worker::run) for `image-worker`, and this process must be root.
+    #[must_use]
+    pub fn with_workers(self) -> Self {
+        Self { uses_workers: true, ..self }
+    }
+
+    /// Makes what is pulled from now on private to those who have this login. Others have to ask the
+    /// registry, although they reuse the layers if it admits them.
+    #[must_use]
+    pub fn private_to(self, login: &Login) -> Self {
+        let audience = Digest::of(&serde_json::to_vec(login).unwrap_or_default());
+        Self { audience: Some(audience), ..self }
+    }
+
     /// Returns the image that the source resolved to when it was last pulled, if it is still
     /// stored. Does not contact a registry.
     pub fn find(&self, source: &Source) -> Result<Option<Image>, Error> {
-        let name: Option<NameRecord> = json::read(&self.name_file(source));
-        name.map_or(Ok(None), |name| self.image(&name.digest))
+        self.name_record(source).map_or(Ok(None), |name| self.image(&name.digest))
+    }
+
+    fn name_record(&self, source: &Source) -> Option<NameRecord> {
+        json::read(&self.name_file(source, self.audience))
+            .or_else(|| json::read(&self.name_file(source, None)))
+    }
+
+    async fn connect(
+        &self,
+        image: &Reference,
+        registries: &Registries,
+        login: Option<&Login>,
+        progress: &watch::Sender<Progress>,
+    ) -> Result<Connection, Error> {
+        if !self.uses_workers {
+            let tls = tls_config(registries)?;
+            let client = RegistryClient::new(image, registries, login, tls, progress).await?;
+            return Ok(Connection::InProcess(client));
+        }
+        Ok(Connection::InWorkers(Downloader {
+            image: image.to_string(),
+            registries: registries.clone(),
+            login: login.cloned(),
+            progress: progress.clone(),
+        }))
     }
 
     /// Resolves the source and fetches the missing layers. The image is kept while the returned
@@ -126,7 +174,16 @@ impl Store {
                 let shared = registries.sharing.as_ref();
                 let shared =
                     shared.map(|sharing| SharedPull::new(self, sharing, image)).transpose()?;
-                Origin::Remote(Remote::new(image, registries, login, shared, progress).await?)
+                Origin::Remote(Remote {
+                    image: image.clone(),
+                    shared,
+                    connection: self.connect(image, registries, login, progress).await?,
+                    previous: self
+                        .name_record(source)
+                        .map(|name| name.manifests)
+                        .unwrap_or_default(),
+                    current: Default::default(),
+                })
             }
             Source::Archive { path, .. } => {
                 let (path, parts) = (path.clone(), self.root.join("parts"));
@@ -143,8 +200,12 @@ impl Store {
             None => self.fetch(source, &origin, content, progress).await?,
         };
         progress.send_replace(Progress { done: total, total, retry_reason: None });
-        let name = NameRecord { name: source.to_string(), digest: image.digest };
-        json::write(&self.name_file(source), &name)?;
+        let manifests = match origin {
+            Origin::Remote(remote) => remote.current.into_inner(),
+            Origin::Archive(_) => Manifests::new(),
+        };
+        let name = NameRecord { name: source.to_string(), digest: image.digest, manifests };
+        json::write(&self.name_file(source, self.audience), &name)?;
         Ok(image)
     }
 
@@ -227,8 +288,15 @@ impl Store {
             let (old, to) = (folder.clone(), trash.clone());
             run_blocking(move || to.discard(&old).map_err(Error::io("move away", &old))).await?;
             let part = self.root.join("parts").join(id);
-            make(LayerSlot { folder: folder.clone(), part, recent: None, trash, _lock: exclusive })
-                .await?;
+            make(LayerSlot {
+                folder: folder.clone(),
+                part,
+                recent: None,
+                trash,
+                uses_workers: self.uses_workers,
+                _lock: exclusive,
+            })
+            .await?;
         }
     }
 
@@ -330,8 +398,9 @@ impl Store {
         self.root.join("images").join(digest.short()).with_extension("json")
     }
 
-    fn name_file(&self, source: &Source) -> PathBuf {
-        let id = Digest::of(source.to_string().as_bytes());
+    fn name_file(&self, source: &Source, audience: Option<Digest>) -> PathBuf {
+        let audience = audience.map(|audience| format!(" {audience}")).unwrap_or_default();
+        let id = Digest::of(format!("{source}{audience}").as_bytes());
         self.root.join("names").join(id.short()).with_extension("json")
     }
 }

@@ -4,6 +4,7 @@
 //! `..` can escape it. Whiteouts are converted to the form that overlayfs expects: character
 //! devices 0:0, and an extended attribute on opaque directories.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -17,12 +18,14 @@ use rustix::fs::{
     AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags,
 };
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 use tar::{Archive, Entry, EntryType};
 
-use crate::compression::BUFFER_BYTES;
+use crate::compression::{BUFFER_BYTES, decompress};
 
 /// The prefix of extended attributes in PAX headers.
 const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
+const BLOCK_BYTES: u64 = 512;
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
 const OPAQUE_WHITEOUT: &[u8] = b".wh..wh..opq";
 
@@ -37,7 +40,7 @@ pub(crate) enum UnpackError {
 }
 
 /// A summary of an unpacked layer.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Unpacked {
     /// The approximate size on disk in bytes.
     pub(crate) size: u64,
@@ -54,7 +57,10 @@ struct Destination {
 
 struct Unpacker {
     root: OwnedFd,
+    /// Whether entries keep their owners.
     is_root: bool,
+    /// Whether the layer is the root directory of this process, which then has no `/proc`.
+    is_confined: bool,
     unpacked: Unpacked,
     /// The most recently used directory, cached because consecutive entries usually share it.
     cached_folder: Option<(PathBuf, Rc<OwnedFd>)>,
@@ -65,21 +71,52 @@ struct Unpacker {
     buffer: Vec<u8>,
 }
 
-/// Unpacks an archive into an empty folder.
-pub(crate) fn unpack(archive: impl Read, folder: &Path) -> Result<Unpacked, UnpackError> {
+/// Counts the bytes that are read, and notes the count at which the stream ends.
+struct Measured<'a, R> {
+    stream: R,
+    position: u64,
+    length: &'a Cell<Option<u64>>,
+}
+
+impl<R: Read> Read for Measured<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.stream.read(buffer)?;
+        self.position += length as u64;
+        if length == 0 && !buffer.is_empty() {
+            self.length.set(Some(self.position));
+        }
+        Ok(length)
+    }
+}
+
+/// Unpacks a layer, which may be compressed, into an empty folder.
+pub(crate) fn unpack(layer: impl Read, folder: &Path) -> Result<Unpacked, UnpackError> {
+    let stream = decompress(layer).map_err(UnpackError::Read)?;
+    let is_confined = folder == Path::new("/");
     let root = open(folder).map_err(|error| UnpackError::Write(folder.to_owned(), error))?;
     let mut unpacker = Unpacker {
         root,
-        is_root: rustix::process::geteuid().is_root(),
+        is_root: is_confined || rustix::process::geteuid().is_root(),
+        is_confined,
         unpacked: Unpacked { implied: BTreeSet::from([PathBuf::new()]), ..Unpacked::default() },
         cached_folder: None,
         directories: Vec::new(),
         skipped: HashSet::new(),
         buffer: vec![0; BUFFER_BYTES],
     };
-    let mut archive = Archive::new(archive);
+    let length = Cell::new(None);
+    let mut archive = Archive::new(Measured { stream, position: 0, length: &length });
+    let mut last_padding = 0..0;
     for entry in archive.entries().map_err(UnpackError::Read)? {
-        unpacker.unpack_entry(entry.map_err(UnpackError::Read)?)?;
+        let entry = match entry {
+            Ok(entry) => entry,
+            // Some tools write no padding after the last file, and Go's tar accepts that.
+            Err(_) if length.get().is_some_and(|length| last_padding.contains(&length)) => break,
+            Err(error) => return Err(UnpackError::Read(error)),
+        };
+        let end = entry.raw_file_position().saturating_add(entry.size());
+        last_padding = end..end.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(end);
+        unpacker.unpack_entry(entry)?;
     }
     unpacker.finish()
 }
@@ -177,7 +214,7 @@ impl Unpacker {
         self.cached_folder = None;
         match is_directory {
             true => {
-                fs::remove_dir_all(destination.proc_path())?;
+                fs::remove_dir_all(self.path_of(destination))?;
                 self.unpacked.implied.retain(|path| !path.starts_with(&destination.path));
                 self.directories.retain(|(path, ..)| !path.starts_with(&destination.path));
             }
@@ -286,9 +323,9 @@ impl Unpacker {
         kind: EntryType,
     ) -> Result<(), UnpackError> {
         let header = entry.header();
-        let owner =
-            (header.uid().map_err(UnpackError::Read)?, header.gid().map_err(UnpackError::Read)?);
-        let mode = header.mode().map_err(UnpackError::Read)? & 0o7777;
+        let fields = header.as_old();
+        let owner = (or_zero(header.uid(), &fields.uid)?, or_zero(header.gid(), &fields.gid)?);
+        let mode = or_zero(header.mode(), &fields.mode)? & 0o7777;
         let seconds = i64::try_from(header.mtime().unwrap_or_default()).unwrap_or_default();
         if self.is_root {
             let (user, group) = (owner.0.try_into().ok(), owner.1.try_into().ok());
@@ -318,7 +355,7 @@ impl Unpacker {
             }
             let value = extension.value_bytes();
             let set =
-                rustix::fs::lsetxattr(destination.proc_path(), name, value, XattrFlags::empty());
+                rustix::fs::lsetxattr(self.path_of(destination), name, value, XattrFlags::empty());
             ignore_unsupported(set).map_err(|error| destination.failed(error))?;
         }
         // A directory must stay writable until all its entries are unpacked.
@@ -351,6 +388,8 @@ impl Unpacker {
             });
             set.map_err(|error| UnpackError::Write(path, error))?;
         }
+        // JSON cannot hold paths that are not UTF-8, and real images have none.
+        self.unpacked.implied.retain(|path| path.to_str().is_some());
         Ok(self.unpacked)
     }
 
@@ -403,6 +442,16 @@ impl Unpacker {
         Ok(created)
     }
 
+    /// Returns a path for system calls that take no descriptor. Such calls must not follow a link
+    /// in the last component.
+    fn path_of(&self, destination: &Destination) -> PathBuf {
+        if self.is_confined {
+            return Path::new("/").join(&destination.path);
+        }
+        let descriptor = destination.folder.as_raw_fd().to_string();
+        Path::new("/proc/self/fd").join(descriptor).join(&destination.name)
+    }
+
     /// Opens a directory, resolving the path with the layer's directory as the root.
     fn open_in_root(&self, path: &Path) -> io::Result<OwnedFd> {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
@@ -413,14 +462,16 @@ impl Unpacker {
 }
 
 impl Destination {
-    /// Returns a path for system calls that take no descriptor. Such calls must not follow a link
-    /// in the last component.
-    fn proc_path(&self) -> PathBuf {
-        Path::new("/proc/self/fd").join(self.folder.as_raw_fd().to_string()).join(&self.name)
-    }
-
     fn failed(&self, error: io::Error) -> UnpackError {
         UnpackError::Write(self.path.clone(), error)
+    }
+}
+
+/// Reads a blank numeric field of a header as zero, as Go's tar does.
+fn or_zero<T: Default>(parsed: io::Result<T>, field: &[u8]) -> Result<T, UnpackError> {
+    match parsed {
+        Err(_) if field.iter().all(|byte| matches!(byte, 0 | b' ')) => Ok(T::default()),
+        parsed => parsed.map_err(UnpackError::Read),
     }
 }
 

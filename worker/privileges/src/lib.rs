@@ -9,6 +9,7 @@ pub mod devices;
 pub mod ownership;
 pub mod untrusted;
 mod view;
+pub mod workers;
 
 pub use account::{Account, FALLBACK_NAMESPACE_IDS, TEMPORARY_IDS, drop_capabilities};
 pub use confinement::{Confinement, access_files, spawn_group};

@@ -170,7 +170,8 @@ impl Agent {
         let mut machine = machine::detect(&config.data, &config.overrides)?;
         let containers = Containers::new(config.runtime, config.engine.clone(), &config.variables);
         let image_folder = images_folder(&config.environments.root);
-        let puller = ImagePuller::new(image_folder.clone(), config.registries.clone());
+        let puller = ImagePuller::new(image_folder.clone(), config.registries.clone())
+            .isolating_users(config.isolates_users);
         let containers = containers.with_images(puller.sharing(&credentials));
         if !containers.can_run() {
             machine.labels.insert(NO_CONTAINERS.0.into(), NO_CONTAINERS.1.into());

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use muster_engine::login;
 use muster_images::{
-    Error, Image, Login, Progress, Registries, RetryPolicy, Sharing, Source, Store,
+    Error, ErrorClass, Image, Login, Progress, Registries, RetryPolicy, Sharing, Source, Store,
 };
 use muster_model::PullPolicy;
 use muster_model::annotations::PodOptions;
 use muster_privileges::{Confinement, untrusted};
+use muster_service::Backoff;
 use muster_trust::Credentials;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -24,6 +25,9 @@ use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source as P
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an optional image is not pulled again after its registry was unreachable.
 const UNREACHABLE_RETRY_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The delays between pulls while a registry's limit of pulls is reached.
+const RATE_LIMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(20), Duration::from_secs(300));
 
 /// Returns the directory of the image store, which is next to that of the environments.
 #[must_use]
@@ -57,6 +61,7 @@ pub struct ImagePuller {
     registries: Registries,
     /// The credentials for fetching blobs from other agents.
     credentials: Option<Credentials>,
+    isolates_users: bool,
     failed: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
@@ -64,13 +69,19 @@ impl ImagePuller {
     /// Uses the store at `root`, which is created on first use.
     #[must_use]
     pub fn new(root: PathBuf, registries: Registries) -> Self {
-        Self { root, registries, credentials: None, failed: Arc::default() }
+        Self { root, registries, credentials: None, isolates_users: false, failed: Arc::default() }
     }
 
     /// Shares images with the other nodes of a gang.
     #[must_use]
     pub(super) fn sharing(self, credentials: &Credentials) -> Self {
         Self { credentials: Some(credentials.clone()), ..self }
+    }
+
+    /// Pulls in confined processes, and keeps private images from jobs that lack their login.
+    #[must_use]
+    pub(super) fn isolating_users(self, isolates_users: bool) -> Self {
+        Self { isolates_users, ..self }
     }
 
     /// Pulls an image before a job needs it, with the registry credentials that `variables` point
@@ -117,13 +128,32 @@ impl ImagePuller {
         if !retry_fully && self.has_failed_recently(request.image) {
             return Ok(None);
         }
-        let found = self.find_or_pull(request, logins, retry_fully, progress);
-        match &found {
-            Err(Error::Unreachable { .. }) if is_air_gapped() => {
-                self.record_failure(request.image);
-                return Ok(None);
+        let mut backoff = RATE_LIMIT_BACKOFF;
+        let found = loop {
+            let found = self.find_or_pull(request, logins, retry_fully, progress);
+            // A replica waits for the limit to pass, as on Kubernetes, and does not use up restarts.
+            match &found {
+                Err(error)
+                    if error.class() == ErrorClass::RateLimited && request.cancel.is_some() =>
+                {
+                    progress(format!("waiting for image {}: {error}", request.image));
+                }
+                _ => break found,
             }
-            Err(Error::Unreachable { .. } | Error::Cancelled) => {}
+            let pause =
+                async { tokio::time::timeout(backoff.next_delay(), request.cancelled()).await };
+            if !matches!(muster_service::block_on(pause), Ok(Err(_))) {
+                break Err(Error::Cancelled);
+            }
+        };
+        match &found {
+            Err(error) if error.class() == ErrorClass::Unreachable => {
+                if is_air_gapped() {
+                    self.record_failure(request.image);
+                    return Ok(None);
+                }
+            }
+            Err(Error::Cancelled) => {}
             // Record that the registry has replied, so that a later outage is not mistaken for an
             // air gap.
             _ => drop(marker.map(|marker| std::fs::write(marker, ""))),
@@ -165,6 +195,17 @@ impl ImagePuller {
         if let (Source::Archive { path, .. }, Some(rights)) = (&source, request.rights) {
             store = store.with_archive(open_archive(path, rights)?);
         }
+        let login = logins.iter().find_map(|text| login::for_image(text, request.image));
+        let login = login.and_then(|login| match (login.username, login.password) {
+            (Some(user), Some(password)) => Some(Login::Password { user, password }),
+            _ => login.identitytoken.map(Login::IdentityToken),
+        });
+        if self.isolates_users {
+            store = store.with_workers();
+            if let Some(login) = &login {
+                store = store.private_to(login);
+            }
+        }
         let cached = store.find(&source)?;
         let policy = request.pull.unwrap_or_else(|| PullPolicy::default_for(request.image));
         let always_pull = policy == PullPolicy::Always;
@@ -173,11 +214,6 @@ impl ImagePuller {
             None if request.pull == Some(PullPolicy::Never) => return Ok(None),
             cached => cached,
         };
-        let login = logins.iter().find_map(|text| login::for_image(text, request.image));
-        let login = login.and_then(|login| match (login.username, login.password) {
-            (Some(user), Some(password)) => Some(Login::Password { user, password }),
-            _ => login.identitytoken.map(Login::IdentityToken),
-        });
         let patience = match retry_fully {
             true => RetryPolicy::default(),
             false => RetryPolicy {

@@ -211,3 +211,63 @@ async fn an_unreadable_token_response_is_not_reported_as_a_missing_login() {
         assert!(!error.is_permanent() && error.to_string().contains("token server"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn an_unchanged_tag_is_confirmed_without_fetching_its_manifest() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (store, server) = (open(folder.path()), Server::start());
+    let name = server.put("latest", &large());
+    let first = pull(&store, &name).await.expect("an image").digest;
+    assert_eq!(pull(&store, &name).await.expect("an image").digest, first);
+    assert_eq!(server.requests("GET /v2/a/manifests").len(), 1);
+    server.put("latest", &image(vec![Layer::new().pack(Packed::Plain)], json!({})));
+    assert_ne!(pull(&store, &name).await.expect("an image").digest, first);
+
+    server.fail(
+        "latest",
+        vec![Fault::Refusal(r#"{"errors": [{"message": "accept the licence"}]}"#); 2],
+    );
+    let refusal = pull(&store, &name).await.expect_err("it is refused");
+    assert!(refusal.to_string().contains("accept the licence"), "{refusal}");
+}
+
+#[tokio::test]
+async fn an_image_that_was_pulled_with_a_login_is_found_only_with_it() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Server::start();
+    let name = server.put("1", &large());
+    let store_of =
+        |token: &str| open(folder.path()).private_to(&Login::IdentityToken(token.into()));
+    pull(&store_of("first"), &name).await.expect("an image");
+    let source: Source = name.parse().expect("a reference");
+    let stores = [store_of("first"), store_of("second"), open(folder.path())];
+    assert_eq!(
+        stores.map(|store| store.find(&source).expect("a store").is_some()),
+        [true, false, false]
+    );
+}
+
+#[tokio::test]
+async fn images_that_go_accepts_are_accepted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (store, server) = (open(folder.path()), Server::start());
+    let mut header = tar::Header::new_ustar();
+    header.set_path("file").expect("a short name");
+    header.set_size(4);
+    header.as_old_mut().uid = [0; 8];
+    header.as_old_mut().gid = [b' '; 8];
+    header.set_cksum();
+    let unpadded = [&header.as_bytes()[..], b"text"].concat();
+    let truncated = image(vec![unpadded[..514].to_vec()], json!({}));
+    assert!(pull(&store, &server.put("truncated", &truncated)).await.is_err());
+
+    let baseline = image(vec![unpadded], json!({"User": null, "WorkingDir": null}));
+    let newest = large();
+    server.put("baseline", &baseline);
+    let both = index(&[(architecture(), &newest), (architecture(), &baseline)]);
+    let mut both: serde_json::Value = serde_json::from_slice(&both).expect("JSON");
+    both["manifests"][0]["platform"]["variant"] = json!("v9");
+    let name = server.put_manifest("both", both.to_string().as_bytes());
+    let pulled = pull(&store, &name).await.expect("an image");
+    assert_eq!(pulled.layers[0].join("file").metadata().expect("it is unpacked").len(), 4);
+}

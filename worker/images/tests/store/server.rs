@@ -13,6 +13,8 @@ use super::image::{TestImage, digest};
 pub(crate) enum Fault {
     /// Responds with this status line and any further headers.
     Status(&'static str),
+    /// Responds with status 403 and this body.
+    Refusal(&'static str),
     /// Closes the connection after this many bytes of the body.
     Cut(usize),
     /// Stalls after this many bytes of the body.
@@ -146,6 +148,7 @@ fn serve(stream: &TcpStream, shared: &(Mutex<State>, Condvar)) -> Option<()> {
                 write!(to, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").ok()?;
                 continue;
             }
+            (_, Some(Fault::Refusal(body))) => (body.as_bytes().to_vec(), "403 Forbidden"),
             (_, Some(Fault::Other(bytes))) => (bytes.clone(), "200 OK"),
             (None, _) => {
                 write!(to, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").ok()?;
@@ -155,6 +158,11 @@ fn serve(stream: &TcpStream, shared: &(Mutex<State>, Condvar)) -> Option<()> {
         };
         if status == "206 Part" {
             file.drain(..request.range.unwrap_or_default().min(file.len()));
+        }
+        if request.line.starts_with("HEAD") {
+            write!(to, "HTTP/1.1 {status}\r\nDocker-Content-Digest: {}\r\n\r\n", digest(&file))
+                .ok()?;
+            continue;
         }
         write!(to, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", file.len()).ok()?;
         match fault {
