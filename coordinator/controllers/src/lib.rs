@@ -28,6 +28,7 @@ mod profiles;
 mod question;
 mod quotas;
 mod recurring;
+pub mod replica_set;
 mod runs;
 mod services;
 mod trials;

@@ -244,6 +244,9 @@ impl Manager {
         for id in after.statuses.changed_since(&before.statuses) {
             self.mark_owners(new, &Owned::Job(*id));
         }
+        for id in new.services_changed_since(old) {
+            self.mark_owners(new, &Owned::Job(id));
+        }
         for uid in after.metrics.changed_since(&before.metrics) {
             if let Some(key) = new.object_by_uid(uid)
                 && self.controllers.contains_key(&*key.resource)

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::annotations::{GPU_SHARING, PodOptions};
+use crate::annotations::{GPU_SHARING, PodOptions, SERVICES};
 use crate::content::SourceRef;
 use crate::model_source::ModelSource;
 use crate::node_rules::{NodeRules, NodeTerm};
 use crate::probe::Probes;
 use crate::resources::{ResourceName, Resources};
 use crate::security::SecurityContext;
+use crate::service::ServiceSpec;
 use crate::taint::Toleration;
 use crate::time::Millis;
 
@@ -46,6 +47,9 @@ pub struct PodSpec {
     /// The thousandths of a GPU that the main container shares with other pods. They are not part of [`Self::request`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_share: Option<u16>,
+    /// Set if the pod is a replica of a service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<Box<ServiceSpec>>,
 }
 
 /// One container.
@@ -316,6 +320,10 @@ impl PodSpec {
         if self.gpu_share.is_some() {
             // Agents before 0.3 lack the label, and would start the pod without a GPU.
             selector.insert(GPU_SHARING.to_owned(), "true".to_owned());
+        }
+        if self.is_service() {
+            // Agents before 0.3 have no tunnels, and would leave the pod's ports open to the network.
+            selector.insert(SERVICES.to_owned(), "true".to_owned());
         }
         NodeRules {
             selector,

@@ -46,6 +46,7 @@ pub mod routes;
 mod scheduling;
 mod security;
 mod seeded;
+pub mod service;
 mod stack;
 mod survival;
 mod taint;

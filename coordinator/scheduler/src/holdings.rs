@@ -53,6 +53,7 @@ pub(crate) struct Holding {
     pub(crate) since: Timestamp,
     /// When the job reaches its time limit.
     pub(crate) end: Timestamp,
+    pub(crate) is_service: bool,
     /// The job loses the work since this time. It is `FOREVER` for a job that saves on request.
     pub(crate) saved: Timestamp,
     pub(crate) saves: bool,
@@ -207,6 +208,7 @@ impl Job {
             tier: Tier { grip, queue: terms.queue, priority: terms.priority },
             since,
             end: self.end(terms, since),
+            is_service: view.is_service,
             saved: match view.saving {
                 Saving::Unknown => since,
                 Saving::Since(saved) => saved.max(since),

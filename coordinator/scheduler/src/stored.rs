@@ -24,6 +24,7 @@ pub(crate) struct StoredView {
     pub(crate) is_releasing: bool,
     pub(crate) time_limit: Option<Millis>,
     pub(crate) earlier_run_time: Millis,
+    pub(crate) is_service: bool,
     pub(crate) saving: Saving,
     pub(crate) nomination: Option<Box<Nomination>>,
 }
@@ -67,6 +68,7 @@ impl StoredView {
             is_releasing: view.is_releasing,
             time_limit: view.time_limit,
             earlier_run_time: view.earlier_run_time,
+            is_service: view.is_service,
             saving: view.saving,
             nomination: view.nomination.map(Box::new),
         }
@@ -88,6 +90,7 @@ impl StoredView {
             is_releasing: self.is_releasing,
             time_limit: self.time_limit,
             earlier_run_time: self.earlier_run_time,
+            is_service: self.is_service,
             saving: self.saving,
             nomination: self.nomination.as_deref().cloned(),
         }

@@ -151,6 +151,8 @@ pub enum Feature {
     Scheduling,
     /// The fields of a job's scheduling policy other than its queue and its priority class.
     SchedulingRequests,
+    /// Replicas of services.
+    Services,
     /// Replicas that use a fraction of a GPU.
     SharedGpus,
     /// A table for the outputs of steps. Without it, they are stored as metrics.
@@ -191,6 +193,7 @@ impl Feature {
             | Self::RunTime
             | Self::Scheduling
             | Self::SchedulingRequests
+            | Self::Services
             | Self::SharedGpus
             | Self::StepOutputs
             | Self::TypedCauses
@@ -247,6 +250,7 @@ impl fmt::Display for Feature {
             Self::SchedulingRequests => {
                 "gates, dependencies, topology, preemptibility, and Kueue's priorities and time limits"
             }
+            Self::Services => "services",
             Self::SharedGpus => "shared GPUs",
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",

@@ -37,6 +37,7 @@ mod quota;
 mod record;
 mod routes;
 mod run_time;
+mod services;
 mod shared_gpus;
 mod state;
 mod table;
@@ -72,6 +73,7 @@ pub use record::{
 };
 pub use routes::{AnnounceGateway, Scale, Scales};
 pub use run_time::RunTime;
+pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};

@@ -325,8 +325,9 @@ pub(crate) fn restarting(
 ) -> String {
     let next = draft.expect_gang(job).generation.next();
     let when = if delay.0 == 0 { "now".to_owned() } else { format!("in {delay}") };
+    let who = if draft.expect_job(job).gang.is_service() { "it" } else { "the whole gang" };
     let message = format!(
-        "{}; the whole gang starts again as generation {next} {when}.",
+        "{}; {who} starts again as generation {next} {when}.",
         describe_failure(draft, job, failure)
     );
     condition_event(

@@ -101,7 +101,8 @@ pub struct JobStatus {
     pub restarts: u32,
     /// The number of consecutive failures without a stable run between them.
     pub streak: u32,
-    /// The number of failures in `streak` that the program caused.
+    /// The number of failures in `streak` that the program caused. For a replica of a service, the number of failed
+    /// starts since it was last ready.
     pub program_streak: u32,
     /// The last generations that have failed, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -228,8 +229,11 @@ pub struct FailedGeneration {
     pub rank: Rank,
     /// A description of the failure.
     pub cause: String,
-    /// See [`Failure::message`].
+    /// See [`Failure::message`]. The latest failure of a service's replica has the whole message.
     pub message: Option<String>,
+    /// The exit code of a service's replica, if its program was started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<u16>,
     /// When the generation failed.
     pub at: Timestamp,
     /// How long the generation ran, if it was started.

@@ -112,6 +112,7 @@ pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings
         tolerations: nodes::tolerations(&spec.field("tolerations"), findings),
         pull_secrets: pull_secrets(&spec.field("imagePullSecrets"), findings),
         gpu_share: None,
+        service: None,
     };
     pod.gpu_share = gpu_share::read(&metadata.field("annotations"), &pod, findings);
     pod

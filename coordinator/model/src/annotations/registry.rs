@@ -401,6 +401,12 @@ keys! {
         description: "The agent sets it to `true` if the node has GPUs. Only such nodes get \
             [fractions of a GPU](placement.md#shared-gpus).",
     }
+    SERVICES = "muster.dev/services" {
+        scopes: &[Scope::NodeLabel],
+        value_type: ValueType::Text,
+        default: "",
+        description: "Agents from version 0.3 on set it to `true`. Only such nodes get replicas of [services](services.md).",
+    }
     RUN_AS = "muster.dev/run-as" {
         scopes: &[Scope::Namespace],
         value_type: ValueType::Choice(&["own-account", "manifest-user", "root"]),

@@ -190,8 +190,7 @@ impl<'c> Round<'c> {
         let Blocked { candidate, turn } = blocked;
         let (job, shape) = (candidate.id(), candidate.shape());
         self.list_grants();
-        let pricing: Pricing<'_, 'c> =
-            &|round, holding| Some(round.price_of_wait(candidate, holding));
+        let pricing: Pricing<'_, 'c> = &|round, holding| round.price_of_wait(candidate, holding);
         let booking =
             self.memory.bookings.remove(&job).filter(|booking| booking.renew_at > self.now);
         let kept = booking.and_then(|Booking { nodes, renew_at, .. }| {
@@ -221,8 +220,9 @@ impl<'c> Round<'c> {
         self.reservations.push(Reservation { job, holder, due, amounts, is_binding: false });
     }
 
-    /// The rank is the time at which the holding is gone, and the loss is 1 if that is a guess.
-    fn price_of_wait(&self, candidate: Candidate<'_>, holding: &Holding) -> Price {
+    /// The rank is the time at which the holding is gone, and the loss is 1 if that is a guess. A service has no price:
+    /// resources that were kept idle until it ends might stay idle for ever.
+    fn price_of_wait(&self, candidate: Candidate<'_>, holding: &Holding) -> Option<Price> {
         let mut end = holding.end;
         if self.is_leaving(holding) {
             end = self.now;
@@ -236,9 +236,10 @@ impl<'c> Round<'c> {
         }
         if end == FOREVER {
             let remaining = self.now.since(holding.since).max(MIN_GUESSED_RUN_TIME);
-            return Price { rank: self.now.plus(remaining).0, loss: 1 };
+            return (!holding.is_service)
+                .then(|| Price { rank: self.now.plus(remaining).0, loss: 1 });
         }
-        Price { rank: end.max(self.now).0, loss: 0 }
+        Some(Price { rank: end.max(self.now).0, loss: 0 })
     }
 
     /// Returns when a job fits at the earliest, and what it then needs of what is free now.
@@ -375,8 +376,13 @@ impl<'c> Round<'c> {
         let tiers = Grip::ALL.into_iter().flat_map(|grip| records.holdings.tiers_in(grip, root));
         let ids = tiers.flat_map(|(_, members)| members.iter().rev().take(MAX_QUOTA_HOLDERS));
         let holdings = ids.filter_map(|(_, id)| records.jobs[&id.job].holding(id.part));
-        let offer = |holding| Offer { price: self.price_of_wait(candidate, &holding), holding };
-        let mut offers: Vec<Offer> = holdings.map(offer).collect();
+        let mut has_services = false;
+        let offer = |holding: Holding| {
+            let price = self.price_of_wait(candidate, &holding);
+            has_services |= price.is_none();
+            Some(Offer { price: price?, holding })
+        };
+        let mut offers: Vec<Offer> = holdings.filter_map(offer).collect();
         offers.sort_unstable_by_key(Offer::key);
         let last = offers.iter().position(|offer| {
             self.discharge(offer.holding.id);
@@ -393,6 +399,9 @@ impl<'c> Round<'c> {
             self.memory
                 .bookings
                 .insert(candidate.id(), Booking { due, nodes: BTreeSet::new(), renew_at });
+        } else if has_services {
+            // The quota may never be free, so the job must not hold back the others.
+            due = Due { time: FOREVER, is_guess: true };
         }
         due
     }

@@ -185,6 +185,7 @@ fn view(id: JobId, job: &JobSpec) -> JobView {
         is_releasing: false,
         time_limit: job.time_limit,
         earlier_run_time: Millis(0),
+        is_service: false,
         saving: if job.saves { Saving::OnRequest } else { Saving::Unknown },
         nomination: None,
     }

@@ -9,8 +9,21 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
+use crate::policy::Policy;
 use crate::quota::{self, Usage};
 use crate::record::{Gang, Job, JobStatus, RoleTally};
+use crate::state::State;
+
+impl State {
+    /// Returns the position of the first of `jobs` that would be refused if they were created together, and the reason.
+    #[must_use]
+    pub fn first_refused(&self, jobs: &[CreateJob]) -> Option<(usize, Reason)> {
+        let policy = Policy::default();
+        let mut draft = Draft::new(self, &policy, self.meta().now);
+        let mut results = jobs.iter().map(|job| decide(&mut draft, job)).enumerate();
+        results.find_map(|(position, result)| Some((position, result.err()?)))
+    }
+}
 
 pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId, Reason> {
     if let Some(old) = draft.job_id(&create.key) {
@@ -29,6 +42,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     draft.check_quotas(&create.key.namespace, &new)?;
     if create.held {
         draft.require(Feature::JobFinalizers)?;
+    }
+    if create.gang.is_service() {
+        draft.require(Feature::Services)?;
     }
     let mut gang = create.gang.clone();
     let unsupported = draft.restrict(&mut gang);

@@ -88,6 +88,11 @@ fn set_serving(draft: &mut Draft<'_>, id: ReplicaId, serving: bool) {
     let Some(old) = draft.replica(id).filter(|old| old.serving != serving).cloned() else { return };
     if matches!(old.phase, ReplicaPhase::Running { .. }) {
         draft.set_replica(id, Some(Replica { serving, ..old }));
+        let status = draft.expect_status(id.job);
+        if serving && status.program_streak > 0 && draft.expect_job(id.job).gang.is_service() {
+            let status = JobStatus { program_streak: 0, ..status.clone() };
+            draft.set_status(id.job, Some(status));
+        }
     }
 }
 

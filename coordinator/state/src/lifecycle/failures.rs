@@ -1,6 +1,6 @@
 //! The history of a job's failed generations.
 
-use muster_model::{Cause, Exit, GangPhase, JobId, Millis};
+use muster_model::{Cause, Exit, ExitStatus, GangPhase, JobId, Millis, ReplicaId};
 
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -32,9 +32,11 @@ pub(crate) fn supersedes(later: &str, earlier: &str) -> bool {
     is_peer_loss(earlier) && !is_peer_loss(later)
 }
 
-/// Returns the start of a failed program's termination message, as one line.
-pub(super) fn headline(exit: &Exit) -> Option<String> {
-    let message = exit.message.as_ref().filter(|_| exit.status.cause() == Cause::Program)?;
+/// Returns the start of a failed program's termination message, as one line. The message of a service's replica may be
+/// the end of its log, of which the last line says most.
+pub(super) fn headline(exit: &Exit, is_service: bool) -> Option<String> {
+    let message = exit.message.as_deref().filter(|_| exit.status.cause() == Cause::Program)?;
+    let message = if is_service { message.trim().lines().next_back()? } else { message };
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     Some(message.trim().chars().take(MAX_HEADLINE_CHARS).map(printable).collect())
 }
@@ -53,7 +55,8 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
     if status.failures.len() == MAX_HISTORY_ENTRIES {
         status.failures.remove(0);
     }
-    status.failures.push(FailedGeneration {
+    let mut failed = FailedGeneration {
+        exit_code: None,
         generation: gang.generation,
         rank: first.and_then(|first| first.rank).unwrap_or(failure.rank),
         cause: messages::describe_failure(draft, job, failure),
@@ -65,7 +68,16 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
             .filter(|_| first.is_none_or(|first| first.fault.step.is_none())),
         at,
         lasted: gang.opened.map(|opened| at.since(opened)),
-    });
+    };
+    if draft.expect_job(job).gang.is_service() {
+        let replica = draft.replica(ReplicaId { job, rank: failure.rank });
+        failed.message = replica.and_then(|replica| replica.phase.exit()?.message.clone());
+        let was_started = !matches!(failure.status, ExitStatus::StartFailed { .. });
+        failed.exit_code = was_started.then(|| failure.status.code());
+        // Log lines are long, and a replica may restart for ever.
+        status.failures.iter_mut().for_each(|earlier| earlier.message = None);
+    }
+    status.failures.push(failed);
     draft.set_status(job, Some(status));
 }
 

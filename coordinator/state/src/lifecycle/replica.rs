@@ -46,7 +46,7 @@ pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: Rep
         }
         if is_index {
             array::on_exit(draft, id, exit);
-        } else if exit.status.is_success() {
+        } else if exit.status.is_success() && !draft.expect_job(id.job).gang.is_service() {
             placement::start_next_rank(draft, id);
         } else {
             handle_failure(draft, id, exit);
@@ -63,7 +63,9 @@ fn keeps_slot(draft: &Draft<'_>, job: JobId, phase: &ReplicaPhase) -> bool {
         | GangPhase::Stopping { next: AfterStop::Release | AfterStop::Requeue } => false,
         GangPhase::Running if phase.is_success() && draft.supports(Feature::Arrays) => {
             let spec = &draft.expect_job(job).gang;
-            spec.parallelism.is_some() || spec.roles.iter().any(|role| role.naming != Naming::Index)
+            spec.is_service()
+                || spec.parallelism.is_some()
+                || spec.roles.iter().any(|role| role.naming != Naming::Index)
         }
         _ => true,
     }
@@ -141,7 +143,8 @@ fn handle_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     messages::rank_failed(draft, id, exit);
     let role = draft.replica(id).map(|replica| replica.role);
     let policy = role.map(|role| draft.expect_job(id.job).gang.role(role).restart);
-    if exit.status.is_permanent() || policy == Some(RestartPolicy::Never) {
+    let is_final = exit.status.is_permanent() || policy == Some(RestartPolicy::Never);
+    if is_final && !draft.expect_job(id.job).gang.is_service() {
         failures::record(draft, id.job);
         let message = messages::failure_is_final(draft, id.job);
         finish::fail(draft, id.job, message);
@@ -155,7 +158,7 @@ fn handle_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
 fn blame(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let mut gang = draft.expect_gang(id.job).clone();
     let (mut rank, mut status): (Rank, _) = (id.rank, exit.status.clone());
-    let mut message = failures::headline(exit);
+    let mut message = failures::headline(exit, draft.expect_job(id.job).gang.is_service());
     let mut count = 1;
     if let Some(earlier) = gang.failure.take() {
         count += earlier.count;

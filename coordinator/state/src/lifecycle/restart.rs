@@ -1,6 +1,8 @@
 //! Decides whether a job restarts or fails, once all ranks of a failed generation have stopped.
 
-use muster_model::{Cause, ConditionType, GangPhase, JobId, JobPhase, Millis, Verdict};
+use muster_model::{
+    Cause, ConditionType, ExitStatus, GangPhase, JobId, JobPhase, Millis, ReplicaId, Verdict,
+};
 
 use super::{failures, finish, generation, set_condition, set_gang_phase, set_job_phase};
 use crate::draft::Draft;
@@ -19,9 +21,15 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     let stable = gang.opened.is_some_and(|at| draft.now.since(at) >= draft.policy.stable_after)
         || training::has_advanced(draft, job);
     let mut status = draft.expect_status(job).clone();
+    let failed_starts = status.program_streak;
     update_streaks(&mut status, &failure, stable);
 
-    if let Some(message) = fatal_message(draft, job, &failure, &status) {
+    if draft.expect_job(job).gang.is_service() {
+        let replica = draft.replica(ReplicaId { job, rank: failure.rank });
+        let was_ready = replica.is_some_and(|replica| replica.serving);
+        let has_failed_to_start = !was_ready && failure.status != ExitStatus::Lost;
+        status.program_streak = failed_starts.saturating_add(has_failed_to_start.into());
+    } else if let Some(message) = fatal_message(draft, job, &failure, &status) {
         draft.set_status(job, Some(status));
         finish::fail(draft, job, message);
         return;

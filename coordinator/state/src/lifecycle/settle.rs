@@ -80,6 +80,7 @@ fn has_succeeded(draft: &Draft<'_>, job: JobId) -> bool {
     let spec = &draft.expect_job(job).gang;
     let gang: &Gang = draft.expect_gang(job);
     match spec.success {
+        _ if spec.is_service() => false,
         SuccessRule::All(role) => gang.tally[role.0].succeeded == spec.role(role).replicas,
         SuccessRule::Any(role) => gang.tally[role.0].succeeded > 0,
         SuccessRule::First(role) => {

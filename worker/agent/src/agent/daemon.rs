@@ -687,6 +687,7 @@ impl Agent {
 fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
     let mut labels = machine.labels.clone();
     labels.insert("kubernetes.io/hostname".into(), config.node_name.to_string());
+    labels.insert(muster_model::annotations::SERVICES.into(), "true".into());
     wire::Hello {
         node_name: config.node_name.to_string(),
         address,

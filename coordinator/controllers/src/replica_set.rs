@@ -1,0 +1,304 @@
+//! Keeps a number of replicas of a pod template running, for the controllers of services.
+//!
+//! Each replica is a `Pod` that the object owns. The state restarts it and moves it by itself; this module only creates
+//! and deletes replicas, and sums up their condition.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_model::service::{Endpoint, ServiceSpec, Upstream};
+use muster_model::{
+    JobId, JobKey, JobKind, JobName, Millis, ModelMount, Namespace, Timestamp, Uid,
+};
+use muster_state::{CreateJob, Owned, ServiceHealth, ServiceReplica};
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use crate::admission::{AdmissionError, admit_job};
+use crate::controller::{Outcome, View};
+use crate::jobs::creation;
+
+/// Limit for the replicas of one set that a step creates, so that it fits into a log entry.
+const MAX_CREATED_PER_STEP: usize = 16;
+/// Leaves room for a number in a DNS label.
+const MAX_PREFIX_CHARS: usize = 57;
+/// How often a replica that a quota refuses is tried again.
+const RETRY_INTERVAL: Millis = Millis(2_000);
+
+/// The replicas that an owner wants of one template.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplicaSet<'a> {
+    /// Unique among the owner's sets. The pods are named `NAME-0`, `NAME-1` and so on.
+    pub name: &'a str,
+    pub replicas: u32,
+    /// A pod template: `metadata` with labels and annotations, and `spec`.
+    pub template: &'a Value,
+    pub endpoints: &'a [Endpoint],
+    pub upstreams: &'a [Upstream],
+    pub models: &'a [ModelMount],
+    /// See [`View::owner_references`].
+    pub owner_references: &'a Value,
+    pub replacement: Replacement,
+}
+
+/// How a replica is replaced when its template has changed or its node is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Replacement {
+    /// The old replica stops once its successor is ready.
+    StartFirst,
+    /// The successor starts once the old replica has stopped, as when both would write the same files.
+    StopFirst,
+}
+
+/// The condition of a set. Replicas that the step deletes count as stopping.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SetStatus {
+    /// The replicas that exist and are not stopping, the oldest first.
+    pub jobs: Vec<JobId>,
+    /// Their number, plus those that the step creates.
+    pub replicas: u32,
+    pub ready: u32,
+    /// The ready replicas that have the current template.
+    pub updated_ready: u32,
+    pub stopping: u32,
+    /// The replicas that have failed to start, and have not been ready since.
+    pub failing: u32,
+    /// Why a replica is not ready, or cannot be created.
+    pub waiting: Option<String>,
+    /// The latest failure of a failing replica.
+    pub failure: Option<ReplicaFailure>,
+    /// Why the template is not admitted.
+    pub invalid: Option<String>,
+}
+
+/// Why a replica has failed to start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaFailure {
+    /// The name of its pod.
+    pub replica: String,
+    pub cause: String,
+    /// Its termination message, or else the last lines of its log.
+    pub log: Option<String>,
+    pub exit_code: Option<u16>,
+    pub at: Timestamp,
+}
+
+/// What [`plan`] needs to know about a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Member {
+    job: JobId,
+    health: ServiceHealth,
+    is_updated: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Plan {
+    create: usize,
+    delete: BTreeSet<JobId>,
+}
+
+/// Adds to `outcome` what brings the object's replicas closer to `sets`, and returns the condition of each set by name.
+/// The replicas of any other set are deleted.
+pub fn reconcile(
+    view: &View<'_>,
+    sets: &[ReplicaSet<'_>],
+    outcome: &mut Outcome,
+) -> BTreeMap<String, SetStatus> {
+    let mut existing: BTreeMap<&str, Vec<ServiceReplica<'_>>> = BTreeMap::new();
+    for replica in view.state.service_replicas(&view.object.uid) {
+        existing.entry(&replica.spec.set).or_default().push(replica);
+    }
+    let mut statuses = BTreeMap::new();
+    for set in sets {
+        let replicas = existing.remove(set.name).unwrap_or_default();
+        statuses.insert(set.name.to_owned(), reconcile_set(view, set, replicas, outcome));
+    }
+    let unwanted = existing.into_values().flatten().filter(|it| it.job.deleting.is_none());
+    outcome.step.delete.extend(unwanted.map(|replica| Owned::Job(replica.job.id)));
+    statuses
+}
+
+fn reconcile_set(
+    view: &View<'_>,
+    set: &ReplicaSet<'_>,
+    mut replicas: Vec<ServiceReplica<'_>>,
+    outcome: &mut Outcome,
+) -> SetStatus {
+    if set.replicas == 0 && replicas.is_empty() {
+        return SetStatus::default();
+    }
+    let digest = set.digest();
+    replicas.sort_by_key(|replica| replica.job.id);
+    let member = |replica: &ServiceReplica<'_>| Member {
+        job: replica.job.id,
+        health: replica.health,
+        is_updated: replica.spec.template == digest,
+    };
+    let members: Vec<Member> = replicas.iter().map(member).collect();
+    let plan = plan(&members, set.replicas as usize, set.replacement);
+    outcome.step.delete.extend(plan.delete.iter().copied().map(Owned::Job));
+
+    let mut status = SetStatus::default();
+    for replica in &replicas {
+        if replica.health == ServiceHealth::Stopping || plan.delete.contains(&replica.job.id) {
+            status.stopping += 1;
+        } else {
+            status.add(replica, replica.spec.template == digest);
+        }
+    }
+    // The dependents of an object that is being deleted would be deleted again at once.
+    if plan.create > 0 && view.object.deleting.is_none() {
+        let spec = ServiceSpec {
+            set: set.name.to_owned(),
+            template: digest,
+            endpoints: set.endpoints.to_vec(),
+            upstreams: set.upstreams.to_vec(),
+        };
+        let before = outcome.step.create.len();
+        for _ in 0..plan.create.min(MAX_CREATED_PER_STEP) {
+            match new_replica(view, set, &spec, &outcome.step.create) {
+                Ok(job) => outcome.step.create.push(job),
+                Err(error) => {
+                    status.invalid = Some(error.to_string());
+                    break;
+                }
+            }
+        }
+        // A refusal would also undo the rest of the step, including the status that reports it.
+        if let Some((position, reason)) = view.state.first_refused(&outcome.step.create) {
+            outcome.step.create.truncate(position.max(before));
+            status.waiting = Some(format!("A replica cannot be created: {reason}"));
+            let retry = view.now.plus(RETRY_INTERVAL);
+            outcome.wake = Some(outcome.wake.map_or(retry, |wake| wake.min(retry)));
+        }
+        let created = &outcome.step.create[before..];
+        status.replicas += created.len() as u32;
+        let starting = created.first().map(|job| format!("Replica {} is starting.", job.key.name));
+        status.waiting = status.waiting.take().or(starting);
+    }
+    status
+}
+
+fn plan(members: &[Member], wanted: usize, replacement: Replacement) -> Plan {
+    use ServiceHealth::{Ended, Lost, Ready, Stopping};
+
+    let mut live: Vec<Member> = members.to_vec();
+    live.retain(|member| member.health > Stopping);
+    // The least useful replicas come first, and among equals the newest.
+    live.sort_by_key(|member| {
+        (member.health == Ready, member.is_updated, member.health, Reverse(member.job))
+    });
+    let mut ready = live.iter().filter(|member| member.health == Ready).count();
+    let is_settled = ready == members.len();
+    let counts = |member: &Member| member.health != Lost || replacement == Replacement::StopFirst;
+    let mut updated = live.iter().filter(|member| member.is_updated && counts(member)).count();
+
+    let ended = members.iter().filter(|member| member.health == Ended);
+    let mut delete: BTreeSet<JobId> = ended.map(|member| member.job).collect();
+    let mut staying = 0;
+    for member in &live {
+        let is_ready = member.health == Ready;
+        let is_deleted = match (counts(member), member.is_updated) {
+            // Its node may come back before its successor is ready.
+            (false, _) => ready >= wanted,
+            (true, true) => updated > wanted,
+            (true, false) if !is_ready || ready > wanted => true,
+            (true, false) => {
+                replacement == Replacement::StopFirst
+                    && is_settled
+                    && ready == wanted
+                    && delete.is_empty()
+            }
+        };
+        if is_deleted {
+            delete.insert(member.job);
+            ready -= usize::from(is_ready);
+            updated -= usize::from(member.is_updated && counts(member));
+        } else {
+            staying += usize::from(counts(member));
+        }
+    }
+    let room = match replacement {
+        Replacement::StartFirst => (wanted + 1).saturating_sub(staying),
+        Replacement::StopFirst => wanted.saturating_sub(members.len()),
+    };
+    Plan { create: wanted.saturating_sub(updated).min(room), delete }
+}
+
+/// Admits the pod of a new replica, under the first name that neither a pod nor one of `pending` has.
+fn new_replica(
+    view: &View<'_>,
+    set: &ReplicaSet<'_>,
+    spec: &ServiceSpec,
+    pending: &[CreateJob],
+) -> Result<CreateJob, AdmissionError> {
+    let prefix: String = set.name.chars().take(MAX_PREFIX_CHARS).collect();
+    let namespace = Namespace::new(&*view.key.namespace)?;
+    let mut number = 0_u32;
+    let key = loop {
+        let name = JobName::new(format!("{prefix}-{number}"))?;
+        let key = JobKey { namespace: namespace.clone(), kind: JobKind("Pod".into()), name };
+        if view.state.job_id(&key).is_none() && pending.iter().all(|job| job.key != key) {
+            break key;
+        }
+        number += 1;
+    };
+    let mut metadata = set.template["metadata"].as_object().cloned().unwrap_or_default();
+    metadata.insert("name".into(), key.name.as_str().into());
+    metadata.insert("namespace".into(), namespace.as_str().into());
+    metadata.insert("ownerReferences".into(), set.owner_references.clone());
+    let manifest = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": set.template["spec"],
+    });
+    let mut admitted = admit_job(view, &manifest)?;
+    for role in &mut admitted.gang.roles {
+        set.models.iter().for_each(|model| role.pod.add_model(model));
+        role.pod.make_service(spec.clone());
+    }
+    // An earlier replica may have had the same name.
+    let seed = format!("{} {key} {}", view.object.uid, view.state.applied());
+    let hex = format!("{:032x}", xxh3_128(seed.as_bytes()));
+    let uid = Uid([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"));
+    let job = creation(admitted, uid, String::new(), Vec::new());
+    Ok(CreateJob { owner: view.object.owner.clone(), ..job })
+}
+
+impl ReplicaSet<'_> {
+    /// Changes with everything that a replica is made from.
+    fn digest(&self) -> String {
+        let parts = json!([self.template, self.endpoints, self.upstreams, self.models]);
+        format!("{:016x}", xxh3_64(parts.to_string().as_bytes()))
+    }
+}
+
+impl SetStatus {
+    fn add(&mut self, replica: &ServiceReplica<'_>, is_updated: bool) {
+        let name = &replica.job.key.name;
+        self.jobs.push(replica.job.id);
+        self.replicas += 1;
+        let waiting = match replica.health {
+            ServiceHealth::Ready => {
+                self.ready += 1;
+                self.updated_ready += u32::from(is_updated);
+                return;
+            }
+            ServiceHealth::Lost => format!("The node of replica {name} cannot be reached."),
+            ServiceHealth::Queued => {
+                format!("Replica {name} waits for a node; `muster explain {name}` says why.")
+            }
+            _ => format!("Replica {name} is starting."),
+        };
+        self.waiting.get_or_insert(waiting);
+        let Some(failed) = replica.failure else { return };
+        self.failing += 1;
+        if self.failure.as_ref().is_none_or(|latest| latest.at < failed.at) {
+            self.failure = Some(ReplicaFailure {
+                replica: name.to_string(),
+                cause: failed.cause.clone(),
+                log: failed.message.clone(),
+                exit_code: failed.exit_code,
+                at: failed.at,
+            });
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Services: replicas that run until they are stopped, and that are reached through the gateway.
+//!
+//! A replica of a service is a job with one pod. It never succeeds or fails, but restarts for ever.
+
+use serde::{Deserialize, Serialize};
+
+use crate::container::PodSpec;
+use crate::gang::GangSpec;
+use crate::probe::{Check, Probe, Probes};
+use crate::time::Millis;
+
+/// What makes a pod a replica of a service. Only controllers can set it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ServiceSpec {
+    /// The name of the replica's set, among the sets of its owner.
+    pub set: String,
+    /// A digest of the template from which the replica was made.
+    pub template: String,
+    pub endpoints: Vec<Endpoint>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstreams: Vec<Upstream>,
+}
+
+/// A named place at which a replica accepts connections.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoint {
+    /// A DNS label.
+    pub name: String,
+    /// The TCP port, which is private to the pod.
+    pub port: u16,
+    /// Whether the server listens on the Unix socket that `MUSTER_ENDPOINT_SOCKET` names instead. Probes and tunnels
+    /// still refer to it by `port`. A pod has at most one such endpoint.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_socket: bool,
+}
+
+/// A port on the pod's `localhost` that leads to a route of the gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upstream {
+    pub port: u16,
+    /// The name of a route in the pod's namespace.
+    pub route: String,
+}
+
+impl ServiceSpec {
+    /// The endpoint that is a Unix socket, if there is one.
+    #[must_use]
+    pub fn socket(&self) -> Option<&Endpoint> {
+        self.endpoints.iter().find(|endpoint| endpoint.is_socket)
+    }
+
+    /// The TCP ports of endpoints and upstreams.
+    pub fn tcp_ports(&self) -> impl Iterator<Item = u16> {
+        let endpoints = self.endpoints.iter().filter(|endpoint| !endpoint.is_socket);
+        let upstreams = self.upstreams.iter().map(|upstream| upstream.port);
+        endpoints.map(|endpoint| endpoint.port).chain(upstreams)
+    }
+}
+
+impl PodSpec {
+    /// Whether the pod is a replica of a service.
+    #[must_use]
+    pub fn is_service(&self) -> bool {
+        self.service.is_some()
+    }
+
+    /// Whether the shim makes the pod's TCP ports private, which works only for its own descendants.
+    #[must_use]
+    pub fn has_private_ports(&self) -> bool {
+        self.service.as_ref().is_some_and(|service| service.tcp_ports().next().is_some())
+    }
+
+    /// Makes the pod a replica of a service. Without a readiness probe, it is ready once its first endpoint accepts
+    /// connections.
+    pub fn make_service(&mut self, service: ServiceSpec) {
+        let has_probe = |probes: &Probes| probes.readiness.is_some();
+        if let Some(endpoint) = service.endpoints.first()
+            && !self.containers.iter().any(|container| has_probe(&container.probes))
+        {
+            self.containers[self.main].probes.readiness = Some(Probe {
+                check: Check::Tcp { host: None, port: endpoint.port },
+                initial_delay: Millis(0),
+                period: Millis::from_secs(10),
+                timeout: Millis::from_secs(1),
+                success_threshold: 1,
+                failure_threshold: 3,
+                termination_grace: None,
+            });
+        }
+        self.service = Some(Box::new(service));
+    }
+}
+
+impl GangSpec {
+    /// What makes the job a replica of a service, if it is one.
+    #[must_use]
+    pub fn service(&self) -> Option<&ServiceSpec> {
+        self.roles.first()?.pod.service.as_deref()
+    }
+
+    /// Whether the job is a replica of a service.
+    #[must_use]
+    pub fn is_service(&self) -> bool {
+        self.service().is_some()
+    }
+}
