@@ -16,7 +16,8 @@ use super::{Node, assert_fails, assert_has, in_image};
 const LOGIN: &str = "YWRhOnNlY3JldA==";
 
 /// Replaces the directory `/etc` of the lower layer, and gives a file to uid 1234.
-const UPPER_LAYER: &str = "mkdir -p upper/etc; echo upper >upper/etc/new; touch upper/etc/.wh..wh..opq
+const UPPER_LAYER: &str =
+    "mkdir -p upper/etc; echo upper >upper/etc/new; touch upper/etc/.wh..wh..opq
     chown 1234 upper/etc/new; tar -C upper -czf upper.tgz etc/new etc/.wh..wh..opq";
 
 /// Copies a file to the name under which the registry serves it, and returns its descriptor.
@@ -47,7 +48,8 @@ fn respond(mut stream: &TcpStream, folder: &Path) -> Option<()> {
         _ => ("401 Login\r\nWWW-Authenticate: Basic realm=\"test\"", Vec::new()),
     };
     let length = body.len();
-    write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n").ok()?;
+    write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n")
+        .ok()?;
     stream.write_all(&body).ok()
 }
 
@@ -81,8 +83,9 @@ fn registries_are_read_by_confined_processes() {
         let job = Job::shell(name, 0, "cat /etc/new; test -e /etc/group || echo hidden");
         in_image(job, Some(&format!("{registry}/{name}:1")))
     };
-    let with_login = job("private")
-        .each_template(|template| template["spec"]["imagePullSecrets"] = json!([{"name": "login"}]));
+    let with_login = job("private").each_template(|template| {
+        template["spec"]["imagePullSecrets"] = json!([{"name": "login"}])
+    });
     assert_has(&node.run("ada", with_login).ok().stdout, &["upper", "hidden"]);
     let mut find = Command::new("find");
     find.arg(node.instance.data()).args(["-path", "*/layers/*/fs/etc*", "-printf", "%f=%U "]);

@@ -93,6 +93,7 @@ impl Planner<'_> {
         managers.record_new(&mut new, matches!(write.change, Change::Apply { .. }));
         let managed = managers.take(&mut new);
         let admission = resource.admit(&new, context)?;
+        self.check_owners(admission.manifest())?;
         let mut warnings = self.warnings(admission.warnings())?;
         if let Admission::Job(job) = &admission {
             warnings.extend(self.gpu_warning(job, resource));
@@ -160,6 +161,11 @@ impl Planner<'_> {
                     (Admission::Object(unchanged), Outcome::Unchanged)
                 }
             };
+        if admission.manifest()["metadata"]["ownerReferences"]
+            != old.manifest["metadata"]["ownerReferences"]
+        {
+            self.check_owners(admission.manifest())?;
+        }
         if old.is_deleting && matches!(admission, Admission::Job(_)) {
             return Err(Refusal::BeingDeleted { uid: old.uid.clone() });
         }
@@ -170,6 +176,30 @@ impl Planner<'_> {
         let warnings = self.warnings(admission.warnings())?;
         let user = self.options.user.clone();
         planned(Accepted { resource, admission, managed, uid, warnings, user }, outcome, Some(old))
+    }
+
+    /// Refuses an owner in another namespace, whose controller would count the object as its own.
+    fn check_owners(&self, manifest: &Value) -> Result<(), Refusal> {
+        let metadata = &manifest["metadata"];
+        let is_foreign = |reference: &Value| {
+            let uid = Uid(reference["uid"].as_str().unwrap_or_default().into());
+            let job = self.state.job_by_uid(&uid).and_then(|id| self.state.job(id));
+            let of_job = job.map(|job| job.key.namespace.to_string());
+            let namespace =
+                of_job.or_else(|| Some(self.state.object_by_uid(&uid)?.namespace.clone()));
+            namespace.is_some_and(|namespace| {
+                !namespace.is_empty() && metadata["namespace"] != *namespace
+            })
+        };
+        if !metadata["ownerReferences"].as_array().into_iter().flatten().any(is_foreign) {
+            return Ok(());
+        }
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let object = format!("{} {}", text(&manifest["kind"]), text(&metadata["name"]));
+        let path = FieldPath::root().field("metadata").field("ownerReferences");
+        let advice = "an owner must be in the same namespace; remove the reference".to_owned();
+        let errors = vec![FieldError::new(path, Problem::Forbidden, advice)];
+        Err(Rejection::Invalid { object, errors }.into())
     }
 
     /// Formats the warnings about a manifest, and applies the requested policy for unknown fields.

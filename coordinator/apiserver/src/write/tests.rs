@@ -279,6 +279,18 @@ fn a_finalizer_holds_a_job_and_can_be_taken_off_it() {
 }
 
 #[test]
+fn an_owner_must_be_in_the_same_namespace() {
+    let mut member = Member::new();
+    member.write(MUSTER_MANAGER, "ConfigMap", apply(configmap("1"))).expect("it is new");
+    let uid = member.get("ConfigMap")["metadata"]["uid"].clone();
+    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "one", "uid": uid});
+    let dependent = write_of("PyTorchJob", apply(job(json!({"ownerReferences": [owner]}))));
+    let namespace = Namespace::new("other").expect("a valid name");
+    let refused = member.write_all(MUSTER_MANAGER, &[Write { namespace, ..dependent }]);
+    assert!(format!("{refused:?}").contains("same namespace"), "{refused:?}");
+}
+
+#[test]
 fn what_an_orphaned_owner_owned_stays_without_it() {
     let mut member = Member::new();
     member.write(MUSTER_MANAGER, "ConfigMap", apply(configmap("1"))).expect("it is new");
