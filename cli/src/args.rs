@@ -14,6 +14,7 @@ use crate::target::Target;
 mod argument_order;
 mod checkpoints;
 mod nodes;
+mod objects;
 mod pipeline;
 mod queue;
 mod registries;
@@ -27,6 +28,7 @@ mod web;
 
 pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand, NamedPin};
 pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCommand};
+pub(crate) use objects::{Cascade, Delete, Get, Period, Retention};
 pub(crate) use pipeline::{
     Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,
 };
@@ -181,6 +183,8 @@ pub(crate) enum Command {
     Logout,
     /// Show your user name and roles.
     Whoami(Output),
+    /// Show or set how long finished jobs, experiments and pipeline runs are kept.
+    Retention(Retention),
     /// Write the coordinator's state to a file.
     Backup(Backup),
     /// Create the data directory of a new coordinator from a backup.
@@ -472,31 +476,6 @@ pub(crate) struct Apply {
     pub(crate) output: Output,
 }
 
-/// `muster get`
-#[derive(Debug, Args)]
-pub(crate) struct Get {
-    /// TYPE[,TYPE...] [NAME...] or TYPE/NAME...; by default, jobs of all kinds and the most recent
-    /// runs of programs. Types have the same names as in kubectl, such as pytorchjobs, pods, cm or
-    /// roles.rbac.authorization.k8s.io. The type `runs` lists current and earlier runs of `muster
-    /// run -- PROGRAM`.
-    #[arg(value_name = "TYPE[/NAME]")]
-    pub(crate) what: Vec<String>,
-    /// List objects in all namespaces.
-    #[arg(long, short = 'A')]
-    pub(crate) all_namespaces: bool,
-    /// Only objects with these labels: app=x,tier in (a,b).
-    #[arg(long, short = 'l', default_value = "", hide_default_value = true)]
-    pub(crate) selector: String,
-    /// Only objects that belong to this job.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub(crate) job: String,
-    /// After listing, watch for changes.
-    #[arg(long, short)]
-    pub(crate) watch: bool,
-    #[command(flatten)]
-    pub(crate) output: Output,
-}
-
 /// `muster scale`
 #[derive(Debug, Args)]
 pub(crate) struct Scale {
@@ -630,41 +609,6 @@ pub(crate) struct Copy {
     /// The destination: an existing directory, or the name of the copy.
     #[arg(value_name = "TO", default_value = ".")]
     pub(crate) to: PathBuf,
-}
-
-/// `muster delete`
-#[derive(Debug, Args)]
-pub(crate) struct Delete {
-    /// NAME..., TYPE/NAME... or TYPE NAME...; the default type is a job.
-    #[arg(value_name = "JOB", required_unless_present = "files")]
-    pub(crate) jobs: Vec<String>,
-    /// Delete the objects in these manifests.
-    #[arg(long = "filename", short = 'f', value_name = "FILE")]
-    pub(crate) files: Vec<PathBuf>,
-    /// What to do with objects that the deleted ones own.
-    #[arg(long, value_enum, default_value_t = Cascade::Background)]
-    pub(crate) cascade: Cascade,
-    /// How many seconds the ranks of jobs get to exit, instead of terminationGracePeriodSeconds.
-    #[arg(long, value_name = "SECONDS")]
-    pub(crate) grace_period: Option<u64>,
-    /// Kill the ranks of jobs: the same as --grace-period=0.
-    #[arg(long, conflicts_with = "grace_period")]
-    pub(crate) force: bool,
-    /// Do not wait until the objects are gone.
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-    /// Do not fail if an object does not exist.
-    #[arg(long)]
-    pub(crate) ignore_not_found: bool,
-}
-
-/// What to do with objects that a deleted object owns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Cascade {
-    /// Delete them too.
-    Background,
-    /// Keep them without their owner.
-    Orphan,
 }
 
 /// `muster wait`

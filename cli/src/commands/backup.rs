@@ -65,36 +65,36 @@ async fn download(client: &muster_client::Client, path: &Path) -> Result<u64, Fa
     ))
 }
 
-/// How many unfinished jobs are listed by name.
-const MAX_JOBS_SHOWN: usize = 10;
+/// How many unfinished jobs, experiments or runs are listed by name.
+const MAX_NAMES_SHOWN: usize = 10;
 
 /// Creates a data directory from a backup.
 pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
     let restored = muster_coordinator::restore(&args.file, &data)
         .map_err(|error| Failure::refused(ErrorCode::BACKUP_FAILED, error.to_string()))?;
-    let Restored { cluster, index, taken_ms, counts: (jobs, nodes), unfinished } = restored;
+    let Restored {
+        cluster,
+        index,
+        taken_ms,
+        counts: (jobs, nodes),
+        unfinished,
+        unfinished_experiments,
+        unfinished_runs,
+    } = restored;
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let value = json!({
             "cluster": cluster, "appliedIndex": index, "takenMs": taken_ms, "jobs": jobs,
-            "nodes": nodes, "unfinishedJobs": unfinished, "dataDir": data.display().to_string(),
+            "nodes": nodes, "unfinishedJobs": unfinished, "unfinishedExperiments": unfinished_experiments,
+            "unfinishedRuns": unfinished_runs, "dataDir": data.display().to_string(),
         });
         print_value(&value, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
     line(format!("restored {jobs} jobs and {nodes} nodes into {}", data.display()));
-    if !unfinished.is_empty() {
-        let (shown, more) = unfinished.split_at(unfinished.len().min(MAX_JOBS_SHOWN));
-        let more = match more.len() {
-            0 => String::new(),
-            count => format!(" and {count} more"),
-        };
-        print_message(format!(
-            "{} jobs had not ended when the backup was taken: {}{more}; those that have ended since then run again",
-            unfinished.len(),
-            shown.join(", ")
-        ));
-    }
+    print_unfinished("jobs", &unfinished, "those that have ended since then run again");
+    print_unfinished("experiments", &unfinished_experiments, "later trials run again");
+    print_unfinished("pipeline runs", &unfinished_runs, "later steps run again");
     print_message(
         "start it with `muster coordinator` or `muster up`; other members join it as new members",
     );
@@ -102,4 +102,19 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
         "make sure that no member of the old cluster is running: agents cannot tell the clusters apart",
     );
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_unfinished(plural: &str, names: &[String], consequence: &str) {
+    if names.is_empty() {
+        return;
+    }
+    let (shown, more) = names.split_at(names.len().min(MAX_NAMES_SHOWN));
+    let more = match more.len() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    print_message(format!(
+        "{plural} that had not ended when the backup was taken: {}{more}; {consequence}",
+        shown.join(", ")
+    ));
 }

@@ -1,5 +1,7 @@
 //! `muster delete`
 
+mod bulk;
+
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
@@ -14,6 +16,11 @@ use crate::output::{Spinner, line, print_message};
 use crate::target::Target;
 
 pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Failure> {
+    let grace_seconds = args.grace_period.or(args.force.then_some(0));
+    let options = DeleteOptions { orphan: args.cascade == Cascade::Orphan, grace_seconds };
+    if args.all || args.selector.is_some() || args.older_than.is_some() || args.phase.is_some() {
+        return bulk::run(global, args, options).await;
+    }
     let client = connect(global)?;
     let named = Target::parse_all(&args.jobs).into_iter();
     let mut targets: Vec<_> = named.map(|target| (global.namespace.clone(), target)).collect();
@@ -42,8 +49,6 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
             "these manifests contain no objects to delete",
         ));
     }
-    let grace_seconds = args.grace_period.or(args.force.then_some(0));
-    let options = DeleteOptions { orphan: args.cascade == Cascade::Orphan, grace_seconds };
     let mut missing = None;
     for (namespace, target) in &targets {
         let deleted = match delete(&client, namespace, target, options).await {
@@ -91,9 +96,9 @@ pub(super) async fn delete(
         kind: target.kind.clone(),
         namespace: namespace.to_owned(),
         name: target.name.clone(),
-        request_id: Vec::new(),
         orphan: options.orphan,
         grace_seconds: options.grace_seconds,
+        ..api::DeleteRequest::default()
     };
     Ok(client.delete(request).await?.r#ref.unwrap_or_default())
 }

@@ -91,7 +91,7 @@ async fn events(
             reference.namespace.clone()
         },
         job: if is_job { reference.name.clone() } else { String::new() },
-        selector: String::new(),
+        ..api::ListRequest::default()
     };
     let mut events = client.list(request).await?.items;
     events.retain(|event| {

@@ -13,8 +13,13 @@ use super::runs;
 use crate::args::{Format, Get, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TableOptions, print_list, print_message, print_one, print_table, table_of};
+use crate::output::{
+    Spinner, TableOptions, print_list, print_message, print_one, print_table, table_of,
+};
 use crate::target::Selection;
+
+/// How many of the jobs that have ended a table shows without `--all`.
+const MAX_ENDED_JOBS: u32 = 20;
 
 pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure> {
     let format = args.output.output;
@@ -36,6 +41,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
         return watch(&client, global, args, selection).await;
     }
     let (mut found, mut missing) = (Vec::new(), None);
+    let mut omitted = 0;
     for selection in &selections {
         for name in &selection.names {
             let (kind, name) = (selection.kind.clone(), name.clone());
@@ -51,13 +57,17 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
             }
         }
         if selection.names.is_empty() {
-            found.extend(client.list(list_request(global, args, &selection.kind)).await?.items);
+            let list = client.list(list_request(global, args, &selection.kind));
+            let reply = Spinner::show_during("listing", list).await?;
+            omitted += reply.omitted.unwrap_or(0);
+            found.extend(reply.items);
         }
     }
     let is_single_object = matches!(&selections[..], [selection] if selection.names.len() == 1);
     let has_filter = args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty();
     if args.what.is_empty() && !has_filter && matches!(format, Format::Table | Format::Wide) {
         runs::print_jobs_and_runs(global, &found, TableOptions::of(format))?;
+        print_omitted(omitted);
         return Ok(ExitCode::SUCCESS);
     }
     match &found[..] {
@@ -71,15 +81,27 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
             )?;
         }
     }
+    print_omitted(omitted);
     missing.map_or(Ok(ExitCode::SUCCESS), |error| Err(error.into()))
 }
 
+fn print_omitted(count: u64) {
+    if count > 0 {
+        print_message(format!("not shown: {count} more that ended earlier; --all lists them"));
+    }
+}
+
 fn list_request(global: &Global, args: &Get, kind: &str) -> api::ListRequest {
+    let format = args.output.output;
+    let is_short = matches!(format, Format::Table | Format::Wide) && !args.all;
     api::ListRequest {
         kind: kind.to_owned(),
         namespace: namespace(global, args),
         job: args.job.clone(),
         selector: args.selector.clone(),
+        max_ended: is_short.then_some(MAX_ENDED_JOBS),
+        refs_only: format == Format::Name,
+        ..api::ListRequest::default()
     }
 }
 

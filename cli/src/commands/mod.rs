@@ -36,6 +36,7 @@ mod pipeline;
 mod printed;
 mod queue;
 mod reopen;
+mod retention;
 mod rsh;
 mod run;
 mod run_as;
@@ -116,6 +117,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
             }
             None => client(explain::run(&global, &args)),
         },
+        Command::Retention(args) => client(retention::run(&global, &args)),
         Command::Backup(args) => client(backup::backup(&global, &args)),
         Command::Restore(args) => backup::restore(&global, &args),
         Command::Team(args) => client(team::run(&global, &args)),

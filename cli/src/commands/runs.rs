@@ -23,7 +23,7 @@ const MAX_COMMAND_WIDTH: usize = 60;
 
 /// `muster get runs`
 pub(super) async fn print(client: &Client, global: &Global, format: Format) -> Result<(), Failure> {
-    let jobs = jobs(client, global).await?;
+    let jobs = client.list(jobs_request(global)).await?.items;
     let runs = all_runs(global, &jobs)?;
     match format {
         Format::Table | Format::Wide if runs.is_empty() => print_message("nothing found"),
@@ -65,8 +65,10 @@ pub(super) enum LastRun {
 
 /// Finds the most recent run of a program or a manifest, and tells the user which one it is.
 pub(super) async fn last(client: &Client, global: &Global) -> Result<LastRun, Failure> {
-    let mut jobs = jobs(client, global).await?;
-    // Ignore jobs that an experiment or a schedule created.
+    let request =
+        api::ListRequest { max_ended: Some(100), skip_owned: true, ..jobs_request(global) };
+    let mut jobs = client.list(request).await?.items;
+    // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
     let is_owned = |job: &api::Object| {
         let job: Value = serde_json::from_slice(&job.json).unwrap_or_default();
         job["metadata"]["ownerReferences"].is_array()
@@ -106,10 +108,9 @@ pub(super) async fn last(client: &Client, global: &Global) -> Result<LastRun, Fa
     }
 }
 
-async fn jobs(client: &Client, global: &Global) -> Result<Vec<api::Object>, Failure> {
+fn jobs_request(global: &Global) -> api::ListRequest {
     let (kind, namespace) = ("jobs".to_owned(), global.namespace.clone());
-    let request = api::ListRequest { kind, namespace, ..api::ListRequest::default() };
-    Ok(client.list(request).await?.items)
+    api::ListRequest { kind, namespace, ..api::ListRequest::default() }
 }
 
 /// Returns all runs, newest first.

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_agent::agent::{Access, Agent};
+use muster_agent::agent::{Access, Agent, take_over_node};
 use muster_coordinator::Coordinator;
 use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Stopped, Supervisor};
@@ -64,6 +64,16 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         let address = Some(addresses.grpc.ip()).filter(|address| !address.is_unspecified());
         let membership = Membership { coordinator: endpoint.grpc.clone(), access, address };
         let agent_config = agent_config(&data, &args.node, membership)?;
+        // A restored state has this machine's node, but not the identity of its agent.
+        let name = &agent_config.node_name;
+        if let Some(agent) = started.agent_of_node(name.as_str())
+            && !take_over_node(&agent_config.data, &agent)?
+        {
+            return Err(Failure::usage(format!(
+                "the node {name} belongs to another agent; choose another --node-name, or start `muster coordinator` and \
+                 free the name with `muster nodes remove {name}`"
+            )));
+        }
         let agent = Agent::open(agent_config, supervisor.tasks().clone())
             .await
             .map_err(|error| super::agent::start_failure(&error))?;

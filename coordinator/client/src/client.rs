@@ -208,6 +208,7 @@ impl Client {
             while let Some(chunk) = chunks.message().await? {
                 reply.items.extend(chunk.items);
                 reply.resource_version = chunk.resource_version;
+                reply.omitted = chunk.omitted;
             }
             Ok(reply)
         });

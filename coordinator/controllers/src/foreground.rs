@@ -69,7 +69,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
             let job = state.job(*id)?;
             Body::Apply(vec![Apply::Update(Box::new(UpdateJob {
                 key: job.key.clone(),
-                based_on: state.tables().jobs.version(id)?,
+                based_on: state.tables_of(*id).jobs.version(id)?,
                 manifest: object.to_string(),
                 managed: None,
                 gang: job.gang.clone(),

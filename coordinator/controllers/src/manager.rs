@@ -13,6 +13,7 @@ use crate::controller::{Controller, View};
 use crate::foreground::{self, Action};
 use crate::orphans::is_orphan;
 use crate::question::{Answer, Question};
+use crate::retention;
 use crate::wakes::Wakes;
 
 /// The maximum number of orphans that one command deletes, so that it fits into a log entry.
@@ -31,6 +32,8 @@ pub enum Concern {
     Foreground(Owned),
     /// The garbage collection of dependents whose owners are all gone.
     Orphans,
+    /// Archiving and deleting what ended long ago.
+    Retention,
 }
 
 /// Work for the caller of the manager to perform.
@@ -68,6 +71,10 @@ pub struct Manager {
     collecting: BTreeSet<Owned>,
     /// The manager's data for each object. Objects without any have no entry.
     objects: BTreeMap<ObjectKey, Tracked>,
+    /// Whether the state has changed since the last pass of [`Concern::Retention`] was scheduled.
+    is_retention_stale: bool,
+    /// The earliest time of that concern's next pass.
+    next_retention_pass: Timestamp,
 }
 
 /// Everything that the manager remembers about one object.
@@ -124,6 +131,8 @@ impl Manager {
     /// Marks the concerns that a new state affects. The cost is proportional to the changes, except
     /// that the first call scans everything.
     pub fn observe(&mut self, state: &State) {
+        self.is_retention_stale |=
+            self.observed.as_ref().is_none_or(|old| old.applied() != state.applied());
         match self.observed.replace(state.clone()) {
             None => self.mark_all(state),
             Some(old) => self.mark_changes(&old, state),
@@ -144,6 +153,9 @@ impl Manager {
                 }
                 Concern::Orphans => self.collecting.clear(),
                 Concern::Foreground(_) => {}
+                Concern::Retention => {
+                    self.due.insert(Concern::Retention);
+                }
             },
             Err(Some(Reason::StalePlan { .. })) => {
                 self.due.insert(concern);
@@ -234,7 +246,8 @@ impl Manager {
             self.item_changed(old, new, &Owned::Object(key.clone()), uid(old), uid(new));
             self.namespace_changed(new, &key.namespace);
         }
-        for id in after.jobs.changed_since(&before.jobs) {
+        let archived = after.archive.changed_since(&before.archive);
+        for id in after.jobs.changed_since(&before.jobs).chain(archived) {
             let uid = |state: &State| Some(state.job(*id)?.uid.clone());
             self.item_changed(old, new, &Owned::Job(*id), uid(old), uid(new));
             if let Some(job) = new.job(*id).or(old.job(*id)) {
@@ -326,6 +339,9 @@ impl Manager {
 impl Manager {
     /// Returns the tasks that are due. `state` must be the last observed state.
     pub fn work(&mut self, state: &State, now: Timestamp) -> Vec<Task> {
+        if std::mem::take(&mut self.is_retention_stale) && retention::may_have_work(state) {
+            self.wakes.schedule(Concern::Retention, self.next_retention_pass);
+        }
         while let Some(concern) = self.wakes.pop_due(now) {
             if let Concern::Object(key) = &concern
                 && let Some(tracked) = self.objects.get_mut(key)
@@ -345,6 +361,7 @@ impl Manager {
                 Concern::Object(key) => self.reconcile(state, key, now, &mut tasks),
                 Concern::Foreground(owner) => foreground(state, owner),
                 Concern::Orphans => self.collect_orphans(state),
+                Concern::Retention => self.apply_retention(state, now),
             };
             if let Some(body) = body {
                 self.in_flight.insert(concern.clone());
@@ -409,6 +426,15 @@ impl Manager {
             self.objects.remove(key);
         }
         body
+    }
+
+    fn apply_retention(&mut self, state: &State, now: Timestamp) -> Option<Body> {
+        let pass = retention::pass(state, now);
+        self.next_retention_pass = now.plus(retention::PASS_INTERVAL);
+        if let Some(expiry) = pass.next_expiry {
+            self.wakes.schedule(Concern::Retention, expiry.max(self.next_retention_pass));
+        }
+        pass.command
     }
 
     /// Returns the command that deletes the next batch of orphans, if there are any.

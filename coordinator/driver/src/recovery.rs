@@ -223,7 +223,10 @@ fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatch
     }
     let (outcomes, batches) = reader.finish();
     rows.extend(outcomes);
-    let state = State::import(Index(applied.index.0), rows.iter().filter_map(snapshot::row))?;
+    let state = State::import(
+        Index(applied.index.0),
+        rows.into_iter().filter_map(|row| snapshot::row(&row)),
+    )?;
     if state.digest().to_string().as_bytes() == &applied.digest[..] {
         Ok((state, batches))
     } else {

@@ -124,7 +124,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     consensus.max_receive_bytes = muster_proto::MAX_MESSAGE_BYTES;
     (consensus.election_ticks, consensus.heartbeat_ticks) = ELECTION_AND_HEARTBEAT_TICKS;
     let node = Node::new(consensus, boot)?;
-    info!(member, applied = %state.applied(), jobs = state.tables().jobs.len(), "state recovered");
+    info!(member, applied = %state.applied(), jobs = state.job_count(), "state recovered");
     let snapshots = disk.snapshots();
     let (inputs, queue) = mpsc::channel(INPUT_QUEUE_CAPACITY);
     let (peer_inputs, peer_queue) = mpsc::channel(PEER_QUEUE_CAPACITY);

@@ -9,7 +9,11 @@
 use std::path::{Path, PathBuf};
 
 use muster_consensus::{Index as LogIndex, Position, Term};
-use muster_state::{Change, Changes, Index, State};
+use muster_controllers::ended_at;
+use muster_kinds::experiment::EXPERIMENTS;
+use muster_kinds::pipeline::RUNS;
+use muster_model::Timestamp;
+use muster_state::{Body, Command, Index, Policy, State, decide};
 use serde::{Deserialize, Serialize};
 use thiserror::Error as ThisError;
 
@@ -86,6 +90,10 @@ pub struct Restored {
     /// The jobs that had not finished, as `KIND NAMESPACE/NAME`. They run again, even if they have
     /// finished since the backup.
     pub unfinished: Vec<String>,
+    /// The experiments that had not finished, as `NAMESPACE/NAME`. They repeat the trials that began after the backup.
+    pub unfinished_experiments: Vec<String>,
+    /// The same for pipeline runs and their steps.
+    pub unfinished_runs: Vec<String>,
 }
 
 /// Encodes a backup of `state` as a sequence of chunks.
@@ -129,15 +137,18 @@ pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
     let (header, rows) = split_header(&bytes).map_err(damaged)?;
     let mut state = muster_driver::from_snapshot(Index(header.index), rows)
         .map_err(|error| damaged(Damage::State(error)))?;
-    let counts = (state.tables().jobs.len(), state.tables().nodes.len());
+    let counts = (state.job_count(), state.tables().nodes.len());
     let statuses = state.tables().statuses.iter();
     let unfinished = statuses.filter(|(_, status)| !status.phase.is_final());
     let unfinished = unfinished.filter_map(|(id, _)| Some(state.job(*id)?.key.to_string()));
     let unfinished = unfinished.collect();
-    // Drop the old members. The member that starts from this directory announces its own address.
-    let removals = state.tables().members.iter().map(|(id, _)| Change::Member(*id, None)).collect();
+    let [unfinished_experiments, unfinished_runs] =
+        [EXPERIMENTS, RUNS].map(|resource| unfinished_objects(&state, resource));
+    let body = Body::Restore(Timestamp(header.taken_ms));
+    let command = Command { request: None, at: Clock.now(), body };
+    let changes = decide(&state, &Policy::default(), &command).changes;
     let at = Position::new(LogIndex(header.index + 1), Term(header.term));
-    state.apply(Index(at.index.0), &Changes::new(removals));
+    state.apply(Index(at.index.0), &changes);
     let dir = data.join("coordinator");
     if muster_driver::is_member(&dir) {
         return Err(Error::InUse(dir));
@@ -151,7 +162,15 @@ pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
         taken_ms: header.taken_ms,
         counts,
         unfinished,
+        unfinished_experiments,
+        unfinished_runs,
     })
+}
+
+fn unfinished_objects(state: &State, resource: &str) -> Vec<String> {
+    let objects = state.objects_of(resource);
+    let unfinished = objects.filter(|(key, object)| ended_at(state, key, object).is_none());
+    unfinished.map(|(key, _)| format!("{}/{}", key.namespace, key.name)).collect()
 }
 
 fn create_private_dir(path: &Path) -> std::io::Result<()> {
@@ -176,7 +195,7 @@ fn split_header(bytes: &[u8]) -> Result<(Header, &[u8]), Damage> {
 #[cfg(test)]
 mod tests {
     use muster_model::MemberId;
-    use muster_state::{AnnounceMember, Body, Command, Policy, decide};
+    use muster_state::AnnounceMember;
 
     use super::*;
 

@@ -187,6 +187,14 @@ impl Started {
         self.trust.clone().map(Certifier)
     }
 
+    /// Returns the id of the agent that has registered a node of this name.
+    #[must_use]
+    pub fn agent_of_node(&self, name: &str) -> Option<String> {
+        let agent =
+            self.driver.read_applied(|state| Some(state.node(state.node_id(name)?)?.agent.clone()));
+        agent.filter(|agent| !agent.is_empty())
+    }
+
     /// Waits until the coordinator has been idle for `timeout`: no requests, no watchers and no
     /// unfinished jobs. Never returns if `timeout` is `None`.
     pub async fn idle(self, timeout: Option<Duration>) {

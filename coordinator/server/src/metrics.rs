@@ -165,6 +165,9 @@ impl Metrics {
         for (_, status) in state.tables().statuses.iter() {
             *counts.entry(status.phase.as_str()).or_default() += 1;
         }
+        for (_, job) in state.tables().archive.iter() {
+            *counts.entry(job.phase.as_str()).or_default() += 1;
+        }
         for (phase, count) in counts {
             self.jobs.get_or_create(&PhaseLabel { phase }).set(count);
         }

@@ -120,7 +120,8 @@ impl State {
         job: JobId,
         group: IndexGroup,
     ) -> impl Iterator<Item = (ReplicaId, &Replica)> {
-        let ranks = self.indexes().array_ranks.get(&(job, group)).into_iter().flatten();
+        let ranks = self.holder_of(job).indexes().array_ranks.get(&(job, group));
+        let ranks = ranks.into_iter().flatten();
         ranks.filter_map(move |rank| {
             let id = ReplicaId { job, rank: *rank };
             Some((id, self.replica(id)?))

@@ -11,6 +11,7 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::NamespaceAccount;
+use crate::archive::ArchivedJob;
 use crate::codec::{self, CodecError, KeyCodec};
 use crate::quorum::Quorum;
 use crate::record::{
@@ -50,7 +51,7 @@ macro_rules! tables {
         }
 
         impl Change {
-            fn write(&self) -> Write {
+            pub(crate) fn write(&self) -> Write {
                 match self {
                     $(Self::$variant(key, value) => Write {
                         table: $id,
@@ -137,6 +138,8 @@ tables! {
     25 monthly_usage: MonthlyUsage(SummaryKey => UsageSummary);
     /// The Unix id that is reserved for each namespace, by its name.
     26 namespace_accounts: NamespaceAccount(String => NamespaceAccount);
+    /// Older jobs that have ended. They have no records in `jobs`, `statuses`, `gangs`, `replicas` and `events`.
+    27 archive: Archived(JobId => ArchivedJob);
     /// What the gateway serves, by the object whose controller published it.
     30 routings: Routing(ObjectKey => Routing);
     /// The replica counts that the autoscaler has decided, by the same keys.

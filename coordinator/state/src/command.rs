@@ -108,6 +108,12 @@ pub enum Body {
     Scale(Scale),
     /// A member announces the URL of its gateway.
     AnnounceGateway(AnnounceGateway),
+    /// Moves jobs that have ended into the archive. Ignores other jobs.
+    ArchiveJobs(Vec<JobId>),
+    /// Deletes jobs and objects whose retention period has passed.
+    Expire(Expire),
+    /// Prepares the state of a backup that was taken at this time for a new cluster.
+    Restore(Timestamp),
     /// Fires the timers that are due.
     Tick,
 }
@@ -245,6 +251,14 @@ pub struct Notice {
 pub struct Collect {
     /// Each orphan, with the uids of its former owners.
     pub orphans: Vec<(Owned, Vec<Uid>)>,
+}
+
+/// See [`Body::Expire`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expire {
+    pub targets: Vec<Owned>,
+    /// Targets that have changed after this index are kept, because they may be running again.
+    pub unchanged_since: Index,
 }
 
 /// See [`Body::DeleteJob`].

@@ -31,7 +31,8 @@ impl State {
     }
 
     /// The stored jobs of any kind with this name.
-    fn jobs_named(&self, namespace: &Namespace, name: &JobName) -> Vec<JobId> {
+    #[must_use]
+    pub fn jobs_named(&self, namespace: &Namespace, name: &JobName) -> Vec<JobId> {
         let mut ids = Vec::new();
         let mut key = JobKey {
             namespace: namespace.clone(),

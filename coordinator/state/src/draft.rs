@@ -5,6 +5,7 @@
 //! the deletes in reverse order.
 
 mod accounting;
+mod archive;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use muster_model::{
 };
 
 use crate::accounts::NamespaceAccount;
+use crate::archive::ArchivedJob;
 use crate::change::{Change, Changes};
 use crate::command::Notice;
 use crate::level::{Feature, Level};
@@ -27,6 +29,7 @@ use crate::record::{
     Contents, Gang, Job, JobStatus, Member, Meta, Node, Object, ObjectEvent, Replica,
     RequestRecord, Revocation, Timer, TimerKey, TimerKind, Token,
 };
+use crate::restore::RestorePoint;
 use crate::routes::Scales;
 use crate::state::State;
 use crate::table::{Table, TableKey};
@@ -45,9 +48,14 @@ impl<'a, K: TableKey, V: Clone + Eq> Overlay<'a, K, V> {
     }
 
     fn get(&self, key: K) -> Option<&V> {
+        self.get_over(self.base, key)
+    }
+
+    /// Like [`Self::get`], with another table below the changes: that of an archived job.
+    fn get_over<'s>(&'s self, base: &'s Table<K, V>, key: K) -> Option<&'s V> {
         match self.changed.get(&key) {
             Some(changed) => changed.as_ref(),
-            None => self.base.get(&key),
+            None => base.get(&key),
         }
     }
 
@@ -82,6 +90,7 @@ pub(crate) struct Draft<'a> {
     meta: Meta,
     nodes: Overlay<'a, NodeId, Node>,
     jobs: Overlay<'a, JobId, Job>,
+    archive: Overlay<'a, JobId, ArchivedJob>,
     statuses: Overlay<'a, JobId, JobStatus>,
     gangs: Overlay<'a, JobId, Gang>,
     replicas: Overlay<'a, ReplicaId, Replica>,
@@ -116,6 +125,7 @@ impl<'a> Draft<'a> {
             meta,
             nodes: Overlay::new(&tables.nodes),
             jobs: Overlay::new(&tables.jobs),
+            archive: Overlay::new(&tables.archive),
             statuses: Overlay::new(&tables.statuses),
             gangs: Overlay::new(&tables.gangs),
             replicas: Overlay::new(&tables.replicas),
@@ -146,10 +156,17 @@ impl<'a> Draft<'a> {
 
     /// Returns the changes in the order in which they must be applied. A new timestamp alone does
     /// not count as a change.
-    pub(crate) fn finish(self) -> Changes {
+    pub(crate) fn finish(mut self) -> Changes {
         // No index depends on the ledger, so the order of its changes does not matter.
         let mut puts = accounting::changes(&self);
         let mut deletes = Vec::new();
+        self.unarchive_changed_jobs();
+        // The indexes require that a job is never in the archive and in the other tables at once.
+        let mut archived = Vec::new();
+        for (id, job) in self.archive.differences() {
+            let list = if job.is_some() { &mut archived } else { &mut puts };
+            list.push(Change::Archived(id, job));
+        }
         macro_rules! collect {
             ($($table:ident => $variant:ident),*) => {$(
                 for (key, value) in self.$table.differences() {
@@ -168,7 +185,9 @@ impl<'a> Draft<'a> {
         );
         deletes.reverse();
         puts.append(&mut deletes);
-        if !puts.is_empty() && self.meta != self.base.meta() {
+        puts.append(&mut archived);
+        let old = self.base.meta();
+        if !puts.is_empty() && self.meta != old || self.meta.restored != old.restored {
             puts.insert(0, Change::Meta((), Some(Arc::new(self.meta))));
         }
         Changes::new(puts)
@@ -178,6 +197,15 @@ impl<'a> Draft<'a> {
         let id = self.meta.next_job;
         self.meta.next_job = id.next();
         id
+    }
+
+    pub(crate) fn restore_point(&self) -> Option<RestorePoint> {
+        self.meta.restored
+    }
+
+    pub(crate) fn set_restore_point(&mut self, point: RestorePoint) {
+        self.meta.next_job = point.first_job;
+        self.meta.restored = Some(point);
     }
 
     pub(crate) fn new_node_id(&mut self) -> NodeId {
@@ -255,18 +283,15 @@ impl<'a> Draft<'a> {
             return Ok(());
         }
         let mut used = self.base.usage(namespace).cloned().unwrap_or_default();
-        let tables = self.base.tables();
         let in_namespace = |job: &&Job| job.key.namespace == *namespace;
         let changed = self.jobs.changed.keys().chain(self.statuses.changed.keys());
         for id in changed.collect::<BTreeSet<_>>() {
             if let Some((job, status)) =
-                tables.jobs.get(id).filter(in_namespace).zip(tables.statuses.get(id))
+                self.base.job(*id).filter(in_namespace).zip(self.base.status(*id))
             {
                 used.discount(job, status);
             }
-            if let Some((job, status)) =
-                self.jobs.get(*id).filter(in_namespace).zip(self.statuses.get(*id))
-            {
+            if let Some((job, status)) = self.job(*id).filter(in_namespace).zip(self.status(*id)) {
                 used.count(job, status);
             }
         }
@@ -458,21 +483,25 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn job(&self, id: JobId) -> Option<&Job> {
-        self.jobs.get(id)
+        self.jobs.get_over(&self.base.tables_of(id).jobs, id)
     }
 
     /// Returns a job that must exist.
     pub(crate) fn expect_job(&self, id: JobId) -> &Job {
-        self.jobs.get(id).expect("every gang, status and timer belongs to a job that exists")
+        self.job(id).expect("every gang, status and timer belongs to a job that exists")
     }
 
     pub(crate) fn set_job(&mut self, id: JobId, job: Option<Job>) {
         self.jobs.set(id, job);
     }
 
+    fn status(&self, id: JobId) -> Option<&JobStatus> {
+        self.statuses.get_over(&self.base.tables_of(id).statuses, id)
+    }
+
     /// Returns the status of a job that must exist.
     pub(crate) fn expect_status(&self, id: JobId) -> &JobStatus {
-        self.statuses.get(id).expect("every job has a status from its creation to its end")
+        self.status(id).expect("every job has a status from its creation to its end")
     }
 
     pub(crate) fn set_status(&mut self, id: JobId, status: Option<JobStatus>) {
@@ -481,11 +510,11 @@ impl<'a> Draft<'a> {
 
     /// Returns the gang of a job that must exist.
     pub(crate) fn expect_gang(&self, id: JobId) -> &Gang {
-        self.gangs.get(id).expect("every job has a gang from its creation to its end")
+        self.gang(id).expect("every job has a gang from its creation to its end")
     }
 
     pub(crate) fn gang(&self, id: JobId) -> Option<&Gang> {
-        self.gangs.get(id)
+        self.gangs.get_over(&self.base.tables_of(id).gangs, id)
     }
 
     pub(crate) fn set_gang(&mut self, id: JobId, gang: Option<Gang>) {
@@ -493,7 +522,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn replica(&self, id: ReplicaId) -> Option<&Replica> {
-        self.replicas.get(id)
+        self.replicas.get_over(&self.base.tables_of(id.job).replicas, id)
     }
 
     pub(crate) fn set_replica(&mut self, id: ReplicaId, replica: Option<Replica>) {
@@ -591,10 +620,11 @@ impl<'a> Draft<'a> {
     /// The events of a job, the newest first.
     pub(crate) fn newest_events(&self, job: JobId) -> Vec<&Event> {
         let range = (job, EventId(0))..=(job, EventId(u64::MAX));
-        let stored = self.events.base.range(range.clone()).map(|(key, _)| key);
+        let base = &self.base.tables_of(job).events;
+        let stored = base.range(range.clone()).map(|(key, _)| key);
         let keys: BTreeSet<_> =
             stored.chain(self.events.changed.range(range).map(|(key, _)| key)).collect();
-        keys.into_iter().rev().filter_map(|key| self.events.get(*key)).collect()
+        keys.into_iter().rev().filter_map(|key| self.events.get_over(base, *key)).collect()
     }
 
     /// Enforces the limit of events per job, even if a single decision creates many, as when ten
@@ -602,10 +632,11 @@ impl<'a> Draft<'a> {
     fn drop_old_events(&mut self, job: JobId) {
         let range = (job, EventId(0))..=(job, EventId(u64::MAX));
         let is_gone = |key: &(JobId, EventId)| matches!(self.events.changed.get(key), Some(None));
-        let stored = self.events.base.range(range.clone()).map(|(key, _)| *key);
+        let state = self.base;
+        let base = &state.tables_of(job).events;
+        let stored = base.range(range.clone()).map(|(key, _)| *key);
         let mut keys: Vec<_> = stored.filter(|key| !is_gone(key)).collect();
         let drafted = self.events.changed.range(range).filter(|(_, event)| event.is_some());
-        let base = self.events.base;
         keys.extend(drafted.map(|(key, _)| *key).filter(|key| base.get(key).is_none()));
         let surplus = keys.len().saturating_sub(self.policy.events_per_job);
         for key in keys.into_iter().take(surplus) {
@@ -635,7 +666,7 @@ impl<'a> Draft<'a> {
             self.cancel_timer(job, kind);
         }
         let range = (job, EventId(0))..=(job, EventId(u64::MAX));
-        let stored: Vec<_> = self.events.base.range(range.clone()).map(|(key, _)| *key).collect();
+        let stored: Vec<_> = self.base.events_of(job).map(|event| (job, event.id)).collect();
         let drafted: Vec<_> = self.events.changed.range(range).map(|(key, _)| *key).collect();
         for key in stored.into_iter().chain(drafted) {
             self.events.set(key, None);

@@ -33,6 +33,8 @@ pub enum Effect {
 pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
     let mut effects = BTreeSet::new();
     let mut moved_gangs = BTreeSet::new();
+    // A job that enters or leaves the archive is deleted from one table, and then written to the other.
+    let mut gone = BTreeSet::new();
     for change in changes.iter() {
         match change {
             Change::Node(id, _) => {
@@ -42,12 +44,14 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
             Change::Member(..) => {
                 effects.insert(Effect::MembersChanged);
             }
-            Change::Job(id, None) => {
-                if let Some(job) = before.job(*id) {
-                    effects.insert(Effect::JobGone(*id, job.key.clone(), job.uid.clone()));
-                }
+            Change::Job(id, None) | Change::Archived(id, None) => {
+                gone.insert(*id);
+            }
+            Change::Archived(id, Some(_)) => {
+                gone.remove(id);
             }
             Change::Job(id, Some(_)) => {
+                gone.remove(id);
                 effects.insert(Effect::JobChanged(*id));
                 effects.insert(Effect::Plan);
             }
@@ -93,6 +97,9 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
             }
             _ => {}
         }
+    }
+    for job in gone.into_iter().filter_map(|id| before.job(id)) {
+        effects.insert(Effect::JobGone(job.id, job.key.clone(), job.uid.clone()));
     }
     // A gang's transition changes the orders of all its replicas, including those whose records are
     // unchanged.

@@ -11,6 +11,7 @@ use muster_model::{
     Timestamp, Uid,
 };
 
+use crate::archive::ArchivedJob;
 use crate::array::IndexGroup;
 use crate::owners::Owners;
 use crate::quota::Usage;
@@ -67,6 +68,32 @@ impl Indexes {
             for name in dependency_names(new) {
                 self.dependents.entry(name).or_default().insert(id);
             }
+        }
+    }
+
+    /// Updates the indexes after a job has entered or left the archive. It has no other records at that moment.
+    pub(crate) fn archived(
+        &mut self,
+        id: JobId,
+        old: Option<&ArchivedJob>,
+        new: Option<&ArchivedJob>,
+    ) {
+        if let Some(old) = old {
+            self.job_by_key.remove(&old.key);
+            self.job_by_uid.remove(&old.uid);
+            self.owners.set_owners(id, Vec::new(), Some((old.phase, old.status_version)));
+            let mut usage = self.usage.remove(&old.key.namespace).unwrap_or_default();
+            usage.discount_job(&old.key.kind);
+            if !usage.jobs.is_empty() {
+                self.usage.insert(old.key.namespace.clone(), usage);
+            }
+        }
+        if let Some(new) = new {
+            self.job_by_key.insert(Arc::new(new.key.clone()), id);
+            self.job_by_uid.insert(Arc::new(new.uid.clone()), id);
+            self.owners.set_owners(id, new.owners.clone(), Some((new.phase, new.status_version)));
+            let usage = self.usage.entry(new.key.namespace.clone()).or_default();
+            *usage.jobs.entry(new.key.kind.clone()).or_default() += 1;
         }
     }
 

@@ -111,6 +111,8 @@ impl fmt::Display for Level {
 pub enum Feature {
     /// The Unix ids of namespaces, and the objects that map users to accounts or require isolation.
     Accounts,
+    /// The archive of jobs that have ended, and the policy for deleting them.
+    Archive,
     /// Jobs whose replicas are placed one by one.
     Arrays,
     /// Checkpoints, and the timeline of a job that reports its steps.
@@ -188,6 +190,7 @@ impl Feature {
             | Self::Curves
             | Self::NodeHistory
             | Self::ExtendedCheckpoints
+            | Self::Archive
             | Self::Arrays
             | Self::Routes
             | Self::RunTime
@@ -227,6 +230,7 @@ impl Feature {
 impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Archive => "the retention of finished jobs",
             Self::Arrays => "arrays",
             Self::Checkpoints => "checkpoints",
             Self::Accounts => "separate accounts for users",

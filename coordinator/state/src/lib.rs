@@ -14,6 +14,7 @@
 //! `docs/architecture.md` for the whole picture.
 
 mod accounts;
+mod archive;
 mod array;
 mod change;
 mod codec;
@@ -35,6 +36,7 @@ mod policy;
 mod quorum;
 mod quota;
 mod record;
+mod restore;
 mod routes;
 mod run_time;
 mod services;
@@ -46,12 +48,13 @@ mod usage;
 mod view;
 
 pub use accounts::{ISOLATION_POLICIES, NamespaceAccount};
+pub use archive::ArchivedJob;
 pub use array::{IndexGroup, IndexPhase, IndexRun, IndexStop};
 pub use change::{Change, Changes, REQUESTS_TABLE, Write};
 pub use codec::CodecError;
 pub use command::{
     Accepted, AddMember, AnnounceMember, Apply, Body, ChangeQuorum, Collect, Command, CordonNode,
-    CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang, FailJob,
+    CreateJob, CreateToken, CutOff, Decision, DeleteJob, DeleteObject, EvictGang, Expire, FailJob,
     LabelNode, MemberLeft, NodeMembers, NodeTopology, NodeUnreachable, NodesMeasured, Notice,
     PinCheckpoint, Preflight, PreflightFinished, PutObject, PutOwned, PutStatus, Reconcile,
     RegisterNode, RemoveCheckpoints, RemoveMember, RemoveNode, RemoveToken, ReplicaReport, Reply,
@@ -71,6 +74,7 @@ pub use record::{
     NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Preemption, Replica, RequestRecord,
     Revocation, RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
 };
+pub use restore::RestorePoint;
 pub use routes::{AnnounceGateway, Scale, Scales};
 pub use run_time::RunTime;
 pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};

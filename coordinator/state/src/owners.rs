@@ -117,7 +117,11 @@ impl Owners {
 
     /// Updates the index after a job was written or deleted.
     pub(crate) fn job(&mut self, id: JobId, manifest: Option<&str>, status: VersionedPhase) {
-        let owners = manifest.map(owners_in).unwrap_or_default();
+        self.set_owners(id, manifest.map(owners_in).unwrap_or_default(), status);
+    }
+
+    /// Replaces the owners of a job.
+    pub(crate) fn set_owners(&mut self, id: JobId, owners: Vec<Uid>, status: VersionedPhase) {
         if *self.of(&Owned::Job(id)) == *owners {
             return;
         }

@@ -70,16 +70,21 @@ impl Usage {
 
     /// Subtracts the usage of a job that was deleted or is being replaced.
     pub(crate) fn discount(&mut self, job: &Job, status: &JobStatus) {
-        let left = self.jobs.remove(&job.key.kind).unwrap_or_default().saturating_sub(1);
-        if left > 0 {
-            self.jobs.insert(job.key.kind.clone(), left);
-        }
+        self.discount_job(&job.key.kind);
         if counts_gang(job, status) {
             let mut gang = Self::default();
             gang.add(&job.gang);
             self.requests = self.requests.saturating_sub(&gang.requests);
             self.gpu_shares = self.gpu_shares.saturating_sub(gang.gpu_shares);
             self.replicas = self.replicas.saturating_sub(gang.replicas);
+        }
+    }
+
+    /// Subtracts one from the number of jobs of a kind.
+    pub(crate) fn discount_job(&mut self, kind: &JobKind) {
+        let left = self.jobs.remove(kind).unwrap_or_default().saturating_sub(1);
+        if left > 0 {
+            self.jobs.insert(kind.clone(), left);
         }
     }
 

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::array::IndexRun;
 use crate::level::Level;
 use crate::quota::Quota;
+use crate::restore::RestorePoint;
 use crate::run_time::RunTime;
 
 /// The singleton record with cluster-wide counters.
@@ -37,6 +38,9 @@ pub struct Meta {
     /// The feature level that every member supports.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
+    /// Set if the state was restored from a backup. The restored cluster has one member, of the version that wrote this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<RestorePoint>,
     /// The latest timestamp of any command. Time in the state never decreases.
     pub now: Timestamp,
 }

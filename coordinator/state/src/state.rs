@@ -7,6 +7,7 @@ use muster_model::{
     ReplicaId, Resources, StepOutputs, Timestamp, Uid, UserName,
 };
 
+use crate::archive::UnpackedJobs;
 use crate::change::{Change, Changes, Write};
 use crate::codec::CodecError;
 use crate::digest::{self, Digest};
@@ -30,6 +31,7 @@ pub struct State {
     indexes: Indexes,
     applied: Index,
     digest: Digest,
+    unpacked: UnpackedJobs,
 }
 
 /// The index that wrote a record, and the record's hash.
@@ -45,6 +47,7 @@ impl State {
     /// Applies one committed entry. An entry without changes only moves the index.
     pub fn apply(&mut self, index: Index, changes: &Changes) {
         self.applied = index;
+        self.unpacked = UnpackedJobs::default();
         for (change, write) in changes.pairs() {
             self.write(change, (index, digest::hash(index, write)));
         }
@@ -93,6 +96,10 @@ impl State {
                 let old = old.map(|old| (old.value.phase, old.version));
                 let new = new.as_ref().map(|new| (new.phase, version));
                 self.indexes.owners.status(*key, old, new);
+            }
+            Change::Archived(key, new) => {
+                let old = replace!(archive, key, new).map(|old| old.value);
+                self.indexes.archived(*key, old.as_deref(), new.as_deref());
             }
             Change::Gang(key, new) => {
                 replace!(gangs, key, new);
@@ -181,6 +188,14 @@ impl State {
         &self.tables
     }
 
+    /// Returns the state that holds a job's records: this one, unless the job is archived.
+    pub(crate) fn holder_of(&self, id: JobId) -> &Self {
+        match self.tables.archive.get(&id) {
+            Some(archived) => self.unpacked.get_or_unpack(id, archived),
+            None => self,
+        }
+    }
+
     pub(crate) fn indexes(&self) -> &Indexes {
         &self.indexes
     }
@@ -212,7 +227,7 @@ impl State {
     /// A job by its id.
     #[must_use]
     pub fn job(&self, id: JobId) -> Option<&Job> {
-        self.tables.jobs.get(&id)
+        self.tables_of(id).jobs.get(&id)
     }
 
     /// Returns the uid under which a job's metrics are stored. This is its first owner, such as a
@@ -239,6 +254,11 @@ impl State {
     #[must_use]
     pub fn usage(&self, namespace: &Namespace) -> Option<&Usage> {
         self.indexes.usage.get(namespace)
+    }
+
+    /// Returns the namespaces that have jobs.
+    pub fn job_namespaces(&self) -> impl Iterator<Item = &Namespace> {
+        self.indexes.usage.keys()
     }
 
     /// The recent usage of each user, without the attempts that are still running.
@@ -346,25 +366,25 @@ impl State {
     /// A job's status.
     #[must_use]
     pub fn status(&self, id: JobId) -> Option<&JobStatus> {
-        self.tables.statuses.get(&id)
+        self.tables_of(id).statuses.get(&id)
     }
 
     /// A job's gang.
     #[must_use]
     pub fn gang(&self, id: JobId) -> Option<&Gang> {
-        self.tables.gangs.get(&id)
+        self.tables_of(id).gangs.get(&id)
     }
 
     /// A replica.
     #[must_use]
     pub fn replica(&self, id: ReplicaId) -> Option<&Replica> {
-        self.tables.replicas.get(&id)
+        self.tables_of(id.job).replicas.get(&id)
     }
 
     /// A job's replicas in the order of ranks.
     pub fn replicas_of(&self, job: JobId) -> impl Iterator<Item = (ReplicaId, &Replica)> {
         let id = |rank| ReplicaId { job, rank: muster_model::Rank(rank) };
-        self.tables.replicas.range(id(0)..=id(u32::MAX)).map(|(id, replica)| (*id, replica))
+        self.tables_of(job).replicas.range(id(0)..=id(u32::MAX)).map(|(id, replica)| (*id, replica))
     }
 
     /// A member of the coordinator.
@@ -420,7 +440,7 @@ impl State {
     /// Returns a job's resource version: the latest index that changed its API object.
     #[must_use]
     pub fn job_version(&self, id: JobId) -> Index {
-        let tables = &self.tables;
+        let tables = self.tables_of(id);
         [tables.jobs.version(&id), tables.statuses.version(&id), tables.gangs.version(&id)]
             .into_iter()
             .flatten()

@@ -53,6 +53,23 @@ impl LabelSelector {
         Ok(Self(requirements))
     }
 
+    /// Returns the label and the value of each requirement of the form `KEY=VALUE`.
+    pub fn equalities(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().filter_map(|requirement| match requirement {
+            Requirement::In(key, values) if values.len() == 1 => Some((&**key, &*values[0])),
+            _ => None,
+        })
+    }
+
+    /// Like [`Self::matches`], for labels that are given as a JSON object, or as an empty text.
+    #[must_use]
+    pub fn matches_json(&self, labels: &str) -> bool {
+        self.0.is_empty() || {
+            let labels: Value = serde_json::from_str(labels).unwrap_or_default();
+            self.matches(&serde_json::json!({"metadata": {"labels": labels}}))
+        }
+    }
+
     /// Whether an object's labels satisfy every requirement.
     #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
@@ -115,16 +132,27 @@ impl FieldSelector {
         found.map(|requirement| requirement.value.as_str()).filter(|value| !value.is_empty())
     }
 
+    /// Returns the paths of the fields that the selector names.
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|requirement| requirement.path.as_str())
+    }
+
     /// Returns whether an object's fields satisfy every requirement. A missing field counts as
-    /// empty, or as false.
+    /// empty, false or 0.
     #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
         self.0.iter().all(|requirement| {
-            let found = requirement.path.split('.').try_fold(object, |value, part| value.get(part));
+            // Kubernetes selects Jobs by this name.
+            let path = match &*requirement.path {
+                "status.successful" => "status.succeeded",
+                path => path,
+            };
+            let found = path.split('.').try_fold(object, |value, part| value.get(part));
             let is_flag = ["true", "false"].contains(&&*requirement.value);
             let found = match found {
                 Some(Value::String(text)) => text.clone(),
                 Some(Value::Null) | None if is_flag => "false".into(),
+                Some(Value::Null) | None if requirement.value == "0" => "0".into(),
                 Some(Value::Null) | None => String::new(),
                 // For events, `source=NAME` matches the source's component.
                 Some(Value::Object(source)) if source.contains_key("component") => {
@@ -258,6 +286,18 @@ mod tests {
         assert!(!holds("spec.nodeName!=n1"));
         assert!(!holds("spec.nodeName=n1,status.phase=Running"));
         assert!(FieldSelector::parse("spec.nodeName").is_err());
+    }
+
+    #[test]
+    fn jobs_are_selected_by_their_number_of_successes() {
+        let jobs = [json!({"status": {"active": 1}}), json!({"status": {"succeeded": 1}})];
+        let select = |text| {
+            let selector = FieldSelector::parse(text).unwrap();
+            jobs.each_ref().map(|job| selector.matches(job))
+        };
+        assert_eq!(select("status.successful=1"), [false, true]);
+        assert_eq!(select("status.successful!=0"), [false, true]);
+        assert_eq!(select("status.successful=0"), [true, false]);
     }
 
     #[test]

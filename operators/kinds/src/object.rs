@@ -94,7 +94,7 @@ impl ObjectView<'_> {
             metadata["deletionTimestamp"] = rfc3339(since).into();
             metadata["deletionGracePeriodSeconds"] = 0.into();
         }
-        if !resource.info().is_builtin() {
+        if !resource.info().group.is_empty() {
             metadata["generation"] = self.generation.into();
         }
         if let Some(status) = &self.status {

@@ -93,6 +93,7 @@ pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &profile::Profile { version: "v1beta1" },
     &unix_account::UnixAccount,
     &isolation_policy::IsolationPolicy,
+    &crate::retention::RetentionPolicy,
     &lease::Lease,
     &node::Node,
     &event::Event,

@@ -59,6 +59,21 @@ impl Object {
     }
 }
 
+impl Type {
+    /// Whether a value of this type can have a field at a path such as `template.spec.nodeName`.
+    pub(crate) fn has_path(self, path: &str) -> bool {
+        let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+        match self {
+            _ if path.is_empty() => true,
+            Self::Any | Self::Map(_) => true,
+            Self::Object(object) => {
+                object.fields.iter().any(|field| field.name == name && field.kind.has_path(rest))
+            }
+            _ => false,
+        }
+    }
+}
+
 /// One field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Field {

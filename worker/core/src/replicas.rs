@@ -205,7 +205,11 @@ impl Replicas {
         let mut ordered = Vec::new();
         for (id, fence, order) in orders {
             ordered.push((id, fence));
-            self.order((id, fence), order, &mut actions);
+            if order != Order::Clear && self.is_behind(id, fence, full) {
+                actions.push(report_lost(id, fence, matches!(order, Order::Stop(_))));
+            } else {
+                self.order((id, fence), order, &mut actions);
+            }
         }
         if full {
             ordered.sort_unstable();
@@ -220,6 +224,26 @@ impl Replicas {
             }
         }
         actions
+    }
+
+    /// Whether an order is for a fence that the replica has left behind, while the coordinator does not know the later one.
+    /// That coordinator was restored from a backup, and would wait for a report for ever.
+    fn is_behind(&self, id: ReplicaId, fence: Fence, full: bool) -> bool {
+        !self.known.contains_key(&(id, fence))
+            && self
+                .fences(id)
+                .any(|known| known > fence && (full || self.known[&(id, known)].clear))
+    }
+
+    /// Whether a replica has to wait until another one is removed: an earlier instance of it, or one that uses the same
+    /// files because a restored coordinator has created its job again.
+    fn has_predecessor(&self, key: (ReplicaId, Fence), spec: &LaunchSpec) -> bool {
+        self.known.iter().any(|(other_key, other)| {
+            let shares_files = || {
+                other.clear && other_key.0.rank == key.0.rank && other.spec.job_uid == spec.job_uid
+            };
+            *other_key != key && (other_key.0 == key.0 || shares_files())
+        })
     }
 
     fn order(&mut self, key: (ReplicaId, Fence), order: Order, actions: &mut Vec<Action>) {
@@ -269,7 +293,7 @@ impl Replicas {
         if self.known.contains_key(&key) {
             return;
         }
-        let has_no_predecessor = self.fences(key.0).next().is_none();
+        let has_no_predecessor = !self.has_predecessor(key, &spec);
         let stage = if has_no_predecessor { Stage::Preparing } else { Stage::Held };
         if has_no_predecessor {
             actions.push(Action::Prepare(spec.clone()));
@@ -347,16 +371,18 @@ impl Replicas {
         }
     }
 
-    /// Forgets a replica, and prepares the one with a newer fence that was waiting for it.
+    /// Forgets a replica, and prepares the one that was waiting for it.
     fn forget(&mut self, key: (ReplicaId, Fence), actions: &mut Vec<Action>) {
         self.known.remove(&key);
-        let id = key.0;
-        let mut rest = self.known.iter_mut().filter(|((known, _), _)| *known == id);
-        if let (Some((_, replica)), None) = (rest.next(), rest.next())
-            && replica.stage == Stage::Held
-        {
-            replica.stage = Stage::Preparing;
-            actions.push(Action::Prepare(replica.spec.clone()));
+        let is_free = |(held, replica): &(&(ReplicaId, Fence), &Replica)| {
+            replica.stage == Stage::Held && !self.has_predecessor(**held, &replica.spec)
+        };
+        let free: Vec<_> = self.known.iter().filter(is_free).map(|(held, _)| *held).collect();
+        for held in free {
+            if let Some(replica) = self.known.get_mut(&held) {
+                replica.stage = Stage::Preparing;
+                actions.push(Action::Prepare(replica.spec.clone()));
+            }
         }
     }
 

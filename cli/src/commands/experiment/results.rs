@@ -26,8 +26,8 @@ impl Results {
         let request = api::ListRequest {
             kind: "trials".into(),
             namespace: text("namespace").into(),
-            job: String::new(),
             selector: format!("katib.kubeflow.org/experiment={}", text("name")),
+            ..api::ListRequest::default()
         };
         let trials = client.list(request).await?.items;
         let trials = trials.iter().filter_map(|trial| serde_json::from_slice(&trial.json).ok());

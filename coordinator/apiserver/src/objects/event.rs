@@ -23,7 +23,7 @@ struct EventFields<'e> {
 
 /// Renders an event of a job. Returns `None` if it does not exist.
 pub fn job_event(state: &State, id: (JobId, EventId)) -> Option<Value> {
-    let events = &state.tables().events;
+    let events = &state.tables_of(id.0).events;
     let (job, event) = (state.job(id.0)?, events.get(&id)?);
     let fields = EventFields {
         id: event.id,

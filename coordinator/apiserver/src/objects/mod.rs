@@ -2,6 +2,7 @@
 
 mod event;
 mod job;
+mod names;
 mod node;
 mod pod;
 mod stored;
@@ -12,6 +13,7 @@ pub use event::{job_event, object_event, waiting_event};
 pub(crate) use job::job_selector;
 pub(crate) use job::managed_object;
 pub use job::{job_object, job_ref};
+pub use names::jobs_behind_name;
 pub use node::{node_object, node_ref};
 pub(crate) use pod::owner_references;
 pub use pod::{has_pods, pod_name, replica_pod};

@@ -3,9 +3,8 @@
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
 use muster_model::{
-    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, GangSpec, MissingRef, Rank,
-    ReplicaId, ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration,
-    Wait,
+    Attempt, ContainerSpec, EnvSource, ExitStatus, GangPhase, MissingRef, Rank, ReplicaId,
+    ReplicaPhase, RestartPolicy, RoleSpec, SourceKind, Timestamp, Tolerated, Toleration, Wait,
 };
 use muster_proto::v1 as wire;
 use muster_state::{IndexPhase, Job, Replica, State};
@@ -73,8 +72,8 @@ pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Opti
         pod["spec"]["priority"] = priority.into();
         Some(pod)
     });
-    let gang = state.tables().gangs.version(&id.job);
-    Some(with_version(pod?, state.tables().replicas.version(&id).max(gang)))
+    let tables = state.tables_of(id.job);
+    Some(with_version(pod?, tables.replicas.version(&id).max(tables.gangs.version(&id.job))))
 }
 
 /// Renders the pod of a rank that is waiting to be placed, with the reason.
@@ -124,7 +123,7 @@ fn pending_pod(
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": metadata,
-        "spec": spec(job.gang.role(role), &job.gang),
+        "spec": spec(job.gang.role(role), job),
         "status": {
             "phase": "Pending",
             "containerStatuses": statuses,
@@ -140,16 +139,13 @@ fn pending_pod(
 }
 
 /// Renders the pod spec of a role.
-fn spec(role: &RoleSpec, gang: &GangSpec) -> Value {
+fn spec(role: &RoleSpec, job: &Job) -> Value {
+    let gang = &job.gang;
     let containers = |specs: &[ContainerSpec]| specs.iter().map(container).collect::<Vec<_>>();
     let pod = &role.pod;
     let mut spec = json!({
         "containers": containers(&pod.containers),
-        "restartPolicy": match role.restart {
-            RestartPolicy::Always => "Always",
-            RestartPolicy::OnFailure => "OnFailure",
-            RestartPolicy::Never | RestartPolicy::ExitCode => "Never",
-        },
+        "restartPolicy": restart_policy(role, job),
         "terminationGracePeriodSeconds": pod.termination_grace.0 / 1000,
         "schedulerName": "muster",
         // Clients read this field without checking that it exists.
@@ -168,6 +164,20 @@ fn spec(role: &RoleSpec, gang: &GangSpec) -> Value {
         spec["priorityClassName"] = class.as_str().into();
     }
     spec
+}
+
+fn restart_policy(role: &RoleSpec, job: &Job) -> &'static str {
+    // A Job replaces a failed pod under either policy, so its gang does not tell them apart.
+    let is_never_in_template = || {
+        let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or_default();
+        manifest["spec"]["template"]["spec"]["restartPolicy"] == "Never"
+    };
+    match role.restart {
+        RestartPolicy::Always => "Always",
+        RestartPolicy::OnFailure if job.key.kind.0 == "Job" && is_never_in_template() => "Never",
+        RestartPolicy::OnFailure => "OnFailure",
+        RestartPolicy::Never | RestartPolicy::ExitCode => "Never",
+    }
 }
 
 fn toleration(toleration: &Toleration) -> Value {
@@ -282,7 +292,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let stopping = matches!(gang.phase, GangPhase::Stopping { .. })
         || matches!(replica.index_phase(), Some(IndexPhase::Stopping { .. }));
     let placed = replica.index.as_ref().map(|index| index.since);
-    let mut spec = spec(role, &job.gang);
+    let mut spec = spec(role, job);
     spec["priority"] = gang.admission.as_ref().map_or(0, |admission| admission.priority).into();
     spec["nodeName"] = node.map(|node| node.name.as_str()).into();
     let is_running = matches!(replica.phase, ReplicaPhase::Running { .. });

@@ -66,6 +66,7 @@ pub(crate) fn shipped_objects(resource: Resource) -> Vec<Value> {
     for object in &mut objects {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         object["metadata"]["uid"] = format!("shipped-{name}").into();
+        object["metadata"]["generation"] = 1.into();
         set_version(object, 1);
     }
     objects
@@ -118,7 +119,7 @@ pub fn objects_of(
     }
     if resource.source() == Source::Namespaces {
         let tables = state.tables();
-        let used = tables.jobs.iter().map(|(_, job)| job.key.namespace.as_str());
+        let used = state.job_namespaces().map(Namespace::as_str);
         let used = used.chain(tables.objects.iter().map(|(key, _)| &*key.namespace));
         let used: BTreeSet<&str> =
             used.chain(["default"]).filter(|name| !name.is_empty()).collect();

@@ -15,6 +15,7 @@ use muster_state::{Index, State};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
+use super::archive::Archive;
 use super::history::{History, Key};
 use super::render::{self, PodInputs, RenderedObject};
 use crate::objects::implied_namespace;
@@ -64,6 +65,8 @@ struct RenderBatch {
     /// Jobs precede their pods. `None` marks a removed record.
     rendered: Vec<(Origin, Option<RenderedObject>)>,
     namespaces: BTreeSet<String>,
+    /// The jobs that have changed or left the archive, as they were in it.
+    previously_archived: Vec<(JobId, RenderedObject)>,
 }
 
 /// Drops removed records from `keys`, including the pods of removed jobs, and returns their
@@ -181,9 +184,14 @@ impl Feed {
             changed.jobs.extend(updated_jobs);
             let mut queues = queues.lock();
             changed.update_queues(&state, &mut queues);
+            let previously_archived = changed.jobs.iter().filter_map(|id| {
+                let older = older.as_deref().filter(|older| older.is_archived(*id))?;
+                Some((*id, render::job(older, *id)?))
+            });
+            let previously_archived = previously_archived.collect();
             let (rendered, namespaces) =
                 render(&state, &waits, &queues, changed, &mut pod_inputs.lock());
-            RenderBatch { state, rendered, namespaces }
+            RenderBatch { state, rendered, namespaces, previously_archived }
         };
         if is_inline {
             return Ok(render());
@@ -197,10 +205,16 @@ impl Feed {
         &self,
         history: &mut History,
         keys: &mut KeysByOrigin,
-        batch: RenderBatch,
+        mut batch: RenderBatch,
         is_initial: bool,
     ) {
         history.advance_to(batch.state.applied().0);
+        history.archive = Archive(Arc::clone(&batch.state));
+        // Watchers know these jobs, so their next event is not an addition.
+        for (id, job) in std::mem::take(&mut batch.previously_archived) {
+            keys.insert(Origin::Job(id), job.key.clone());
+            history.load(job.key, job.object, None);
+        }
         // Remove first, because a new object may reuse the name of a removed one.
         take_removed(keys, &batch).iter().for_each(|key| history.remove(key));
         let mut put = |rendered: RenderedObject| {
@@ -216,10 +230,18 @@ impl Feed {
             // Load built-in objects first, so that stored objects of the same name replace them.
             render::all_shipped().for_each(|rendered| drop(put(rendered)));
         }
+        let mut archived = Vec::new();
         for (origin, rendered) in batch.rendered {
-            if let Some(rendered) = rendered {
-                keys.insert(origin, put(rendered));
+            let Some(key) = rendered.map(&mut put) else { continue };
+            if matches!(origin, Origin::Job(id) if batch.state.is_archived(id)) {
+                keys.remove(&origin);
+                archived.push(key);
+            } else {
+                keys.insert(origin, key);
             }
+        }
+        for key in &archived {
+            history.unload(key);
         }
         let resource = render::namespaces();
         for name in batch.namespaces {
@@ -313,6 +335,7 @@ fn is_small_change(older: &State, state: &State) -> bool {
         <= MAX_INLINE_OBJECTS
         && !new.objects.changed_since(&old.objects).any(is_config)
         && new.jobs.changed_since(&old.jobs).next().is_none()
+        && new.archive.changed_since(&old.archive).next().is_none()
         && new.statuses.changed_since(&old.statuses).next().is_none()
         && new.gangs.changed_since(&old.gangs).next().is_none()
         && new.replicas.changed_since(&old.replicas).next().is_none()
@@ -347,6 +370,7 @@ impl ChangedRecords {
         };
         let old = older.tables();
         let jobs = tables.jobs.changed_since(&old.jobs);
+        let jobs = jobs.chain(tables.archive.changed_since(&old.archive));
         let jobs = jobs.chain(tables.statuses.changed_since(&old.statuses));
         let jobs: BTreeSet<JobId> =
             jobs.chain(tables.gangs.changed_since(&old.gangs)).copied().collect();
@@ -414,12 +438,15 @@ fn render(
     let (mut rendered, mut namespaces) = (Vec::new(), BTreeSet::new());
     if is_initial {
         namespaces.insert("default".to_owned());
+        namespaces.extend(state.job_namespaces().map(ToString::to_string));
     }
     // A standalone pod shows the status of its replica.
     jobs.extend(replicas.iter().map(|id| id.job).filter(|id| render::is_pod(state, *id)));
     for id in jobs {
         let object = render::job(state, id);
-        let inputs = render::pod_inputs(state, waits, id);
+        // Of an archived job, lists and watches keep only the job itself.
+        let is_recent = !state.is_archived(id);
+        let inputs = render::pod_inputs(state, waits, id).filter(|_| is_recent);
         if let Some((job, inputs)) = object.as_ref().zip(inputs) {
             namespaces.insert(job.key.1.clone());
             if pod_inputs.get(&id) != Some(&inputs) {
@@ -432,15 +459,20 @@ fn render(
             pod_inputs.remove(&id);
         }
         rendered.push((Origin::Job(id), object));
-        rendered.push((Origin::Workload(id), render::workload(state, waits, id)));
+        let workload = is_recent.then(|| render::workload(state, waits, id)).flatten();
+        rendered.push((Origin::Workload(id), workload));
         rendered.push((Origin::Wait(id), render::waiting(state, waits, id)));
     }
-    let pods = replicas.into_iter().map(|id| (Origin::Pod(id), render::pod(state, waits, id)));
-    rendered.extend(pods);
+    for id in replicas {
+        let pod = (!state.is_archived(id.job)).then(|| render::pod(state, waits, id));
+        rendered.push((Origin::Pod(id), pod.flatten()));
+    }
     let nodes = nodes.into_iter().map(|id| (Origin::Node(id), render::node(state, id)));
     rendered.extend(nodes);
-    let events = events.into_iter().map(|id| (Origin::Event(id), render::event(state, id)));
-    rendered.extend(events);
+    for id in events {
+        let event = (!state.is_archived(id.0)).then(|| render::event(state, id));
+        rendered.push((Origin::Event(id), event.flatten()));
+    }
     for key in objects {
         let mut object = render::object(state, &key).or_else(|| render::shipped(&key));
         if let Some(rendered) = &mut object {

@@ -13,12 +13,13 @@ use muster_kinds::Resource;
 use muster_model::ReplicaId;
 use serde_json::Value;
 
+use super::archive::Archive;
 use crate::objects::{VERSIONS_PER_INDEX, set_version};
 
 /// Maximum number of changes retained for resuming watches.
 const MAX_RETAINED_CHANGES: usize = 50_000;
 /// Approximate memory limit for the retained changes.
-const MAX_RETAINED_BYTES: usize = 256 << 20;
+const MAX_RETAINED_BYTES: usize = 128 << 20;
 /// Approximate size limit for a batch of changes. A stalled watcher keeps its batch in memory.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
@@ -32,6 +33,18 @@ pub(super) struct Entry {
     pub(super) object: Arc<Value>,
     /// The replica, if the object is a replica's pod.
     pub(super) replica: Option<ReplicaId>,
+}
+
+impl Entry {
+    /// Creates the entry of an object at the version that the object shows.
+    pub(super) fn new(object: Value, replica: Option<ReplicaId>) -> Self {
+        Self { version: shown_version(&object), object: Arc::new(object), replica }
+    }
+}
+
+fn shown_version(object: &Value) -> u64 {
+    let version = object["metadata"]["resourceVersion"].as_str();
+    version.and_then(|version| version.parse().ok()).unwrap_or(1)
 }
 
 /// The creation, modification or deletion of an object.
@@ -52,6 +65,8 @@ pub(super) struct Change {
 #[derive(Debug)]
 pub(super) struct History {
     objects: BTreeMap<Key, Entry>,
+    /// The jobs whose objects are not in `objects`.
+    pub(super) archive: Archive,
     /// The number of objects per resource and namespace.
     counts: BTreeMap<(Resource, String), usize>,
     changes: VecDeque<Arc<Change>>,
@@ -72,6 +87,7 @@ impl History {
         let version = applied.saturating_mul(VERSIONS_PER_INDEX).max(1);
         Self {
             objects: BTreeMap::new(),
+            archive: Archive::default(),
             counts: BTreeMap::new(),
             changes: VecDeque::new(),
             bytes: 0,
@@ -97,9 +113,7 @@ impl History {
 
     /// Inserts an existing object at its own version, without recording a change.
     pub(super) fn load(&mut self, key: Key, mut object: Value, replica: Option<ReplicaId>) {
-        let version = object["metadata"]["resourceVersion"].as_str();
-        let version = version.and_then(|version| version.parse().ok()).unwrap_or(1);
-        let version = version.clamp(1, self.version);
+        let version = shown_version(&object).clamp(1, self.version);
         set_version(&mut object, version);
         self.insert(key, Entry { version, object: Arc::new(object), replica });
     }
@@ -136,13 +150,19 @@ impl History {
         self.push(Change { version, resource, before, object, is_deleted: false, bytes: 0 });
     }
 
-    /// Removes an object and records its deletion.
-    pub(super) fn remove(&mut self, key: &Key) {
-        let Some(entry) = self.objects.remove(key) else { return };
+    /// Removes an object without recording a change.
+    pub(super) fn unload(&mut self, key: &Key) -> Option<Entry> {
+        let entry = self.objects.remove(key)?;
         let collection = (key.0, key.1.clone());
         if let Some(count @ 2..) = self.counts.remove(&collection) {
             self.counts.insert(collection, count - 1);
         }
+        Some(entry)
+    }
+
+    /// Removes an object and records its deletion.
+    pub(super) fn remove(&mut self, key: &Key) {
+        let Some(entry) = self.unload(key) else { return };
         let version = self.next_version();
         let mut last = (*entry.object).clone();
         set_version(&mut last, version);
@@ -170,6 +190,11 @@ impl History {
 
     pub(super) fn get(&self, key: &Key) -> Option<&Entry> {
         self.objects.get(key)
+    }
+
+    /// Like [`Self::get`], but also finds the objects of archived jobs.
+    pub(super) fn find(&self, key: &Key) -> Option<Entry> {
+        self.get(key).cloned().or_else(|| self.archive.get(key))
     }
 
     /// Lists the objects of a resource in one namespace or in all, sorted by namespace and name.
@@ -248,16 +273,24 @@ impl History {
 
 /// Estimates the memory that a value uses.
 fn estimated_size(value: &Value) -> usize {
-    const NODE_OVERHEAD_BYTES: usize = 48;
-    NODE_OVERHEAD_BYTES
-        + match value {
-            Value::String(text) => text.len(),
-            Value::Array(items) => items.iter().map(estimated_size).sum(),
-            Value::Object(fields) => {
-                fields.iter().map(|(name, value)| name.len() + estimated_size(value)).sum()
-            }
-            _ => 0,
+    /// A map's entry with its key and hash, and its place in the hash table.
+    const FIELD_BYTES: usize = size_of::<Value>() + size_of::<String>() + 24;
+    /// What the allocator adds to an allocation, on average.
+    const ALLOCATION_BYTES: usize = 16;
+    let text = |text: &String| text.capacity() + ALLOCATION_BYTES;
+    match value {
+        Value::String(value) => text(value),
+        Value::Array(items) => {
+            items.capacity() * size_of::<Value>() + items.iter().map(estimated_size).sum::<usize>()
         }
+        Value::Object(fields) => {
+            // Maps grow by doubling.
+            let table = fields.len().next_power_of_two().max(4) * FIELD_BYTES;
+            let contents = fields.iter().map(|(name, value)| text(name) + estimated_size(value));
+            table + contents.sum::<usize>()
+        }
+        _ => 0,
+    }
 }
 
 #[cfg(test)]
@@ -353,13 +386,13 @@ mod tests {
     #[test]
     fn few_large_changes_push_out_others_as_many_small_ones_do() {
         let mut history = History::new(5);
-        history.max_bytes = 10_000;
+        history.max_bytes = 12_000;
         let large = "x".repeat(3_000);
         for value in 0..9 {
             let metadata = json!({"name": "a", "uid": "u"});
             let object = json!({"metadata": metadata, "value": value, "data": large});
             history.put(key("a"), object, None);
         }
-        assert!(history.bytes <= 10_000 && history.changes.len() == 2, "{}", history.bytes);
+        assert!(history.bytes <= 12_000 && history.changes.len() == 2, "{}", history.bytes);
     }
 }

@@ -5,6 +5,7 @@
 //! `docs/kubernetes-api.md` lists what is supported.
 
 mod access;
+mod archive;
 mod authentication;
 pub mod body;
 mod compression;

@@ -8,9 +8,11 @@ use muster_apimachinery::{
 };
 use muster_driver::Clock;
 use muster_kinds::{Resource, Source};
+use muster_model::JobId;
 use muster_state::Index;
 use serde_json::{Value, json};
 
+use super::archive::{self, Archive};
 use super::context::{ResourceRequest, RestContext};
 use super::feed::run_blocking_if_large;
 use super::history::{Entry, History, Key};
@@ -21,8 +23,8 @@ use crate::access::Caller;
 /// The label and field selectors of a list or watch.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Filter {
-    labels: LabelSelector,
-    fields: FieldSelector,
+    pub(super) labels: LabelSelector,
+    pub(super) fields: FieldSelector,
 }
 
 /// The representation in which a client wants objects.
@@ -40,13 +42,22 @@ pub(super) fn bad_request(error: impl std::fmt::Display) -> ApiStatus {
 }
 
 impl Filter {
-    pub(super) fn from_query(query: &Query) -> Result<Self, ApiStatus> {
-        Ok(Self {
-            labels: LabelSelector::parse(query.get("labelSelector").unwrap_or_default())
-                .map_err(bad_request)?,
-            fields: FieldSelector::parse(query.get("fieldSelector").unwrap_or_default())
-                .map_err(bad_request)?,
-        })
+    pub(super) fn of_request(request: &ResourceRequest) -> Result<Self, ApiStatus> {
+        let text = |name: &str| request.query.get(name).unwrap_or_default();
+        let labels = LabelSelector::parse(text("labelSelector")).map_err(bad_request)?;
+        let fields = FieldSelector::parse(text("fieldSelector")).map_err(bad_request)?;
+        if let Some(path) =
+            fields.paths().find(|path| !request.target.resource.may_have_field(path))
+        {
+            return Err(bad_request(format!("field label not supported: {path}")));
+        }
+        Ok(Self { labels, fields })
+    }
+
+    /// Returns the query for the archived objects that a request with this filter asks for.
+    pub(super) fn archive_query<'q>(&'q self, request: &'q ResourceRequest) -> archive::Query<'q> {
+        let namespace = request.target.namespace.as_ref().map(|namespace| namespace.as_str());
+        archive::Query { resource: request.target.resource.collection(), namespace, filter: self }
     }
 
     /// Redirects a filter for the events of a replica's pod to the events of its job, because
@@ -57,10 +68,11 @@ impl Filter {
             && involved("kind").is_none_or(|kind| kind == "Pod");
         let pod = involved("name").filter(|_| is_pod_events).and_then(|name| {
             let namespace = request.target.namespace_text().to_owned();
-            history.get(&(render::pods(), namespace, name.to_owned()))
+            history.find(&(render::pods(), namespace, name.to_owned()))
         });
-        let owner =
-            pod.and_then(|pod| pod.object["metadata"]["ownerReferences"][0]["uid"].as_str());
+        let owner = pod
+            .as_ref()
+            .and_then(|pod| pod.object["metadata"]["ownerReferences"][0]["uid"].as_str());
         match owner {
             Some(uid) => {
                 Self { fields: FieldSelector::equal("involvedObject.uid", uid), ..self.clone() }
@@ -189,7 +201,7 @@ pub(super) async fn find_entry(
 ) -> Result<Option<Entry>, ApiStatus> {
     let target = &request.target;
     let key: Key = (target.resource.collection(), target.namespace_text().into(), name.to_owned());
-    let entry = context.feed.read(|history| history.get(&key).cloned()).await;
+    let entry = context.feed.read(|history| history.find(&key)).await;
     entry.map_err(|error| driver_status(&error))
 }
 
@@ -202,7 +214,7 @@ pub(super) async fn find_entry_at(
 ) -> Result<Option<Entry>, ApiStatus> {
     let target = &request.target;
     let key: Key = (target.resource.collection(), target.namespace_text().into(), name.to_owned());
-    let entry = context.feed.read_from(index, |history| history.get(&key).cloned()).await;
+    let entry = context.feed.read_from(index, |history| history.find(&key)).await;
     entry.map_err(|error| driver_status(&error))
 }
 
@@ -224,10 +236,8 @@ pub(super) async fn target_object_at(
     let target = &request.target;
     let key: Key =
         (target.resource.collection(), target.namespace_text().into(), target.name.clone());
-    let read = context.feed.read(|history| {
-        let entry = history.get(&key)?;
-        Some((Arc::clone(&entry.object), Index(history.applied())))
-    });
+    let read =
+        context.feed.read(|history| Some((history.find(&key)?.object, Index(history.applied()))));
     let found = read.await.map_err(|error| driver_status(&error))?;
     found.ok_or_else(|| ApiStatus::not_found(target.info(), &target.name))
 }
@@ -245,15 +255,21 @@ pub(super) async fn matching_entries(
     context: &RestContext,
     request: &ResourceRequest,
 ) -> Result<Vec<(Key, Entry)>, ApiStatus> {
-    let filter = Filter::from_query(&request.query)?;
+    let filter = Filter::of_request(request)?;
     let target = &request.target;
     let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
     let found = context.feed.scan(|history| {
         let entries = history.list(target.resource.collection(), namespace);
         let matches = entries.filter(|(_, entry)| filter.matches(&entry.object));
-        matches.map(|(key, entry)| (key.clone(), entry.clone())).collect()
+        let matches = matches.map(|(key, entry)| (key.clone(), entry.clone()));
+        (matches.collect::<Vec<_>>(), history.archive.clone())
     });
-    found.await.map_err(|error| driver_status(&error))
+    let (mut entries, archive) = found.await.map_err(|error| driver_status(&error))?;
+    let query = filter.archive_query(request);
+    tokio::task::block_in_place(|| {
+        entries.extend(archive.jobs(query, JobId(0)).flat_map(|id| archive.matching(query, id)));
+    });
+    Ok(entries)
 }
 
 /// Builds the response to a collection deletion, which lists the deleted objects.
@@ -281,9 +297,34 @@ pub(super) async fn get(
 struct Page {
     objects: Vec<Arc<Value>>,
     next: Option<Key>,
-    /// The number of objects in all pages, ignoring selectors.
-    total: usize,
+    /// The number of objects in all pages, ignoring selectors. It is not known if some are archived.
+    total: Option<usize>,
     version: u64,
+    /// The filter as it was applied.
+    filter: Filter,
+    archive: Archive,
+}
+
+/// In a `continue` token, this takes the place of the namespace once the list has reached the archive, and the id of the
+/// next job takes that of the name. It sorts after every namespace.
+const IN_ARCHIVE: &str = "~";
+
+impl Page {
+    /// Fills the rest of the page with the objects of archived jobs, which follow all others.
+    fn add_archived(&mut self, request: &ResourceRequest, limit: usize, after: Option<&Key>) {
+        let after = after.filter(|after| after.1 == IN_ARCHIVE);
+        let first = JobId(after.and_then(|after| after.2.parse().ok()).unwrap_or(0));
+        let query = self.filter.archive_query(request);
+        for id in self.archive.jobs(query, first) {
+            self.total = None;
+            if self.objects.len() >= limit {
+                self.next.get_or_insert((query.resource, IN_ARCHIVE.to_owned(), id.to_string()));
+                return;
+            }
+            let entries = self.archive.matching(query, id).into_iter();
+            self.objects.extend(entries.map(|(_, entry)| entry.object));
+        }
+    }
 }
 
 /// Reads one page of the objects that match `filter`.
@@ -311,7 +352,8 @@ fn page(
         objects.push(Arc::clone(&entry.object));
     }
     let next = matches.next().and(last).cloned();
-    Page { objects, next, total: history.count(resource, namespace), version: history.version() }
+    let (total, version) = (Some(history.count(resource, namespace)), history.version());
+    Page { objects, next, total, version, filter: filter.clone(), archive: history.archive.clone() }
 }
 
 /// A parsed `continue` token.
@@ -363,7 +405,7 @@ pub(super) async fn list(
     request: &ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
     check_options(request)?;
-    let filter = Filter::from_query(&request.query)?;
+    let filter = Filter::of_request(request)?;
     let format = OutputFormat::negotiate(&request.headers, &request.query);
     let limit = request.query.number("limit").map_err(bad_request)?.filter(|limit| *limit > 0);
     let limit = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
@@ -378,7 +420,10 @@ pub(super) async fn list(
         ),
     };
     let read = context.feed.scan(|history| page(history, request, &filter, limit, after.as_ref()));
-    let page = read.await.map_err(|error| driver_status(&error))?;
+    let mut page = read.await.map_err(|error| driver_status(&error))?;
+    run_blocking_if_large(page.archive.0.tables().archive.len(), || {
+        page.add_archived(request, limit, after.as_ref().map(|after| &after.last));
+    });
     if after.is_none()
         && let Some(requested) = requested_version(&request.query)?
     {
@@ -395,9 +440,10 @@ pub(super) async fn list(
     let mut list_metadata = json!({"resourceVersion": version.to_string()});
     if let Some((_, namespace, name)) = &page.next {
         list_metadata["continue"] = format!("{version}/{namespace}/{name}/{listed}").into();
-        if !["labelSelector", "fieldSelector"].iter().any(|name| request.query.get(name).is_some())
-        {
-            list_metadata["remainingItemCount"] = page.total.saturating_sub(listed).max(1).into();
+        let mut selectors = ["labelSelector", "fieldSelector"].into_iter();
+        let has_selector = selectors.any(|name| request.query.get(name).is_some());
+        if let Some(total) = page.total.filter(|_| !has_selector) {
+            list_metadata["remainingItemCount"] = total.saturating_sub(listed).max(1).into();
         }
     }
     Ok(run_blocking_if_large(page.objects.len(), || {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Response, header};
 use muster_apimachinery::ApiStatus;
+use muster_model::JobId;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -79,7 +80,7 @@ pub(super) async fn watch(
         ));
     }
     let since = requested_version(query)?;
-    let filter = Filter::from_query(query)?;
+    let filter = Filter::of_request(&request)?;
     let duration =
         query.number("timeoutSeconds").map_err(bad_request)?.filter(|seconds| *seconds > 0);
     let duration = duration.map_or(MAX_WATCH_DURATION, Duration::from_secs).min(MAX_WATCH_DURATION);
@@ -203,9 +204,18 @@ impl Watch {
             let mut found: Vec<(u64, Arc<Value>)> =
                 matching.map(|(_, entry)| (entry.version, Arc::clone(&entry.object))).collect();
             found.sort_by_key(|(version, _)| *version);
-            (found, history.version())
+            (found, history.version(), history.archive.clone())
         });
-        let Some((found, version)) = found else { return Err(Closed) };
+        let Some((found, version, archive)) = found else { return Err(Closed) };
+        let archived: Vec<JobId> =
+            archive.jobs(self.filter.archive_query(&self.request), JobId(0)).collect();
+        for id in archived {
+            let entries = archive.matching(self.filter.archive_query(&self.request), id);
+            for (_, entry) in entries {
+                self.event("ADDED", &entry.object).await?;
+            }
+            tokio::task::yield_now().await;
+        }
         for (_, object) in found {
             self.event("ADDED", &object).await?;
         }

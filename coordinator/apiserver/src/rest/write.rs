@@ -212,7 +212,7 @@ pub(super) async fn write(
     };
     let name = write.namespace_and_name().1.unwrap_or_default().to_owned();
     let key = (target.resource.collection(), target.namespace_text().into(), target.name.clone());
-    let before = context.feed.peek(|history| history.get(&key).map(|entry| entry.object.clone()));
+    let before = context.feed.peek(|history| history.find(&key).map(|entry| entry.object));
     let result = match context.writer.write(None, &[write], &options).await {
         Ok(result) => result,
         Err(error) => {

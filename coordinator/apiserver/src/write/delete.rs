@@ -215,7 +215,7 @@ pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
             let job = state.job(id).filter(|job| job.deleting.is_none())?;
             Some(Apply::Update(Box::new(UpdateJob {
                 key: job.key.clone(),
-                based_on: tables.jobs.version(&id)?,
+                based_on: state.tables_of(id).jobs.version(&id)?,
                 manifest: without_owner(&job.manifest, owner)?.to_string(),
                 managed: None,
                 gang: job.gang.clone(),

@@ -56,7 +56,7 @@ pub(super) fn find(
             // Stored manifests are always valid JSON.
             manifest: serde_json::from_str(&job.manifest).unwrap_or_default(),
             managed: serde_json::from_str(&job.managed).unwrap_or_default(),
-            version: state.tables().jobs.version(&id),
+            version: state.tables_of(id).jobs.version(&id),
             uid: job.uid.clone(),
             is_deleting: job.deleting.is_some(),
             job: Some(ExistingJob { key: job.key.clone(), gang: job.gang.clone() }),

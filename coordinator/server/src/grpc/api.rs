@@ -256,7 +256,7 @@ impl wire::muster_server::Muster for Api {
         // Any member answers this call, from its local state.
         let (applied, digest, nodes, jobs) = self.context.driver.read_applied(|state| {
             let tables = state.tables();
-            (state.applied().0, state.digest(), tables.nodes.len(), tables.jobs.len())
+            (state.applied().0, state.digest(), tables.nodes.len(), state.job_count())
         });
         Ok(Response::new(wire::StatusReply {
             version: env!("CARGO_PKG_VERSION").into(),

@@ -2,7 +2,7 @@
 
 use muster_apiserver::{Caller, Deletion, Propagation, Refusal, WriteError, status_of, with_code};
 use muster_kinds::{Resource, Source};
-use muster_model::{ErrorCode, Millis};
+use muster_model::{ErrorCode, Millis, Uid};
 use muster_proto::v1 as wire;
 use tonic::{Code, Status};
 
@@ -51,7 +51,7 @@ pub(super) async fn delete(
         resource,
         namespace: if info.namespaced { target_namespace.to_string() } else { String::new() },
         name: request.name,
-        uid: None,
+        uid: (!request.uid.is_empty()).then_some(Uid(request.uid)),
         unchanged_since: None,
         propagation: if request.orphan { Propagation::Orphan } else { Propagation::Background },
         grace: request.grace_seconds.map(Millis::from_secs),
@@ -78,7 +78,7 @@ fn error_status(deletion: &Deletion, error: WriteError) -> Status {
     };
     let object = format!("{} {}", deletion.resource.info().singular, deletion.name);
     match refusal {
-        Some(Refusal::NotFound) => {
+        Some(Refusal::NotFound | Refusal::UidMismatch { .. }) => {
             with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{object} not found"))
         }
         Some(other) => with_code(

@@ -286,10 +286,10 @@ fn index_logs(
     job: &Job,
     request: &wire::LogsRequest,
 ) -> Vec<AvailableLog> {
-    let replicas = &state.tables().replicas;
+    let replicas = &state.tables_of(job.id).replicas;
     let ids: Vec<ReplicaId> = match seen {
         Some(seen) => replicas
-            .changed_since(&seen.tables().replicas)
+            .changed_since(&seen.tables_of(job.id).replicas)
             .filter(|id| id.job == job.id)
             .copied()
             .collect(),

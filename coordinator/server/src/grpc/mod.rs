@@ -16,6 +16,7 @@ mod nodes;
 mod objects;
 mod pipelines;
 mod programs;
+mod selection;
 mod stacks;
 mod training;
 mod usage;

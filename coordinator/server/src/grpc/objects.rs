@@ -1,11 +1,13 @@
 //! Gets and lists objects by type and name, as `muster get` does.
 
+use std::collections::BTreeSet;
+
 use muster_apimachinery::LabelSelector;
 use muster_apiserver::queues::{Overview, workload_object};
 use muster_apiserver::{
     AccessRequest, Caller, LeaderView, has_pods, job_event, job_object, job_ref, job_summary,
-    node_object, node_ref, object_at, object_event, object_key, objects_of, pod_name, replica_pod,
-    status_of, waiting_event, with_code,
+    jobs_behind_name, node_object, node_ref, object_at, object_event, object_key, objects_of,
+    pod_name, replica_pod, status_of, waiting_event, with_code,
 };
 use muster_driver::DriverError;
 use muster_kinds::{Resource, Source};
@@ -19,6 +21,7 @@ use tonic::{Code, Status};
 
 use super::api::ApiContext;
 use super::apply;
+use super::selection::{Selection, job_reference};
 
 /// The type of object that a request refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,23 +146,20 @@ impl ApiContext {
         if let Some(id) = submitted {
             return self.job(state, id);
         }
-        let jobs = state.tables().jobs.iter();
-        let mut jobs = jobs.filter(|(_, job)| has_pods(job) && job.key.namespace == *namespace);
-        jobs.find_map(|(id, job)| {
+        let mut jobs = jobs_behind_name(state, Some(namespace.as_str()), name).into_iter();
+        jobs.find_map(|id| {
+            let job = state.job(id).filter(|job| has_pods(job))?;
             let mut ranks = job.gang.ranks().map(|(rank, ..)| rank);
             let rank = ranks.find(|rank| pod_name(job, *rank) == name)?;
-            Some(to_wire(&replica_pod(state, &self.pending_reasons, ReplicaId { job: *id, rank })?))
+            Some(to_wire(&replica_pod(state, &self.pending_reasons, ReplicaId { job: id, rank })?))
         })
     }
 
-    /// Returns the events of the matching jobs, including a synthetic event for each job that
-    /// is waiting.
-    fn events(&self, state: &State, is_wanted: impl Fn(&Job) -> bool) -> Vec<wire::Object> {
-        let events = state.tables().events.iter();
-        let matching = events.filter(|(id, _)| state.job(id.0).is_some_and(&is_wanted));
-        let recorded = matching.filter_map(|(id, _)| job_event(state, *id));
-        let jobs = state.tables().jobs.iter().filter(|(_, job)| is_wanted(job));
-        let waiting = jobs.filter_map(|(id, _)| waiting_event(state, &self.pending_reasons, *id));
+    /// Returns the events of some jobs, including a synthetic event for each job that is waiting.
+    fn events(&self, state: &State, jobs: &BTreeSet<JobId>) -> Vec<wire::Object> {
+        let events = jobs.iter().flat_map(|id| state.events_of(*id));
+        let recorded = events.filter_map(|event| job_event(state, (event.job, event.id)));
+        let waiting = jobs.iter().filter_map(|id| waiting_event(state, &self.pending_reasons, *id));
         recorded.chain(waiting).map(|event| to_wire(&event)).collect()
     }
 
@@ -183,17 +183,14 @@ impl ApiContext {
         let find = move |state: &State| match (object_type, source) {
             (_, Source::Pods) => context.pod(state, &namespace, &name),
             (_, Source::Nodes) => context.node(state, state.node_id(&name)?),
-            (_, Source::Workloads) => {
-                let jobs = state.tables().jobs.iter();
-                let jobs = jobs.filter(|(_, job)| {
-                    job.key.namespace == namespace && name.contains(job.key.name.as_str())
-                });
-                jobs.filter_map(|(id, _)| workload_object(state, &context.pending_reasons, *id))
-                    .find(|workload| workload["metadata"]["name"] == name)
-                    .map(|workload| to_wire(&workload))
-            }
+            (_, Source::Workloads) => jobs_behind_name(state, Some(namespace.as_str()), &name)
+                .into_iter()
+                .filter_map(|id| workload_object(state, &context.pending_reasons, id))
+                .find(|workload| workload["metadata"]["name"] == name)
+                .map(|workload| to_wire(&workload)),
             (_, Source::Events) => {
-                let events = context.events(state, |job| job.key.namespace == namespace);
+                let jobs = jobs_behind_name(state, Some(namespace.as_str()), &name);
+                let events = context.events(state, &jobs);
                 events
                     .into_iter()
                     .find(|event| event.r#ref.as_ref().is_some_and(|r| r.name == name))
@@ -219,42 +216,71 @@ impl ApiContext {
         })?;
         let object_type = ObjectType::named(&request.kind)?;
         let context = self.clone();
-        let list = move |state: &State| {
-            let mut items = context.items(state, object_type, &request);
-            if !request.selector.is_empty() {
-                items.retain(|item| {
-                    serde_json::from_slice(&item.json).is_ok_and(|object| selector.matches(&object))
-                });
-            }
-            wire::ListReply { items, resource_version: state.applied().0 }
-        };
-        self.render(list).await
+        self.render(move |state| context.select(state, object_type, &request, selector)).await
     }
 
-    /// Returns all objects of a type in the request's namespace.
-    pub(super) fn items(
+    /// Returns the objects of a type that match a request with this label selector.
+    pub(super) fn select(
         &self,
         state: &State,
         object_type: ObjectType,
         request: &wire::ListRequest,
-    ) -> Vec<wire::Object> {
-        let is_wanted = |job: &Job| {
-            (request.namespace.is_empty() || job.key.namespace.as_str() == request.namespace)
-                && (request.job.is_empty() || job.key.name.as_str() == request.job)
-        };
-        let jobs = state.tables().jobs.iter().filter(|(_, job)| is_wanted(job));
-        let resource = match object_type {
-            ObjectType::AnyJob => return jobs.filter_map(|(id, _)| self.job(state, *id)).collect(),
-            ObjectType::One(resource) => resource,
-        };
-        match resource.source() {
-            Source::Jobs => {
-                let of_kind = jobs.filter(|(_, job)| job.key.kind.0 == resource.info().kind);
-                of_kind.filter_map(|(id, _)| self.job(state, *id)).collect()
+        selector: LabelSelector,
+    ) -> wire::ListReply {
+        let (selection, resource_version) = (Selection::new(request, selector), state.applied().0);
+        let kind = match object_type {
+            ObjectType::AnyJob => None,
+            ObjectType::One(resource) if resource.source() == Source::Jobs => {
+                Some(resource.info().kind)
             }
-            Source::Pods => jobs.flat_map(|(id, job)| self.pods(state, *id, job)).collect(),
-            Source::Workloads => jobs
-                .filter_map(|(id, _)| workload_object(state, &self.pending_reasons, *id))
+            ObjectType::One(resource) => {
+                let mut items = self.items(state, resource, request, &selection);
+                items.retain(|item| selection.matches(state, resource, item));
+                if request.refs_only {
+                    items.iter_mut().for_each(|item| item.json.clear());
+                }
+                return wire::ListReply { items, resource_version, omitted: Some(0) };
+            }
+        };
+        let jobs = selection.jobs(state, kind);
+        let render = |id| match (request.refs_only, state.is_archived(id)) {
+            (true, _) => job_reference(state, id),
+            // The unpacked job is dropped with this copy of the state.
+            (false, true) => self.job(&state.clone(), id),
+            (false, false) => self.job(state, id),
+        };
+        let items = jobs.ids.into_iter().filter_map(render).collect();
+        wire::ListReply { items, resource_version, omitted: Some(jobs.omitted) }
+    }
+
+    /// Returns the objects of a resource other than a job kind that are in the request's namespace.
+    fn items(
+        &self,
+        state: &State,
+        resource: Resource,
+        request: &wire::ListRequest,
+        selection: &Selection<'_>,
+    ) -> Vec<wire::Object> {
+        match resource.source() {
+            Source::Jobs => Vec::new(),
+            Source::Pods => {
+                let mut jobs = selection.parents(state);
+                // A standalone pod is a job, and is listed even if it is archived.
+                let archive = state.tables().archive.iter();
+                let pods = archive.filter(|(_, job)| job.key.kind.0 == resource.info().kind);
+                jobs.extend(
+                    pods.filter(|(_, job)| selection.is_in_scope(&job.key)).map(|(id, _)| *id),
+                );
+                let pods_of = |id| {
+                    let state = &state.clone();
+                    state.job(id).map(|job| self.pods(state, id, job)).unwrap_or_default()
+                };
+                jobs.into_iter().flat_map(pods_of).collect()
+            }
+            Source::Workloads => selection
+                .parents(state)
+                .into_iter()
+                .filter_map(|id| workload_object(state, &self.pending_reasons, id))
                 .map(|workload| to_wire(&workload))
                 .collect(),
             Source::Nodes => {
@@ -262,7 +288,7 @@ impl ApiContext {
                 nodes.filter_map(|(id, _)| self.node(state, *id)).collect()
             }
             Source::Events => {
-                let mut events = self.events(state, is_wanted);
+                let mut events = self.events(state, &selection.parents(state));
                 // Events of other resources are included only if the request does not select a job.
                 if request.job.is_empty() {
                     events.extend(object_events(state, &request.namespace));
@@ -334,15 +360,15 @@ const LIST_CHUNK_BYTES: usize = 1 << 20;
 
 /// Splits a list into messages of about [`LIST_CHUNK_BYTES`].
 pub(super) fn split_list(reply: wire::ListReply) -> Vec<wire::ListReply> {
-    let wire::ListReply { items, resource_version } = reply;
-    let empty = || wire::ListReply { items: Vec::new(), resource_version };
+    let wire::ListReply { items, resource_version, omitted } = reply;
+    let empty = || wire::ListReply { items: Vec::new(), resource_version, omitted };
     let (mut chunks, mut bytes) = (vec![empty()], 0);
     for item in items {
         if bytes >= LIST_CHUNK_BYTES {
             chunks.push(empty());
             bytes = 0;
         }
-        bytes += item.json.len();
+        bytes += prost::Message::encoded_len(&item);
         chunks.last_mut().expect("the list starts with one chunk").items.push(item);
     }
     chunks

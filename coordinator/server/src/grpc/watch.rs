@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use muster_apiserver::{job_ref, status_of};
+use muster_apiserver::{job_ref, jobs_behind_name, status_of};
 use muster_kinds::{Resource, Source};
 use muster_model::{JobId, JobKind, NodeId};
 use muster_proto::v1 as wire;
@@ -89,7 +89,11 @@ impl Watch {
         let (jobs, nodes) = self
             .context
             .read(|state| {
-                let jobs: BTreeSet<JobId> = state.tables().jobs.iter().map(|(id, _)| *id).collect();
+                // An archived job is sent only to a watcher that names it.
+                let jobs: BTreeSet<JobId> = match self.request.name.as_str() {
+                    "" => state.tables().jobs.iter().map(|(id, _)| *id).collect(),
+                    name => jobs_behind_name(state, None, name),
+                };
                 let nodes: BTreeSet<NodeId> =
                     state.tables().nodes.iter().map(|(id, _)| *id).collect();
                 (jobs, nodes)

@@ -49,7 +49,8 @@ pub(super) async fn run(
     let (owned_context, wanted) = (context.clone(), list.clone());
     let items = context
         .render(move |state| {
-            owned_context.items(state, objects::ObjectType::One(resource), &wanted)
+            let object_type = objects::ObjectType::One(resource);
+            owned_context.select(state, object_type, &wanted, Default::default()).items
         })
         .await?;
     for object in items.into_iter().filter(is_wanted) {

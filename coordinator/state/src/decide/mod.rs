@@ -19,6 +19,7 @@ mod register_node;
 mod remove_member;
 mod remove_node;
 mod report_replicas;
+mod retention;
 mod revoke;
 mod schedule;
 mod taint_node;
@@ -35,6 +36,7 @@ use crate::draft::Draft;
 use crate::policy::Policy;
 use crate::quorum;
 use crate::record::{Node, RequestRecord};
+use crate::restore;
 use crate::routes;
 use crate::state::State;
 use crate::training;
@@ -108,6 +110,9 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::ChangeQuorum(change) => quorum::decide(draft, change),
         Body::Scale(scale) => routes::scale(draft, scale),
         Body::AnnounceGateway(announce) => routes::announce_gateway(draft, announce),
+        Body::ArchiveJobs(jobs) => retention::archive(draft, jobs),
+        Body::Expire(expire) => Ok(retention::expire(draft, expire)),
+        Body::Restore(taken) => Ok(restore::decide(draft, *taken)),
         Body::Tick => Ok(tick::decide(draft)),
     }
 }

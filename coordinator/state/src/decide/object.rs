@@ -16,6 +16,9 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         // An older leader would ignore it.
         draft.require(Feature::Accounts)?;
     }
+    if key.resource == "retentionpolicies.muster.dev" {
+        draft.require(Feature::Archive)?;
+    }
     if put.quota.as_ref().is_some_and(|quota| !quota.class_rules.is_empty()) {
         draft.require(Feature::Scheduling)?;
     }

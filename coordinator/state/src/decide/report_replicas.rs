@@ -11,6 +11,7 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::lifecycle;
 use crate::record::{JobStatus, Replica, Survivor};
+use crate::restore;
 use crate::training;
 
 /// The reason of events that replicas cause.
@@ -61,6 +62,7 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Training(report) => return training::on_reported(draft, id, report),
         Reported::Notice(text) => return record_notice(draft, id, text),
     };
+    let phase = restore::evict_if_outdated(draft, id, phase);
     lifecycle::set_replica_phase(draft, id, phase);
 }
 

@@ -25,7 +25,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     if update.held && !job.held {
         draft.require(Feature::JobFinalizers)?;
     }
-    let version = draft.base.tables().jobs.version(&id).unwrap_or_default();
+    let version = draft.base.tables_of(id).jobs.version(&id).unwrap_or_default();
     if version != update.based_on {
         return Err(Reason::StalePlan {
             reason: format!(

@@ -90,6 +90,7 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
             };
             (run.earlier_run_time, run.failures) = (earlier.earlier_run_time, earlier.failures);
         }
+        fence.attempt = crate::restore::unused_attempt(draft, job, fence.attempt);
         gang.tally[0].assigned += 1;
         draft.set_replica(id, Some(Replica::assigned(RoleIndex(0), *slot, fence)));
         set_index_run(draft, id, run);
@@ -103,6 +104,16 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
     }
     run_time::update(draft, job);
     set_eviction_timer(draft, job);
+}
+
+/// Does not count the time since `from` against the time limits of the active indexes.
+pub(crate) fn skip_since(draft: &mut Draft<'_>, job: JobId, from: Timestamp) {
+    for id in active_indexes(draft, job) {
+        let Some(run) = index_run(draft, id) else { continue };
+        let earlier_run_time = Millis(run.earlier_run_time.0 + from.since(run.since).0);
+        let since = draft.now;
+        set_index_run(draft, id, IndexRun { since, earlier_run_time, ..run });
+    }
 }
 
 /// Preempts some indexes. They run again later, and this does not count as a failure.

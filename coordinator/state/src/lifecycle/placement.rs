@@ -38,7 +38,7 @@ pub(super) fn is_usable(draft: &Draft<'_>, job: JobId) -> bool {
 /// returned fence.
 pub(crate) fn next_attempt(draft: &mut Draft<'_>, job: JobId, spec: GangSpec) -> Fence {
     let mut gang = draft.expect_gang(job).clone();
-    gang.attempt = gang.attempt.next();
+    gang.attempt = crate::restore::unused_attempt(draft, job, gang.attempt.next());
     let wants_preflight = |role: &RoleSpec| role.pod.options().preflight();
     gang.awaits_preflight =
         spec.roles.iter().any(wants_preflight) && draft.supports_or_warn(job, Feature::Preflight);

@@ -3,7 +3,7 @@
 //! Version 0.2 has no running time and counts from the job's start time. A job without a [`RunTime`] keeps doing so until
 //! every member is upgraded and the job waits, or enters or leaves the queue.
 
-use muster_model::{JobId, JobPhase, Millis};
+use muster_model::{JobId, JobPhase, Millis, Timestamp};
 
 use super::{array, finish};
 use crate::draft::Draft;
@@ -52,6 +52,17 @@ pub(crate) fn update(draft: &mut Draft<'_>, job: JobId) {
     match deadline(draft.expect_job(job), draft.expect_status(job), draft.expect_gang(job)) {
         Some(at) => draft.set_timer(job, TimerKind::Deadline, at),
         None => draft.cancel_timer(job, TimerKind::Deadline),
+    }
+}
+
+/// Does not count the time since `from` as running time.
+pub(crate) fn skip_since(draft: &mut Draft<'_>, job: JobId, from: Timestamp) {
+    let mut status = draft.expect_status(job).clone();
+    if let Some(RunTime { earlier, since: Some(since), .. }) = &mut status.run_time {
+        earlier.0 += from.since(*since).0;
+        *since = draft.now;
+        draft.set_status(job, Some(status));
+        update(draft, job);
     }
 }
 

@@ -6,7 +6,8 @@ use muster_model::{Checkpoint, CheckpointId, Severity};
 use super::{Edit, Training};
 
 impl Training {
-    pub(super) fn pinned(&self) -> Vec<Pin> {
+    #[must_use]
+    pub fn pinned(&self) -> Vec<Pin> {
         let pins_of = |checkpoint: &Checkpoint| -> Vec<Pin> {
             let pin = |name: &String| Pin { name: name.clone(), checkpoint: checkpoint.into() };
             checkpoint.pins.iter().map(pin).collect()

@@ -1,6 +1,7 @@
 //! Tests of the state machine: scenarios, and random histories with shrinking.
 
 mod accounts;
+mod archive;
 mod arrays;
 mod checkpoints;
 mod contents;
@@ -15,6 +16,7 @@ mod peers;
 mod preemption;
 mod quorums;
 mod random;
+mod restore;
 mod run_time;
 mod scenarios;
 mod shared_gpus;

@@ -33,6 +33,7 @@ enum Step {
     Raise { name: u8 },
     RequestCheckpoint { name: u8 },
     Topology { node: u8 },
+    Archive,
 }
 
 fn status() -> impl Strategy<Value = ExitStatus> {
@@ -134,6 +135,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0u8..4, any::<bool>()).prop_map(|(name, suspend)| Step::Suspend { name, suspend }),
         1 => (0u8..4, 1u32..6).prop_map(|(name, desired)| Step::Scale { name, desired }),
         4 => Just(Step::Plan),
+        2 => Just(Step::Archive),
         16 => (0u8..4, proptest::option::weighted(0.4, (0u8..6, status())))
             .prop_map(|(node, end)| Step::Obey { node, end }),
         1 => (0u8..4).prop_map(|node| Step::Lose { node }),
@@ -167,6 +169,10 @@ fn take(world: &mut World, step: Step) {
         }
         Step::Scale { name, desired } => {
             let _ = world.scale(&format!("job-{name}"), desired);
+        }
+        Step::Archive => {
+            let jobs = world.state.tables().jobs.iter().map(|(id, _)| *id).collect();
+            world.command(Body::ArchiveJobs(jobs));
         }
         Step::Plan => {
             world.plan();

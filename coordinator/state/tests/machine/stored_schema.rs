@@ -41,6 +41,29 @@ enum Value {
     Bool(bool),
     Signed(i64),
     Null,
+    Bytes(Bytes),
+}
+
+/// Binary data, whose contents are not checked.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Bytes;
+
+impl<'de> Deserialize<'de> for Bytes {
+    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_bytes(Self)
+    }
+}
+
+impl serde::de::Visitor<'_> for Bytes {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("bytes")
+    }
+
+    fn visit_bytes<E: serde::de::Error>(self, _: &[u8]) -> Result<Self, E> {
+        Ok(self)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -85,6 +108,7 @@ impl Schema {
             (_, Value::Null)
             | ("text", Value::Text(_))
             | ("bool", Value::Bool(_))
+            | ("bytes", Value::Bytes(_))
             | ("number", Value::Unsigned(_) | Value::Signed(_)) => {}
             (_, Value::List(items)) if type_name.starts_with(['[', '(']) => {
                 let inner = &type_name[1..type_name.len() - 1];

@@ -476,7 +476,7 @@ impl World {
         let id = self.state.job_id(&key(name)).ok_or(Reason::JobNotFound { job: key(name) })?;
         let mut gang = self.state.job(id).expect("indexed").gang.clone();
         change(&mut gang);
-        let based_on = self.state.tables().jobs.version(&id).expect("indexed");
+        let based_on = self.state.tables_of(id).jobs.version(&id).expect("indexed");
         let update = UpdateJob {
             key: key(name),
             based_on,

@@ -56,6 +56,21 @@ pub(super) struct Identity {
     stored: IdentityFile,
 }
 
+/// Makes the agent of a data directory the one that has registered its node, unless it has already joined a cluster under
+/// another id. Returns whether the agent has that id now.
+///
+/// # Errors
+/// When the identity cannot be read or written.
+pub fn take_over_node(data: &Path, agent: &str) -> io::Result<bool> {
+    fs::create_dir_all(data)?;
+    let mut identity = Identity::load(data)?;
+    if identity.stored.cluster.is_empty() {
+        agent.clone_into(&mut identity.stored.agent);
+        identity.store()?;
+    }
+    Ok(identity.stored.agent == agent)
+}
+
 impl Identity {
     /// Loads the identity. A new agent gets a random id and belongs to no cluster.
     ///

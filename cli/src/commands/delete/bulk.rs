@@ -1,0 +1,141 @@
+//! `muster delete` with `--all` or a filter.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use muster_client::{Client, api};
+use muster_kinds::pipeline::{RESULTS, RUNS};
+use muster_kinds::{Resource, Source};
+use muster_model::{ErrorCode, Millis};
+use tokio::task::JoinSet;
+
+use super::{DeleteOptions, wait_until_gone};
+use crate::args::{Delete, Global};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::{Spinner, line, print_message};
+use crate::target::{Selection, is_job};
+
+/// How many deletions are requested at once. The coordinator commits them together.
+const MAX_IN_FLIGHT: usize = 64;
+
+pub(super) async fn run(
+    global: &Global,
+    args: &Delete,
+    options: DeleteOptions,
+) -> Result<ExitCode, Failure> {
+    let requests = list_requests(global, args)?;
+    let client = connect(global)?;
+    let selected = Spinner::show_during("selecting", select(&client, &requests)).await?;
+    if selected.is_empty() {
+        print_message("nothing found");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let report = |object: &api::Ref, outcome: &str| {
+        let has_namespace = args.all_namespaces && !object.namespace.is_empty();
+        let place = if has_namespace { format!(" in {}", object.namespace) } else { String::new() };
+        line(format!("{}/{}{place} {outcome}", object.kind.to_lowercase(), object.name));
+    };
+    if args.dry_run {
+        selected.iter().for_each(|object| report(object, "would be deleted"));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let (mut pending, mut deletions) = (selected.iter().cloned(), JoinSet::new());
+    loop {
+        for object in pending.by_ref().take(MAX_IN_FLIGHT - deletions.len()) {
+            deletions.spawn(delete(client.clone(), object, options));
+        }
+        let Some(finished) = deletions.join_next().await else { break };
+        match finished.map_err(std::io::Error::other)? {
+            Ok(object) => report(&object, "deleted"),
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if !args.no_wait {
+        // Most objects are gone at once, so one list finds the few to wait for. Their phase may have changed.
+        let in_any_phase = |request| api::ListRequest { phase: String::new(), ..request };
+        let requests: Vec<_> = requests.into_iter().map(in_any_phase).collect();
+        let deleted: BTreeSet<&str> = selected.iter().map(|object| object.uid.as_str()).collect();
+        for object in select(&client, &requests).await? {
+            if deleted.contains(object.uid.as_str()) {
+                wait_until_gone(&client, &object).await?;
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns a request for each type on the command line.
+fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>, Failure> {
+    if [&args.selector, &args.phase].into_iter().flatten().any(|text| text.trim().is_empty()) {
+        return Err(Failure::usage("a filter is empty; use --all to delete everything"));
+    }
+    let request = |selection: Selection| {
+        let Selection { kind, names } = selection;
+        let resource = Resource::named(&kind).first().copied().filter(|_| names.is_empty());
+        let Some(resource) = resource else {
+            return Err(Failure::usage(format!(
+                "--all and the filters take types, such as `jobs` or `experiments,pipelineruns`, not {:?}",
+                args.jobs.join(" ")
+            )));
+        };
+        let stored_as = resource.info().qualified();
+        // The owners of runs and of cached results do not depend on them.
+        let is_independent = stored_as == RUNS || stored_as == RESULTS;
+        let ends = is_job(&kind) || resource.starts_jobs() || is_independent;
+        if args.older_than.is_some() && !ends {
+            return Err(Failure::usage(format!(
+                "--older-than does not apply to {kind}, which never end"
+            )));
+        }
+        if !is_job(&kind) && resource.source() != Source::Stored {
+            return Err(Failure::usage(format!("{kind} cannot be deleted in bulk")));
+        }
+        Ok(api::ListRequest {
+            kind,
+            namespace: if args.all_namespaces { String::new() } else { global.namespace.clone() },
+            selector: args.selector.clone().unwrap_or_default(),
+            ended_ms_ago: args.older_than.map(|age| Millis::from(age).0),
+            phase: args.phase.clone().unwrap_or_default(),
+            refs_only: true,
+            skip_owned: !is_independent,
+            ..api::ListRequest::default()
+        })
+    };
+    Selection::parse_all(&args.jobs)?.into_iter().map(request).collect()
+}
+
+async fn select(client: &Client, requests: &[api::ListRequest]) -> Result<Vec<api::Ref>, Failure> {
+    let mut selected = Vec::new();
+    for request in requests {
+        let reply = client.list(request.clone()).await?;
+        if reply.omitted.is_none() {
+            let message =
+                "the coordinator is older than 0.3 and would ignore the filters; delete by name";
+            return Err(Failure::refused(ErrorCode::MEMBERS_TOO_OLD, message));
+        }
+        // Built-in objects cannot be deleted.
+        let references = reply.items.into_iter().filter_map(|item| item.r#ref);
+        selected.extend(references.filter(|object| !object.uid.starts_with("shipped-")));
+    }
+    Ok(selected)
+}
+
+async fn delete(
+    client: Client,
+    object: api::Ref,
+    options: DeleteOptions,
+) -> Result<api::Ref, muster_client::Error> {
+    let request = api::DeleteRequest {
+        // `Job` alone would mean a job of any kind.
+        kind: if object.kind == "Job" { "jobs.batch".into() } else { object.kind.clone() },
+        namespace: object.namespace.clone(),
+        name: object.name.clone(),
+        uid: object.uid.clone(),
+        orphan: options.orphan,
+        grace_seconds: options.grace_seconds,
+        ..api::DeleteRequest::default()
+    };
+    client.delete(request).await.map(|_| object)
+}

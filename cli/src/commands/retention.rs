@@ -1,0 +1,74 @@
+//! `muster retention`
+
+use std::process::ExitCode;
+
+use muster_client::Client;
+use muster_kinds::retention::NAME;
+use serde_json::{Value, json};
+
+use super::objects;
+use crate::args::{Format, Global, Period, Retention};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::{TextTable, print_message, print_rows, print_value};
+
+/// One field of the RetentionPolicy.
+struct Setting<'a> {
+    field: &'static str,
+    description: &'static str,
+    /// The period that the command line sets.
+    period: Option<&'a Period>,
+}
+
+pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, Failure> {
+    let client = connect(global)?;
+    let settings = [
+        ("jobs", "jobs, with their logs", &args.jobs),
+        ("experiments", "experiments, with their trials", &args.experiments),
+        ("runs", "pipeline runs, with their steps and artifacts", &args.runs),
+        ("cachedResults", "cached results of steps", &args.cached_results),
+    ];
+    let settings = settings.map(|(field, description, period)| Setting {
+        field,
+        description,
+        period: period.as_ref().or(args.all.as_ref()),
+    });
+    let mut policy = current_policy(&client).await?;
+    if settings.iter().any(|setting| setting.period.is_some()) {
+        let mut spec = policy["spec"].as_object().cloned().unwrap_or_default();
+        for setting in &settings {
+            match setting.period {
+                Some(Period::Limited(text)) => spec.insert(setting.field.into(), json!(text)),
+                Some(Period::Forever) => spec.shift_remove(setting.field),
+                None => None,
+            };
+        }
+        policy["spec"] = spec.into();
+        let policies = std::slice::from_ref(&policy);
+        objects::write(&client, "the retention policy", policies, Default::default()).await?;
+    }
+    let (spec, format) = (&policy["spec"], args.output.output);
+    if matches!(format, Format::Json | Format::Yaml) {
+        let periods = settings.iter().map(|Setting { field, .. }| (*field, spec[*field].clone()));
+        print_value(&periods.collect::<Value>(), format)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let row = |setting: &Setting<'_>| {
+        let period = spec[setting.field].as_str().unwrap_or("forever");
+        vec![setting.description.to_owned(), period.to_owned()]
+    };
+    let rows = settings.iter().map(row).collect();
+    print_rows(&TextTable { header: vec!["FINISHED", "KEPT FOR"], rows });
+    if settings.iter().all(|setting| spec[setting.field].is_null()) {
+        print_message(
+            "nothing expires; `muster retention 30d` deletes what ended more than 30 days ago",
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the cluster's policy, or an empty one.
+async fn current_policy(client: &Client) -> Result<Value, Failure> {
+    let empty = json!({"apiVersion": "muster.dev/v1", "kind": "RetentionPolicy", "metadata": {"name": NAME}});
+    Ok(objects::find(client, "retentionpolicies", NAME).await?.unwrap_or(empty))
+}

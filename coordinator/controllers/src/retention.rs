@@ -1,0 +1,147 @@
+//! Finds what ended long ago: jobs to archive, and whatever the RetentionPolicy no longer keeps.
+
+use std::collections::BTreeMap;
+
+use muster_kinds::experiment::EXPERIMENTS;
+use muster_kinds::pipeline::{RESULTS, RUNS};
+use muster_kinds::retention::Retention;
+use muster_kinds::timestamp;
+use muster_model::{JobId, Millis, ObjectKey, Timestamp, Uid};
+use muster_state::{Body, Expire, Feature, Object, Owned, State, TimerKey, TimerKind};
+use serde::Deserialize;
+
+/// How many of the jobs that have ended stay outside the archive.
+const RECENT_JOBS: usize = 1000;
+/// How many jobs or objects one command handles. Other commands wait for it.
+const MAX_BATCH: usize = 100;
+/// The least time between two passes, unless the first has left work. A pass scans all jobs.
+pub(crate) const PASS_INTERVAL: Millis = Millis(5_000);
+
+/// The result of a pass.
+#[derive(Debug, Default)]
+pub(crate) struct Pass {
+    pub(crate) command: Option<Body>,
+    /// When the next job or object expires.
+    pub(crate) next_expiry: Option<Timestamp>,
+}
+
+/// Whether a pass could find anything. This takes constant time.
+pub(crate) fn may_have_work(state: &State) -> bool {
+    let tables = state.tables();
+    state.meta().level.supports(Feature::Archive)
+        && (tables.jobs.len() >= RECENT_JOBS + MAX_BATCH
+            || tables.objects.get(&Retention::key()).is_some())
+}
+
+pub(crate) fn pass(state: &State, now: Timestamp) -> Pass {
+    let policy = state.tables().objects.get(&Retention::key()).and_then(Object::spec);
+    let policy =
+        policy.map(|spec: serde_json::Value| Retention::of_spec(&spec)).unwrap_or_default();
+    let (mut targets, mut next_expiry) = (Vec::new(), None);
+    for (target, expiry) in expiries(state, policy) {
+        if expiry > now {
+            next_expiry = Some(expiry.min(next_expiry.unwrap_or(expiry)));
+        } else if !is_exempt(state, &target) {
+            targets.push(target);
+            if targets.len() == MAX_BATCH {
+                break;
+            }
+        }
+    }
+    let command = match targets.is_empty() {
+        true => jobs_to_archive(state).map(Body::ArchiveJobs),
+        false => Some(Body::Expire(Expire { targets, unchanged_since: state.applied() })),
+    };
+    Pass { command, next_expiry }
+}
+
+/// Returns when an object ended, or `None` if it has not, or is of a kind that never does.
+#[must_use]
+pub fn ended_at(state: &State, key: &ObjectKey, object: &Object) -> Option<Timestamp> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Status {
+        completion_time: String,
+    }
+    if key.resource == RESULTS {
+        // A later run of the step renews the entry.
+        return Some(step_ended_at(state, object).unwrap_or(object.created));
+    }
+    timestamp(&serde_json::from_str::<Status>(object.status.as_deref()?).ok()?.completion_time)
+}
+
+/// Returns when the step ended whose result a StepResult names.
+fn step_ended_at(state: &State, result: &Object) -> Option<Timestamp> {
+    #[derive(Deserialize)]
+    struct Spec {
+        step: Uid,
+    }
+    let job = state.job_by_uid(&result.spec::<Spec>()?.step)?;
+    match state.tables().archive.get(&job) {
+        Some(archived) => Some(archived.completed),
+        None => state.status(job)?.completed,
+    }
+}
+
+/// Returns the end of the retention period of everything that has ended and has one.
+fn expiries(state: &State, policy: Retention) -> impl Iterator<Item = (Owned, Timestamp)> {
+    let tables = state.tables();
+    let jobs = policy.jobs.into_iter().flat_map(move |period| {
+        let archived = tables.archive.iter().map(|(id, job)| (*id, job.completed));
+        let ended = archived.chain(recently_ended(state));
+        ended.map(move |(id, at)| (Owned::Job(id), at.plus(period)))
+    });
+    let periods =
+        [(EXPERIMENTS, policy.experiments), (RUNS, policy.runs), (RESULTS, policy.cached_results)];
+    let periods = periods.into_iter().filter_map(|(resource, period)| Some((resource, period?)));
+    let objects = periods.flat_map(move |(resource, period)| {
+        let objects = state.objects_of(resource).filter(|(_, object)| object.deleting.is_none());
+        objects.filter_map(move |(key, object)| {
+            Some((Owned::Object(key.clone()), ended_at(state, key, object)?.plus(period)))
+        })
+    });
+    jobs.chain(objects)
+}
+
+/// A job is kept if its owner or its own time to live decides when it goes, or if it has a pinned checkpoint.
+fn is_exempt(state: &State, target: &Owned) -> bool {
+    let Owned::Job(job) = *target else { return false };
+    let tables = state.tables();
+    !state.owners_of(target).is_empty()
+        || tables.timers.get(&TimerKey { job, kind: TimerKind::TimeToLive }).is_some()
+        || tables.trainings.get(&job).is_some_and(|training| !training.pinned().is_empty())
+}
+
+/// Returns the jobs outside the archive that have ended, with the time of that.
+fn recently_ended(state: &State) -> impl Iterator<Item = (JobId, Timestamp)> {
+    let statuses = state.tables().statuses.iter();
+    let ended = statuses.filter_map(|(id, status)| Some((*id, status.completed?)));
+    ended.filter(move |(id, _)| state.may_archive(*id))
+}
+
+/// Returns a full batch of the oldest jobs. The jobs of an unfinished owner stay, because its controller keeps reading them.
+fn jobs_to_archive(state: &State) -> Option<Vec<JobId>> {
+    let is_unfinished = |owner: &Uid| {
+        let key = state.object_by_uid(owner);
+        key.is_some_and(|key| {
+            state
+                .tables()
+                .objects
+                .get(key)
+                .is_some_and(|object| ended_at(state, key, object).is_none())
+        })
+    };
+    let mut unfinished: BTreeMap<&Uid, bool> = BTreeMap::new();
+    let mut ended = Vec::new();
+    for (id, at) in recently_ended(state) {
+        let mut owners = state.owners_of(&Owned::Job(id)).iter();
+        if !owners.any(|owner| *unfinished.entry(owner).or_insert_with(|| is_unfinished(owner))) {
+            ended.push((at, id));
+        }
+    }
+    if ended.len() < RECENT_JOBS + MAX_BATCH {
+        return None;
+    }
+    let (oldest, ..) = ended.select_nth_unstable(MAX_BATCH);
+    Some(oldest.iter().map(|(_, id)| *id).collect())
+}

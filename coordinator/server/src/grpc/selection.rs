@@ -1,0 +1,138 @@
+//! Applies the filters of a `List` request, to jobs without rendering or unpacking them.
+
+use std::collections::BTreeSet;
+
+use muster_apimachinery::LabelSelector;
+use muster_apiserver::{job_ref, jobs_behind_name, object_key};
+use muster_controllers::ended_at;
+use muster_driver::Clock;
+use muster_kinds::Resource;
+use muster_model::{JobId, JobKey, JobPhase, Timestamp};
+use muster_proto::v1 as wire;
+use muster_state::{Owned, State};
+use serde_json::Value;
+
+/// The filters of a request.
+#[derive(Debug)]
+pub(super) struct Selection<'r> {
+    request: &'r wire::ListRequest,
+    labels: LabelSelector,
+    /// The latest time at which a selected object may have ended.
+    ended_by: Option<Timestamp>,
+}
+
+/// The jobs that a request selects, in the order of their creation.
+#[derive(Debug)]
+pub(super) struct SelectedJobs {
+    pub(super) ids: Vec<JobId>,
+    /// How many further jobs match, but are beyond `max_ended`.
+    pub(super) omitted: u64,
+}
+
+impl<'r> Selection<'r> {
+    pub(super) fn new(request: &'r wire::ListRequest, labels: LabelSelector) -> Self {
+        let ended_by = request.ended_ms_ago.map(|age| Timestamp(Clock.now().0.saturating_sub(age)));
+        Self { request, labels, ended_by }
+    }
+
+    /// Whether a job is in the requested namespace and has the requested name.
+    pub(super) fn is_in_scope(&self, key: &JobKey) -> bool {
+        let wire::ListRequest { namespace, job, .. } = self.request;
+        (namespace.is_empty() || key.namespace.as_str() == namespace)
+            && (job.is_empty() || key.name.as_str() == job)
+    }
+
+    fn matches_progress(&self, phase: &str, ended: Option<Timestamp>) -> bool {
+        (self.request.phase.is_empty() || self.request.phase.eq_ignore_ascii_case(phase))
+            && self.ended_by.is_none_or(|limit| ended.is_some_and(|ended| ended <= limit))
+    }
+
+    /// Selects the jobs of one kind, or of all.
+    pub(super) fn jobs(&self, state: &State, kind: Option<&str>) -> SelectedJobs {
+        let tables = state.tables();
+        let matches = |id: JobId, key: &JobKey, phase: JobPhase, ended: Option<Timestamp>| {
+            kind.is_none_or(|kind| key.kind.0 == kind)
+                && self.is_in_scope(key)
+                && self.matches_progress(phase.as_str(), ended)
+                && (!self.request.skip_owned || state.owners_of(&Owned::Job(id)).is_empty())
+        };
+        let (mut ids, mut ended) = (Vec::new(), Vec::new());
+        for ((id, job), (_, status)) in tables.jobs.iter().zip(tables.statuses.iter()) {
+            let has_labels = || {
+                let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or_default();
+                self.labels.matches(&manifest)
+            };
+            if matches(*id, &job.key, status.phase, status.completed)
+                && (self.request.selector.is_empty() || has_labels())
+            {
+                match status.completed {
+                    Some(at) => ended.push((at, *id)),
+                    None => ids.push(*id),
+                }
+            }
+        }
+        for (id, job) in tables.archive.iter() {
+            if matches(*id, &job.key, job.phase, Some(job.completed))
+                && self.labels.matches_json(&job.labels)
+            {
+                ended.push((job.completed, *id));
+            }
+        }
+        let omitted =
+            self.request.max_ended.map_or(0, |max| ended.len().saturating_sub(max as usize));
+        if omitted < ended.len() {
+            ended.select_nth_unstable(omitted);
+        }
+        ids.extend(ended[omitted..].iter().map(|(_, id)| *id));
+        ids.sort_unstable();
+        SelectedJobs { ids, omitted: omitted as u64 }
+    }
+
+    /// Returns the jobs whose pods, events and Workloads are listed. An archived job is one of them only if the request names it.
+    pub(super) fn parents(&self, state: &State) -> BTreeSet<JobId> {
+        let wire::ListRequest { namespace, job, .. } = self.request;
+        let mut jobs = match job.is_empty() {
+            true => state.tables().jobs.iter().map(|(id, _)| *id).collect(),
+            false => {
+                jobs_behind_name(state, Some(&**namespace).filter(|name| !name.is_empty()), job)
+            }
+        };
+        jobs.retain(|id| state.job(*id).is_some_and(|job| self.is_in_scope(&job.key)));
+        jobs
+    }
+
+    /// Whether a rendered object passes the filters for labels, phase and age.
+    pub(super) fn matches(&self, state: &State, resource: Resource, item: &wire::Object) -> bool {
+        let wire::ListRequest { selector, phase, skip_owned, .. } = self.request;
+        if selector.is_empty() && phase.is_empty() && !skip_owned && self.ended_by.is_none() {
+            return true;
+        }
+        let object: Value = serde_json::from_slice(&item.json).unwrap_or_default();
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+        let key = object_key(resource, text("namespace"), text("name"));
+        let stored = state.tables().objects.get(&key);
+        let summary = item.summary.as_ref().filter(|summary| summary.completed_ms > 0);
+        let ended = summary.map(|summary| Timestamp(summary.completed_ms));
+        let ended = ended.or_else(|| ended_at(state, &key, stored?));
+        self.labels.matches(&object)
+            && self.matches_progress(phase_of(&object), ended)
+            && !(*skip_owned && object["metadata"]["ownerReferences"][0].is_object())
+    }
+}
+
+/// Returns an object's phase: that of a pod or a run, or else its last condition, as in Katib.
+fn phase_of(object: &Value) -> &str {
+    let status = &object["status"];
+    let last_condition = status["conditions"].as_array().and_then(|conditions| conditions.last());
+    let phase = status["phase"].as_str().or_else(|| status["state"].as_str());
+    phase.or_else(|| last_condition?["type"].as_str()).unwrap_or_default()
+}
+
+/// Returns only the reference to a job.
+pub(super) fn job_reference(state: &State, id: JobId) -> Option<wire::Object> {
+    let reference = match state.tables().archive.get(&id) {
+        Some(job) => job_ref(&job.key, &job.uid),
+        None => state.job(id).map(|job| job_ref(&job.key, &job.uid))?,
+    };
+    Some(wire::Object { r#ref: Some(reference), ..wire::Object::default() })
+}
