@@ -33,6 +33,7 @@ use crate::uv::Uv;
 const MIN_FREE_BYTES: u64 = 50_000_000;
 
 const REQUIREMENTS_FILE: &str = "requirements.txt";
+const NO_DEPS_FILE: &str = "requirements-no-deps.txt";
 
 /// A uv program with the interpreter and variables to run it for a store.
 pub(crate) struct UvSetup<'a> {
@@ -198,11 +199,9 @@ impl Build<'_> {
         create.push(folder.into());
         let step = "creating the environment";
         self.run_tool(step, &uv.program, create, &setup.variables, reporter)?;
-        let requirements = self.write_requirements(folder, self.requirements)?;
         let mut install: Vec<OsString> =
             ["pip", "install", "--compile-bytecode", "--python"].map(Into::into).to_vec();
         install.push(folder.join("bin/python").into());
-        install.extend(["-r".into(), requirements.into()]);
         install.extend(self.store_context.pip.arguments_for_uv());
         let mut variables = setup.variables;
         let backend = match self.torch {
@@ -219,8 +218,11 @@ impl Build<'_> {
             install.extend(["--torch-backend".into(), backend.into()]);
         }
         reporter.phase(Phase::Resolving);
-        let step = "installing the packages";
-        let installed = self.run_tool(step, &uv.program, install, &variables, reporter);
+        let batches = self.write_requirements(folder, self.requirements)?;
+        let installed = batches.into_iter().try_for_each(|batch| {
+            let arguments = [install.clone(), batch].concat();
+            self.run_tool("installing the packages", &uv.program, arguments, &variables, reporter)
+        });
         match installed {
             // The only requirement is pip, which Python bundles.
             Err(Error::NoNetwork { .. }) if self.needs_only_pip() && self.interpreter.has_venv => {
@@ -252,14 +254,13 @@ impl Build<'_> {
                 .filter(|requirement| requirement.to_string() != "pip")
                 .cloned()
                 .collect();
-            let requirements = self.write_requirements(folder, &wanted)?;
-            let mut install: Vec<OsString> =
-                ["-m", "pip", "install", "--progress-bar", "off", "-r"].map(Into::into).to_vec();
-            install.push(requirements.into());
+            let install = ["-m", "pip", "install", "--progress-bar", "off"].map(OsString::from);
             reporter.phase(Phase::Resolving);
-            let step = "installing the packages";
             let python = folder.join("bin/python");
-            self.run_tool(step, &python, install, &variables, reporter)?;
+            for batch in self.write_requirements(folder, &wanted)? {
+                let arguments = [install.to_vec(), batch].concat();
+                self.run_tool("installing the packages", &python, arguments, &variables, reporter)?;
+            }
         }
         Ok("pip".to_owned())
     }
@@ -268,11 +269,26 @@ impl Build<'_> {
         self.requirements.iter().all(|requirement| requirement.to_string() == "pip")
     }
 
-    fn write_requirements(&self, folder: &Path, list: &[Requirement]) -> Result<PathBuf, Error> {
-        let file = folder.join(REQUIREMENTS_FILE);
-        let lines: String = list.iter().map(|requirement| format!("{requirement}\n")).collect();
-        fs::write(&file, lines).map_err(Error::io("write", &file))?;
-        Ok(file)
+    /// Writes the requirements to files, and returns the arguments for each run of the installer.
+    fn write_requirements(
+        &self,
+        folder: &Path,
+        list: &[Requirement],
+    ) -> Result<Vec<Vec<OsString>>, Error> {
+        let mut batches = Vec::new();
+        for (name, no_deps) in [(REQUIREMENTS_FILE, false), (NO_DEPS_FILE, true)] {
+            let batch = list.iter().filter(|package| package.skips_dependencies() == no_deps);
+            let lines: String = batch.map(|requirement| format!("{requirement}\n")).collect();
+            if lines.is_empty() {
+                continue;
+            }
+            let file = folder.join(name);
+            fs::write(&file, lines).map_err(Error::io("write", &file))?;
+            let mut arguments: Vec<OsString> = vec!["-r".into(), file.into()];
+            arguments.extend(no_deps.then(|| OsString::from("--no-deps")));
+            batches.push(arguments);
+        }
+        Ok(batches)
     }
 
     fn tool_variables(&self, variables: &Variables) -> Variables {

@@ -62,6 +62,9 @@ pub struct Recipe {
     python: String,
     platform: String,
     torch: TorchBackend,
+    /// The names of the packages that are installed without their dependencies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    no_deps: Vec<String>,
 }
 
 /// Where PyTorch's packages come from.
@@ -139,6 +142,10 @@ impl Recipe {
             python: format!("{}-{}", interpreter.implementation, interpreter.minor()),
             platform: interpreter.platform.clone(),
             torch,
+            no_deps: (requirements.iter())
+                .filter(|requirement| requirement.skips_dependencies())
+                .map(|requirement| requirement.name().to_owned())
+                .collect(),
         }
     }
 

@@ -70,6 +70,8 @@ pub struct Requirement {
     extras: BTreeSet<String>,
     version: Source,
     marker: Option<String>,
+    /// Whether it is installed as by `pip install --no-deps`.
+    skips_dependencies: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -144,6 +146,7 @@ impl Requirement {
             extras,
             version,
             marker: marker.filter(|m| !m.is_empty()),
+            skips_dependencies: false,
         })
     }
 
@@ -151,6 +154,17 @@ impl Requirement {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns whether the package is installed without its dependencies.
+    #[must_use]
+    pub fn skips_dependencies(&self) -> bool {
+        self.skips_dependencies
+    }
+
+    /// Leaves out the package's dependencies if it has this name.
+    pub(crate) fn skip_dependencies_of(&mut self, name: &str) {
+        self.skips_dependencies |= self.name == normalize_name(name);
     }
 
     /// Returns the version if it is pinned with `==`.

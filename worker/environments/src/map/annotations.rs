@@ -87,10 +87,13 @@ impl EnvironmentRequest {
     ) -> Result<Self, Error> {
         let options = PodOptions::new(annotations);
         let packages_are_optional = options.packages().is_none();
-        let packages = match options.packages().or(options.process_packages()) {
+        let mut packages = match options.packages().or(options.process_packages()) {
             Some(text) => Requirement::parse_list(text, directory).map_err(Error::Packages)?,
             None => Vec::new(),
         };
+        for name in options.packages_without_dependencies() {
+            packages.iter_mut().for_each(|package| package.skip_dependencies_of(name));
+        }
         let (environment, needs_image) = (options.environment(), options.requires_image()?);
         Ok(Self {
             packages,
