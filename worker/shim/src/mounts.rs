@@ -14,6 +14,7 @@ mod claims;
 mod gpus;
 mod image;
 mod point;
+mod private;
 mod projected;
 mod scratch;
 mod source;
@@ -425,16 +426,29 @@ fn mount_all(
     begin: impl FnOnce() -> Result<MountTable, Failure>,
 ) -> Result<Vec<String>, Failure> {
     // All volumes are opened first: a mount may hide the source of a later one.
-    let mut sources = Vec::new();
+    let (mut sources, mut notices) = (Vec::new(), Vec::new());
     for mount in &request.mounts {
-        sources.push((volumes.open(mount)?, volumes.is_own(mount)));
+        let (mut source, mut read_only) = (volumes.open(mount)?, volumes.is_read_only(mount));
+        if let Some(scratch) = volumes.scratch_for_changes(mount) {
+            match private::view(&source, &scratch) {
+                Ok(view) => source = view,
+                Err(error) => {
+                    read_only = true;
+                    notices.push(format!(
+                        "{} is read-only, because overlayfs cannot be used for it and {error}",
+                        mount.path
+                    ));
+                }
+            }
+        }
+        sources.push((source, read_only));
     }
     let mut table = begin()?;
     if request.image.is_some() && request.container.security.read_only_root {
         table.make_root_read_only();
     }
-    for (mount, (source, own)) in request.mounts.iter().zip(&sources) {
-        let bind = table::Bind { source, own: *own, read_only: volumes.is_read_only(mount) };
+    for (mount, (source, read_only)) in request.mounts.iter().zip(&sources) {
+        let bind = table::Bind { source, own: volumes.is_own(mount), read_only: *read_only };
         table.bind(&PathBuf::from(&mount.path), &bind).map_err(|failure| Failure {
             reason: format!(
                 "volume {} cannot be mounted at {} in container {}: {}",
@@ -443,5 +457,6 @@ fn mount_all(
             ..failure
         })?;
     }
-    table.finish()
+    notices.extend(table.finish()?);
+    Ok(notices)
 }

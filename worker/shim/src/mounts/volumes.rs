@@ -10,6 +10,7 @@ use std::os::unix::fs::{
     DirBuilderExt as _, FileTypeExt as _, OpenOptionsExt as _, PermissionsExt as _,
 };
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use muster_agent_core::launch::projected_files;
 use muster_model::{HostPathKind, StartFailure, VolumeMount, VolumeSource};
@@ -27,6 +28,10 @@ pub(crate) struct Volumes {
     roots: BTreeMap<String, Root>,
     /// Volumes that are read-only in every mount.
     read_only: BTreeSet<String>,
+    /// The parent of the directories for changes, for each volume that is copied on write.
+    copy_on_write: BTreeMap<String, PathBuf>,
+    /// How many such directories have been handed out.
+    private_views: AtomicUsize,
 }
 
 /// The location of a volume.
@@ -100,6 +105,12 @@ impl Volumes {
                     return Err(Failure::permanent(format!("volume {name} has not been fetched")));
                 }
             };
+            if matches!(root, Root::Host(_))
+                && launch.spec.role.pod.options().is_copy_on_write(&volume.name)
+            {
+                let changes = directory.join(index.to_string());
+                volumes.copy_on_write.insert(volume.name.clone(), changes);
+            }
             volumes.roots.insert(volume.name.clone(), root);
         }
         Ok(volumes)
@@ -129,6 +140,12 @@ impl Volumes {
         mount.read_only || self.read_only.contains(&mount.volume)
     }
 
+    /// Returns a new directory for the changes to a mount, if they must not reach its volume.
+    pub(super) fn scratch_for_changes(&self, mount: &VolumeMount) -> Option<PathBuf> {
+        let parent = self.copy_on_write.get(&mount.volume).filter(|_| !self.is_read_only(mount))?;
+        Some(parent.join(self.private_views.fetch_add(1, Ordering::Relaxed).to_string()))
+    }
+
     /// Whether a mount needs a namespace.
     pub(super) fn need(&self, mount: &VolumeMount) -> Result<Need, Failure> {
         let same = |path: &Path| {
@@ -136,8 +153,9 @@ impl Volumes {
             let (source, target) = (fs::canonicalize(source), fs::canonicalize(&mount.path));
             matches!((source, target), (Ok(source), Ok(target)) if source == target)
         };
+        let is_plain = !self.is_read_only(mount) && !self.copy_on_write.contains_key(&mount.volume);
         Ok(match self.root(mount)? {
-            Root::Host(path) if same(path) && !self.is_read_only(mount) => Need::None,
+            Root::Host(path) if same(path) && is_plain => Need::None,
             Root::Host(path) if same(path) => Need::Preferred,
             Root::Memory { .. } if mount.path == SHARED_MEMORY && mount.sub_path.is_empty() => {
                 Need::Preferred

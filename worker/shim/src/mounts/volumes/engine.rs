@@ -10,6 +10,7 @@ use muster_model::{ContainerSpec, PodSpec, VolumeMount};
 use super::{Root, SHARED_MEMORY, Volumes};
 use crate::Failure;
 use crate::monitor::Bind;
+use crate::mounts::private;
 
 /// The path and size limit in bytes of each private tmpfs.
 type TmpfsMounts = Vec<(String, Option<u64>)>;
@@ -36,11 +37,14 @@ impl Volumes {
                 }
                 _ => {}
             }
-            binds.push(Bind {
-                source: self.path(mount)?,
-                target: mount.path.clone(),
-                read_only: self.is_read_only(mount),
-            });
+            let (mut source, mut read_only) = (self.path(mount)?, self.is_read_only(mount));
+            if let Some(scratch) = self.scratch_for_changes(mount) {
+                match private::copy(source.as_ref(), &scratch) {
+                    Ok(copy) => source = copy.display().to_string(),
+                    Err(_) => read_only = true,
+                }
+            }
+            binds.push(Bind { source, target: mount.path.clone(), read_only });
         }
         Ok((binds, memory))
     }

@@ -1,0 +1,125 @@
+//! Private views of volumes, for the annotation `muster.dev/copy-on-write`: what a container
+//! changes stays in the replica's directory.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MsFlags, mount};
+
+use super::table::open_path;
+
+/// Without overlayfs, a volume up to this size is copied.
+const MAX_COPY_BYTES: u64 = 4 << 30;
+
+/// Returns a private view of a file or directory, in the namespace of this thread. It keeps its
+/// changes in the new directory `scratch`.
+pub(super) fn view(source: &OwnedFd, scratch: &Path) -> io::Result<OwnedFd> {
+    let path = fs::read_link(descriptor_path(source))?;
+    let view = match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) if !path.is_dir() => {
+            overlay(parent, scratch).map(|merged| merged.join(name))
+        }
+        _ if has_mounts_below(&path)? => Err(io::ErrorKind::CrossesDevices.into()),
+        _ => overlay(&path, scratch),
+    };
+    let view = view.or_else(|_| copy(&path, &scratch.with_extension("copy")))?;
+    Ok(open_path(&view)?)
+}
+
+fn descriptor_path(fd: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", fd.as_raw_fd())
+}
+
+/// An overlay would hide what is mounted below its lower directory.
+fn has_mounts_below(directory: &Path) -> io::Result<bool> {
+    let table = fs::read("/proc/thread-self/mountinfo")?;
+    let table = String::from_utf8_lossy(&table);
+    let points = table.lines().filter_map(|line| line.split(' ').nth(4));
+    let mut points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+    Ok(points.any(|point| point != directory && point.starts_with(directory)))
+}
+
+/// Mounts an overlay of a directory below `scratch`, and returns its path.
+fn overlay(lower: &Path, scratch: &Path) -> io::Result<PathBuf> {
+    let [upper, work, merged] = ["upper", "work", "merged"].map(|name| scratch.join(name));
+    let attempt = |more_options: &str| -> io::Result<()> {
+        [&upper, &work, &merged].into_iter().try_for_each(fs::create_dir_all)?;
+        // The container may run as any user.
+        fs::set_permissions(&upper, Permissions::from_mode(0o777))?;
+        let layers = [open_path(lower)?, open_path(&upper)?, open_path(&work)?];
+        let [lower, upper, work] = layers.each_ref().map(descriptor_path);
+        let mut options = format!("lowerdir={lower},upperdir={upper},workdir={work}{more_options}");
+        if !rustix::process::geteuid().is_root() {
+            options += ",userxattr";
+        }
+        let kind = Some("overlay");
+        Ok(mount(kind, &merged, kind, MsFlags::empty(), Some(options.as_str()))?)
+    };
+    // Without `volatile`, which Linux has since 5.10, unmounting flushes the whole file system.
+    attempt(",volatile").or_else(|_| attempt(""))?;
+    Ok(merged)
+}
+
+/// Copies a file or directory into the new directory `scratch`, and returns the copy's path.
+pub(super) fn copy(source: &Path, scratch: &Path) -> io::Result<PathBuf> {
+    let mut remaining = MAX_COPY_BYTES;
+    count(source, &mut remaining)?;
+    fs::create_dir_all(scratch)?;
+    let target = scratch.join("copy");
+    copy_tree(source, &target)?;
+    Ok(target)
+}
+
+/// Subtracts the size of a tree from `remaining`, and fails as soon as that is used up.
+fn count(path: &Path, remaining: &mut u64) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(path)?;
+    *remaining = remaining.checked_sub(metadata.len().max(4096)).ok_or_else(|| {
+        io::Error::other(format!("it is too large to copy (over {} GiB)", MAX_COPY_BYTES >> 30))
+    })?;
+    if metadata.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| count(&entry?.path(), remaining))?;
+    }
+    Ok(())
+}
+
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let kind = fs::symlink_metadata(from)?.file_type();
+    if kind.is_dir() {
+        fs::create_dir(to)?;
+        fs::set_permissions(to, Permissions::from_mode(0o777))?;
+        for entry in fs::read_dir(from)? {
+            let entry = entry?;
+            copy_tree(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    } else if kind.is_symlink() {
+        symlink(fs::read_link(from)?, to)?;
+    } else if kind.is_file() {
+        fs::copy(from, to)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_the_files_and_links_of_its_source_up_to_a_limit() {
+        let folder = tempfile::tempdir().unwrap();
+        let source = folder.path().join("source");
+        fs::create_dir_all(source.join("inner")).unwrap();
+        fs::write(source.join("inner/rows"), "1").unwrap();
+        symlink("inner/rows", source.join("link")).unwrap();
+
+        let copied = copy(&source, &folder.path().join("first")).unwrap();
+        fs::write(copied.join("link"), "2").unwrap();
+        let rows = [&source, &copied].map(|root| fs::read(root.join("inner/rows")).unwrap());
+        assert_eq!(rows, [b"1", b"2"]);
+
+        fs::File::create(source.join("sparse")).unwrap().set_len(MAX_COPY_BYTES).unwrap();
+        assert!(copy(&source, &folder.path().join("second")).is_err());
+    }
+}
