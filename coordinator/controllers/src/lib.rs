@@ -48,7 +48,7 @@ pub use question::{Answer, Proposal, Question, Reply};
 pub use quotas::quota_of;
 pub use recurring::Recurring;
 pub use retention::ended_at;
-pub use runs::{RunProgress, Runs, run_progress, run_spec};
+pub use runs::{EarlierAttempt, RunProgress, Runs, run_progress, run_spec};
 pub use services::{db_manager, served_algorithms, stopping_services, suggestion_services};
 pub use trials::Trials;
 pub use versions::{PipelineVersion, pipeline_version};

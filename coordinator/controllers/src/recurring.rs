@@ -10,7 +10,7 @@ use muster_kinds::{rfc3339, timestamp};
 use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_pipelines::{Attempt, Macros, Pipeline, Problems, Schedule, StepId};
 use muster_state::{Owned, PutObject, PutOwned, Step};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::controller::{Controller, Outcome, View};
 use crate::runs::API_VERSION;
@@ -18,6 +18,8 @@ use crate::versions::pipeline_version;
 
 /// The upper bound of `maxConcurrency`.
 const MAX_CONCURRENCY: i64 = 10;
+/// The maximum number of runs that one command deletes.
+const MAX_DELETIONS_PER_COMMAND: usize = 100;
 
 /// The controller of recurring runs.
 #[derive(Debug, Clone, Copy)]
@@ -31,9 +33,13 @@ impl Controller for Recurring {
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         let Some(spec) = view.spec::<RecurringSpec>() else { return Outcome::finished() };
         let schedule = spec.schedule();
-        let (Ok(schedule), false, None) = (schedule, spec.disabled, view.object.deleting) else {
+        let (Ok(schedule), None) = (schedule, view.object.deleting) else {
             return Outcome::finished();
         };
+        let delete = spec.history_limit.map(|limit| excess_runs(view, limit)).unwrap_or_default();
+        if spec.disabled {
+            return Outcome { step: Step { delete, ..Step::default() }, ..Outcome::finished() };
+        }
         let window = Window::of(&spec, &schedule, view.object.created);
         let mut status = RecurringStatus::read(view.object.status.as_deref());
         let before = status.clone();
@@ -67,7 +73,7 @@ impl Controller for Recurring {
         let text = serde_json::to_string(&status).ok().filter(|_| status != before);
         let wake = next.filter(|at| *at > now).and_then(|at| u64::try_from(at).ok());
         Outcome {
-            step: Step { put, status: text, ..Step::default() },
+            step: Step { put, delete, status: text, ..Step::default() },
             wake: wake.map(|at| Timestamp(at * 1000)),
             ..Outcome::default()
         }
@@ -131,6 +137,20 @@ fn count_active_runs(view: &View<'_>) -> i64 {
     owned.filter(is_active).count() as i64
 }
 
+/// Returns the oldest of the runs that have ended, beyond the newest `limit`.
+fn excess_runs(view: &View<'_>, limit: usize) -> Vec<Owned> {
+    let keys = view.owned.into_iter().flat_map(muster_state::OwnedIndex::objects);
+    let mut ended: Vec<(Timestamp, &ObjectKey)> = keys
+        .filter_map(|key| {
+            let run = view.state.tables().objects.get(key).filter(|run| run.deleting.is_none())?;
+            (key.resource == RUNS && state::is_final(&run.phase)).then_some((run.created, key))
+        })
+        .collect();
+    ended.sort_unstable();
+    ended.truncate(ended.len().saturating_sub(limit).min(MAX_DELETIONS_PER_COMMAND));
+    ended.into_iter().map(|(_, key)| Owned::Object(key.clone())).collect()
+}
+
 /// Why a scheduled run cannot be created.
 #[derive(Debug, thiserror::Error)]
 enum RunError {
@@ -158,12 +178,9 @@ fn build_run(
         spec.platform_spec = version.spec.platform_spec;
     }
     let uid = StepId::new(&view.object.uid.0, &at.to_string(), Attempt::default()).0;
-    let macros = Macros { scheduled: at, now: seconds(view.now), run: &uid, index: number };
-    for value in spec.parameters.values_mut() {
-        if let Value::String(text) = value {
-            *text = macros.apply(text);
-        }
-    }
+    let now = seconds(view.now);
+    let macros = Macros { scheduled: Some(at), now, run: &uid, index: Some(number) };
+    macros.apply_to(&mut spec.parameters);
     let pipeline = Pipeline::read(&spec.pipeline_spec)?;
     pipeline.parameters(&spec.parameters)?;
     let base_name = if spec.display_name.is_empty() { &view.key.name } else { &spec.display_name };

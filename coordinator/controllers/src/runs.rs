@@ -13,28 +13,35 @@ mod progress;
 mod python;
 mod ranks;
 mod records;
+mod shell;
 mod storage;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
 use muster_kinds::{rfc3339, timestamp};
-use muster_model::{Millis, ObjectKey, Timestamp, Uid};
-use muster_pipelines::{Pipeline, Progress, Run, Step as PipelineStep, TaskState};
-use muster_state::{CreateJob, Object, Owned, PutObject, PutOwned, Step};
+use muster_model::{GangPhase, JobPhase, Millis, ObjectKey, Timestamp, Uid};
+use muster_pipelines::{
+    DEADLINE_EXCEEDED, Lineage, Pipeline, Progress, Run, Step as PipelineStep, TaskState,
+};
+use muster_state::{CreateJob, FailJob, Object, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, Outcome, View};
 use crate::question::Question;
 use parsed::ParsedRun;
-pub use progress::{RunProgress, run_progress, run_spec};
+pub use progress::{EarlierAttempt, RunProgress, run_progress, run_spec};
 pub(crate) use storage::{ARTIFACT_CLAIM, CLAIM_ROOT, SECRET as STORAGE_SECRET};
 
 /// The API version of runs, recurring runs and step results.
 pub(crate) const API_VERSION: &str = "muster.dev/v1";
 /// The maximum number of steps that one command starts, so that it fits into a log entry.
 const MAX_STEPS_PER_COMMAND: usize = 200;
+/// The maximum number of metrics in a run's status.
+const MAX_STATUS_METRICS: usize = 20;
+/// How often a run past its deadline checks whether its stopped steps have exited.
+const STOP_POLL_INTERVAL: Millis = Millis(200);
 
 /// The controller of pipeline runs.
 #[derive(Debug, Clone, Default)]
@@ -43,23 +50,56 @@ pub struct Runs {
     root: String,
     /// Whether only the coordinator's own account can open `root`.
     is_root_private: bool,
+    /// `root`, by each of the paths that it had before.
+    moved_roots: BTreeMap<String, String>,
 }
 
 impl Runs {
     /// The name of the Secret that holds a namespace's bucket endpoint and credentials.
     pub const STORAGE: &str = storage::SECRET;
+    /// The pipeline root that stands for the claim with a namespace's artifacts, where users are
+    /// isolated.
+    pub const CLAIM_ROOT: &str = storage::CLAIM_ROOT;
 
     /// Creates the controller. `root` is the default pipeline root: a bucket, or a folder that all
     /// nodes share.
     #[must_use]
     pub fn new(root: String) -> Self {
-        Self { root, is_root_private: false }
+        Self { root, ..Self::default() }
     }
 
     /// Says whether the default root is in the coordinator's private data directory.
     #[must_use]
     pub fn with_private_root(self, is_root_private: bool) -> Self {
         Self { is_root_private, ..self }
+    }
+
+    /// Names the paths that the default root had before the data directory was moved.
+    #[must_use]
+    pub fn with_former_roots(self, former_roots: Vec<String>) -> Self {
+        let moves = former_roots.into_iter().map(|former| (former, self.root.clone()));
+        Self { moved_roots: moves.collect(), ..self }
+    }
+
+    /// Records in a run's status where the default root has moved.
+    fn follow_moves(&self, status: &mut RunStatus) {
+        if !self.moved_roots.is_empty() {
+            status.moved_roots.clone_from(&self.moved_roots);
+        }
+        if self.moved_roots.contains_key(&status.pipeline_root) {
+            status.pipeline_root.clone_from(&self.root);
+        }
+    }
+
+    /// Returns the warning for a run with this root, or an empty string.
+    fn root_warning(&self, view: &View<'_>, root: &str) -> String {
+        if !self.is_root_private || root != self.root || view.state.tables().members.len() < 2 {
+            return String::new();
+        }
+        format!(
+            "its artifacts go to {root}, the data directory of the member that leads now. They are not replicated and \
+             are in no backup; start the coordinators with --pipeline-root, naming a bucket or a shared folder"
+        )
     }
 
     /// Returns the root of a run that names none. Jobs with accounts of their own cannot open a private one.
@@ -80,32 +120,45 @@ impl Controller for Runs {
         let Some(parsed) = view.spec::<ParsedRun>() else { return Outcome::finished() };
         let ParsedRun { spec, pipeline, .. } = &*parsed;
         let has_ended = state::is_final(&status.state) && status.retries == spec.retries;
-        if has_ended || view.object.deleting.is_some() {
+        if view.object.deleting.is_some() {
             return Outcome::finished();
+        }
+        let has_moved = !self.moved_roots.is_empty() && status.moved_roots != self.moved_roots;
+        self.follow_moves(&mut status);
+        if has_ended {
+            let step = if has_moved { status_step(view, &status) } else { Step::default() };
+            return Outcome { step, ..Outcome::finished() };
         }
         if status.retries != spec.retries {
             status.retries = spec.retries;
             status.impossible.clear();
+            status.metrics.clear();
+            status.overdue = false;
         }
         if spec.terminate {
-            return stop(view, status, state::CANCELED, "the run was terminated".into());
+            return terminate(view, status);
         }
         if status.pipeline_root.is_empty() {
             let roots = [&spec.pipeline_root, &pipeline.spec().default_pipeline_root];
             let root = roots.into_iter().find(|root| !root.is_empty());
             status.pipeline_root =
                 root.cloned().unwrap_or_else(|| self.default_root(view).to_owned());
+            status.warning = self.root_warning(view, &status.pipeline_root);
         }
-        let run = describe_run(view.key, view.object, &parsed, &status);
         // The deadline starts again when a run is retried.
         let running = status.history.last().filter(|last| last.state == state::RUNNING);
         let since = running.and_then(|last| timestamp(&last.since)).unwrap_or(view.now);
-        let deadline = run.platform.deadline().map(|seconds| since.plus(Millis(seconds * 1000)));
-        if deadline.is_some_and(|deadline| deadline <= view.now) {
-            let reason = "the run exceeded the activeDeadlineSeconds of its pipeline";
-            return stop(view, status, state::FAILED, reason.into());
+        let deadline = parsed.platform.deadline().map(|seconds| since.plus(Millis(seconds * 1000)));
+        status.overdue |= deadline.is_some_and(|deadline| deadline <= view.now);
+        // An exit task must not clean up while a stopped step is still at work.
+        if status.overdue && has_exiting_jobs(view) {
+            let wake = Some(view.now.plus(STOP_POLL_INTERVAL));
+            return Outcome { wake, ..Outcome::default() };
         }
-        match plan(view, pipeline, &run, &mut status) {
+        let deadline = deadline.filter(|_| !status.overdue);
+        let run = describe_run(view.key, view.object, &parsed, &status);
+        let max_cache_age = spec.max_cache_age_seconds.map(|age| Millis(age.saturating_mul(1000)));
+        match plan(view, pipeline, &run, max_cache_age, &mut status) {
             Ok(plan) => {
                 let wake = plan.wake.into_iter().chain(deadline).min();
                 Outcome { step: apply_plan(view, status, plan), wake, ..Outcome::default() }
@@ -137,6 +190,7 @@ fn plan(
     view: &View<'_>,
     pipeline: &Pipeline,
     run: &Run,
+    max_cache_age: Option<Millis>,
     status: &mut RunStatus,
 ) -> Result<Plan, Vec<Question>> {
     let previously_cached: BTreeSet<String> = status.cached.keys().cloned().collect();
@@ -148,11 +202,10 @@ fn plan(
         let (mut reused, mut unstartable) = (Vec::new(), Vec::new());
         let (due, later): (Vec<_>, Vec<_>) =
             progress.start.drain(..).partition(|step| step.not_before <= view.now.0);
-        for mut step in due.into_iter().take(MAX_STEPS_PER_COMMAND) {
-            if claims::is_claim_step(&step) {
-                step.fingerprint = None;
-            }
-            if let Some(result) = records::cached_result(view, &step)
+        for step in due.into_iter().take(MAX_STEPS_PER_COMMAND) {
+            // A retry has made the result that this step had taken from the cache obsolete.
+            status.cached.remove(&step.path);
+            if let Some(result) = records::cached_result(view, run, &step, max_cache_age)
                 .filter(|result| !gone.contains(&step.path) && step.can_reuse(&result.files))
             {
                 reused.push((step.path, result));
@@ -187,13 +240,20 @@ fn plan(
 
 /// Turns a plan into the reconcile [`Step`] to commit, which is not a step of the pipeline.
 fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .. }: Plan) -> Step {
-    let mut step = Step::default();
+    let overdue = progress.stop.iter().filter_map(|id| view.state.job_by_uid(&Uid(id.0.clone())));
+    let fail = overdue.map(|job| FailJob { job, message: DEADLINE_EXCEEDED.into() }).collect();
+    let mut step = Step { fail, ..Step::default() };
     let message = view.refused.map(|reason| format!("the next step cannot start yet: {reason}"));
     if let Some(message) = message.filter(|message| !starts.is_empty() && *message != status.error)
     {
         status.error = message;
     } else {
         let now = rfc3339(view.now);
+        if progress.state.is_final() {
+            let lineage = Lineage::new(progress.tasks.iter().map(Into::into));
+            let metrics = lineage.metrics().into_iter().take(MAX_STATUS_METRICS);
+            status.metrics = metrics.map(|(name, value)| (name, value.clone())).collect();
+        }
         let (state, error) = match progress.state {
             TaskState::Succeeded | TaskState::Cached | TaskState::Skipped => {
                 (state::SUCCEEDED, None)
@@ -216,37 +276,43 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
             step.create.push(job);
         }
     }
-    step.phase.clone_from(&status.state);
-    step.status = serde_json::to_string(&status)
-        .ok()
-        .filter(|text| view.object.status.as_ref() != Some(text));
-    step
+    let Step { status, phase, .. } = status_step(view, &status);
+    Step { status, phase, ..step }
 }
 
-/// Ends the run and deletes its active jobs. Nothing else starts, not even exit tasks.
-fn stop(view: &View<'_>, mut status: RunStatus, state: &str, reason: String) -> Outcome {
-    let delete = active_jobs(view);
-    status.error = reason;
-    status.enter(state, &rfc3339(view.now));
-    let text = serde_json::to_string(&status).ok();
-    let step = Step { delete, status: text, phase: status.state, ..Step::default() };
+/// Returns the reconcile [`Step`] that stores a status, if it has changed.
+fn status_step(view: &View<'_>, status: &RunStatus) -> Step {
+    let text = serde_json::to_string(status).ok();
+    let text = text.filter(|text| view.object.status.as_ref() != Some(text));
+    Step { status: text, phase: status.state.clone(), ..Step::default() }
+}
+
+/// Ends the run and its active jobs, which keep their logs. Nothing else starts, not even exit
+/// tasks.
+fn terminate(view: &View<'_>, mut status: RunStatus) -> Outcome {
+    status.error = "the run was terminated".into();
+    status.enter(state::CANCELED, &rfc3339(view.now));
+    let owned = view.owned.into_iter().flat_map(muster_state::OwnedIndex::iter);
+    let fail = owned.filter_map(|dependent| {
+        let Owned::Job(job) = dependent else { return None };
+        let is_active = !view.state.status(job)?.phase.is_final();
+        is_active.then(|| FailJob { job, message: status.error.clone() })
+    });
+    let step = Step { fail: fail.collect(), ..status_step(view, &status) };
     Outcome { step, ..Outcome::default() }
 }
 
-/// Returns the jobs that have not ended.
-fn active_jobs(view: &View<'_>) -> Vec<Owned> {
-    let owned = view.owned.into_iter().flat_map(muster_state::OwnedIndex::iter);
-    let is_active = |dependent: &Owned| match dependent {
-        Owned::Job(id) => view.state.status(*id).is_some_and(|status| !status.phase.is_final()),
-        Owned::Object(_) => false,
-    };
-    owned.filter(is_active).collect()
+/// Returns whether a failed job still has replicas that have not exited.
+fn has_exiting_jobs(view: &View<'_>) -> bool {
+    let mut failed = view.owned.into_iter().flat_map(|owned| owned.jobs(JobPhase::Failed));
+    failed.any(|job| view.state.gang(job).is_some_and(|gang| gang.phase != GangPhase::Released))
 }
 
 /// Builds the description of a run that the pipeline is evaluated against.
 fn describe_run(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &RunStatus) -> Run {
     let ParsedRun { spec, pipeline, platform } = parsed;
     let created = rfc3339(object.created);
+    let parameters = spec.expanded_parameters(&object.uid.0, object.created);
     Run {
         id: object.uid.0.clone(),
         name: match &*spec.display_name {
@@ -263,14 +329,23 @@ fn describe_run(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &R
         created,
         retries: spec.retries,
         platform: Arc::clone(platform),
+        keep_going: spec.keep_going,
+        is_overdue: status.overdue,
+        has_succeeded: status.state_after(spec.retries) == state::SUCCEEDED,
+        moved_roots: status.moved_roots.clone(),
         // The parameters were validated at admission.
-        parameters: pipeline.parameters(&spec.parameters).unwrap_or_default(),
+        parameters: pipeline.parameters(&parameters).unwrap_or_default(),
     }
 }
 
-/// Builds the StepResult object through which later runs find the result of a step.
+/// Builds the StepResult object through which later runs find the result of a step. A step that
+/// does not use the cache still renews it.
 fn step_result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
-    let key = records::result_key(view.key, step.fingerprint.as_deref()?);
+    let key = records::result_key(view.key, &step.fingerprint);
+    // Runs that start together would otherwise keep replacing each other's entries.
+    if claims::is_claim_step(step) || records::is_result_pending(view.state, &key) {
+        return None;
+    }
     let manifest = json!({
         "apiVersion": API_VERSION,
         "kind": "StepResult",

@@ -8,9 +8,9 @@ use sha2::{Digest as _, Sha256};
 use crate::artifact::{Artifact, Inputs};
 use crate::spec::{Component, Container, Task};
 
-/// Returns the cache key of a step, or `None` if caching is disabled for it.
+/// Returns the cache key of a step.
 ///
-/// The key covers the inputs, the output definitions and the program before its placeholders are
+/// The key covers the inputs with their defaults, the output definitions and the program before its placeholders are
 /// resolved. Artifacts count by id, not by content. `run_scope` is the id of the run if the step
 /// uses volumes that exist only for that run, because another run would not see what the step wrote
 /// there.
@@ -21,11 +21,8 @@ pub(crate) fn fingerprint(
     container: &Container,
     inputs: &Inputs,
     run_scope: Option<&str>,
-) -> Option<String> {
+) -> String {
     let options = &task.caching_options;
-    if !options.enable_cache {
-        return None;
-    }
     let mut digest = Sha256::new();
     let mut add = |text: &str| {
         digest.update(text.len().to_le_bytes());
@@ -62,5 +59,5 @@ pub(crate) fn fingerprint(
         add(&task.component_ref.name);
         add(&options.cache_key);
     }
-    Some(digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect())
+    digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }

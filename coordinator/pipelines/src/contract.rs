@@ -232,7 +232,7 @@ impl Contract<'_> {
                         0 => planned.id.clone(),
                         index => uuid(&planned.id, index as u64),
                     },
-                    uri: artifact.uri.clone().unwrap_or_else(|| planned.uri.clone()),
+                    uri: self.run.relocate(artifact.uri.as_ref().unwrap_or(&planned.uri)),
                     metadata: artifact.metadata.clone(),
                     ..planned.clone()
                 })
@@ -265,6 +265,16 @@ pub fn local_path(uri: &str) -> String {
         Some(image) => format!("/oci/{}/models", image.replace('/', "_")),
         None => uri.strip_prefix("file://").unwrap_or(uri).to_owned(),
     }
+}
+
+/// Returns the output folder of the step that produced an artifact, if the artifact is in one.
+#[must_use]
+pub fn step_folder(uri: &str) -> Option<&str> {
+    let mut folders = uri.rmatch_indices('/').map(|(end, _)| &uri[..end]);
+    folders.find(|folder| {
+        let name = folder.rsplit('/').next().unwrap_or_default();
+        name.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+    })
 }
 
 /// Returns whether a URI points into a bucket.

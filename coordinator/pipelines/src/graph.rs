@@ -3,19 +3,21 @@
 
 mod inputs;
 mod iterations;
+mod scope;
 mod step;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
 use crate::artifact::{Inputs, Outputs};
-use crate::contract::Attempt;
+use crate::contract::{Attempt, StepId};
 use crate::error::TaskError;
 use crate::expression;
 use crate::pipeline::Pipeline;
 use crate::run::{Progress, Record, Run, Step, TaskProgress, TaskState};
 use crate::spec::{Component, Dag, Task, TriggerStrategy};
+use scope::{Context, Scope};
 
 /// Looks up the latest attempt of a step by the step's path.
 type AttemptLookup<'k> = &'k dyn Fn(&str) -> Option<(Attempt, Record)>;
@@ -33,7 +35,10 @@ struct Evaluation {
     outputs: Outputs,
     /// Whether any of its steps has started.
     has_started: bool,
+    /// The last retry of the run in which one of its steps, or of those before it, has run.
+    last_retry: u32,
     start: Vec<Step>,
+    stop: Vec<StepId>,
     tasks: Vec<TaskProgress>,
 }
 
@@ -47,9 +52,10 @@ impl Pipeline {
     pub fn progress(&self, run: &Run, latest_attempt: AttemptLookup<'_>) -> Progress {
         let evaluator = Evaluator { pipeline: self, run, latest_attempt };
         let inputs = Inputs { parameters: run.parameters.clone(), ..Inputs::default() };
-        let Evaluation { state, error, outputs, start, tasks, .. } =
-            evaluator.component(&Task::default(), self.root(), &inputs, "");
-        Progress { state, error, outputs, start, tasks }
+        let task = Task::default();
+        let Evaluation { state, error, outputs, start, stop, tasks, .. } =
+            evaluator.component(&task, self.root(), &inputs, "", Context::root(&task));
+        Progress { state, error, outputs, start, stop, tasks }
     }
 }
 
@@ -60,7 +66,9 @@ impl Evaluation {
             error: None,
             outputs: Outputs::default(),
             has_started: false,
+            last_retry: 0,
             start: Vec::new(),
+            stop: Vec::new(),
             tasks: Vec::new(),
         }
     }
@@ -80,6 +88,7 @@ impl Evaluation {
         let mut is_active = false;
         for (name, part) in parts {
             combined.has_started |= part.has_started;
+            combined.last_retry = combined.last_retry.max(part.last_retry);
             is_active |= !part.state.is_final();
             if combined.state == TaskState::Succeeded
                 && matches!(part.state, TaskState::Failed | TaskState::Canceled)
@@ -95,6 +104,13 @@ impl Evaluation {
         }
         combined
     }
+
+    /// Takes over the steps and the progress entries of one of its parts.
+    fn absorb(&mut self, part: Self) {
+        self.start.extend(part.start);
+        self.stop.extend(part.stop);
+        self.tasks.extend(part.tasks);
+    }
 }
 
 impl Evaluator<'_> {
@@ -105,92 +121,99 @@ impl Evaluator<'_> {
         component: &Component,
         inputs: &Inputs,
         path: &str,
+        context: Context<'_>,
     ) -> Evaluation {
         match &component.dag {
-            Some(dag) => self.dag(dag, inputs, path),
-            None => self.step(task, component, inputs, path),
+            Some(dag) => self.dag(dag, &Scope { task, inputs, path, context }),
+            None => self.step(task, component, inputs, path, context),
         }
     }
 
-    fn dag(&self, dag: &Dag, inputs: &Inputs, path: &str) -> Evaluation {
+    fn dag(&self, dag: &Dag, scope: &Scope<'_>) -> Evaluation {
         let mut siblings = Siblings::new();
         for name in &dag.order {
-            let evaluation = self.task(name, &dag.tasks[name], inputs, path, &siblings);
+            let evaluation = self.task(name, &dag.tasks[name], scope, &siblings);
             siblings.insert(name, evaluation);
         }
-        if siblings.values().any(|evaluation| evaluation.state == TaskState::Failed) {
-            siblings = self.skip_after_failure(dag, inputs, path, siblings);
+        let has_failed = siblings.values().any(|evaluation| evaluation.state == TaskState::Failed);
+        if has_failed && !self.run.keep_going {
+            siblings = self.skip_after_failure(dag, scope, siblings);
         }
         let mut combined =
             Evaluation::combine(siblings.iter().map(|(name, evaluation)| (*name, evaluation)));
         if combined.state == TaskState::Succeeded
             && let Err(error) = collect_dag_outputs(dag, &siblings, &mut combined)
         {
-            combined =
-                Evaluation { has_started: combined.has_started, ..Evaluation::failed(&error) };
+            let Evaluation { has_started, last_retry, .. } = combined;
+            combined = Evaluation { has_started, last_retry, ..Evaluation::failed(&error) };
         }
         for name in &dag.order {
             if let Some(evaluation) = siblings.remove(&**name) {
-                combined.start.extend(evaluation.start);
-                combined.tasks.extend(evaluation.tasks);
+                combined.absorb(evaluation);
             }
         }
         combined
     }
 
     /// Applies a failure to a DAG: started tasks continue, and only tasks that run regardless of
-    /// upstream results may still start.
+    /// upstream results, and those that follow them, may still start.
     fn skip_after_failure<'d>(
         &self,
         dag: &'d Dag,
-        inputs: &Inputs,
-        path: &str,
+        scope: &Scope<'_>,
         mut previous: Siblings<'d>,
     ) -> Siblings<'d> {
         let mut updated = Siblings::new();
+        let mut exempt: BTreeSet<&str> = BTreeSet::new();
         for name in &dag.order {
             let task = &dag.tasks[name];
             let Some(evaluation) = previous.remove(&**name) else { continue };
+            if task.trigger_policy.strategy == TriggerStrategy::Completed
+                || task.upstream().any(|upstream| exempt.contains(upstream))
+            {
+                exempt.insert(name);
+            }
             let evaluation = if evaluation.has_started || evaluation.state.is_final() {
                 evaluation
-            } else if task.trigger_policy.strategy == TriggerStrategy::Completed {
-                self.task(name, task, inputs, path, &updated)
+            } else if exempt.contains(&**name) {
+                self.task(name, task, scope, &updated)
             } else {
-                let skipped = Evaluation::with_reason(
-                    TaskState::Skipped,
-                    "another task failed before it started",
-                );
-                prepend_entry(skipped, name, task, &child_path(path, name), &Inputs::default())
+                let reason = "another task failed before it started";
+                let skipped = Evaluation {
+                    last_retry: evaluation.last_retry,
+                    ..Evaluation::with_reason(TaskState::Skipped, reason)
+                };
+                let path = child_path(scope.path, name);
+                prepend_entry(skipped, name, task, &path, &Inputs::default())
             };
             updated.insert(name, evaluation);
         }
         updated
     }
 
-    /// Evaluates a task of the DAG at `path`, whose inputs are `outer`. Checks its upstream tasks
-    /// and its condition first.
+    /// Evaluates a task of a DAG. Checks its upstream tasks and its condition first.
     fn task(
         &self,
         name: &str,
         task: &Task,
-        outer: &Inputs,
-        path: &str,
+        scope: &Scope<'_>,
         siblings: &Siblings<'_>,
     ) -> Evaluation {
-        let task_path = child_path(path, name);
+        let task_path = child_path(scope.path, name);
+        let context = scope.context_of(task, siblings);
         let mut inputs = Inputs::default();
-        let evaluation = match blocked_by_upstream(task, siblings) {
+        let mut evaluation = match blocked_by_upstream(task, siblings) {
             Some(evaluation) => evaluation,
             None => {
                 let result =
-                    self.inputs(name, task, outer, &task_path, siblings).and_then(|found| {
+                    self.inputs(name, task, scope, &task_path, siblings).and_then(|found| {
                         inputs = found;
                         let condition = &task.trigger_policy.condition;
                         Ok(condition.is_empty()
                             || expression::evaluate_condition(condition, &inputs)?)
                     });
                 match result {
-                    Ok(true) => self.run(task, &inputs, &task_path),
+                    Ok(true) => self.run(task, &inputs, &task_path, context),
                     Ok(false) => {
                         Evaluation::with_reason(TaskState::Skipped, "its condition is false")
                     }
@@ -198,17 +221,18 @@ impl Evaluator<'_> {
                 }
             }
         };
+        evaluation.last_retry = evaluation.last_retry.max(context.upstream_retry);
         prepend_entry(evaluation, name, task, &task_path, &inputs)
     }
 
     /// Evaluates the component of a task that may run: once, or once per iteration of a loop.
-    fn run(&self, task: &Task, inputs: &Inputs, task_path: &str) -> Evaluation {
+    fn run(&self, task: &Task, inputs: &Inputs, path: &str, context: Context<'_>) -> Evaluation {
         let Some(component) = self.pipeline.component(task) else {
             return Evaluation::failed(&TaskError::MissingComponent);
         };
         match iterations::inputs_per_iteration(task, component, inputs) {
-            Ok(None) => self.component(task, component, inputs, task_path),
-            Ok(Some(iterations)) => self.iterate(task, component, iterations, task_path),
+            Ok(None) => self.component(task, component, inputs, path, context),
+            Ok(Some(iterations)) => self.iterate(task, component, iterations, path, context),
             Err(error) => Evaluation::failed(&error),
         }
     }

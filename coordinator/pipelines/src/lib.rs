@@ -13,6 +13,7 @@ mod error;
 mod expression;
 mod graph;
 mod lineage;
+mod macros;
 mod pipeline;
 mod placeholders;
 mod platform;
@@ -25,14 +26,17 @@ mod values;
 
 pub use artifact::{Artifact, Artifacts, Inputs, Outputs};
 pub use contract::{
-    Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, local_path, written_entries,
+    Attempt, BUCKETS, ExecutorOutput, OUTPUT_FILE, StepId, in_bucket, local_path, step_folder,
+    written_entries,
 };
+pub use error::DEADLINE_EXCEEDED;
 pub use lineage::{ArtifactHistory, ArtifactLink, Direction, Lineage, TaskArtifacts};
+pub use macros::Macros;
 pub use pipeline::{Parameters, Pipeline};
 pub use platform::{CREATE_CLAIM_IMAGE, Platform, PodSettings, WORKSPACE};
 pub use problem::{Problem, Problems};
-pub use run::{Program, Progress, Record, Run, Step, TaskProgress, TaskState};
-pub use schedule::{Macros, Schedule, ScheduleError};
+pub use run::{FailureCause, Program, Progress, Record, Run, Step, TaskProgress, TaskState};
+pub use schedule::{Schedule, ScheduleError};
 pub use spec::{ParameterSpec, ParameterType, PipelineSpec};
 pub use values::{TypeError, read as read_value};
 

@@ -111,6 +111,23 @@ impl Lineage {
         links
     }
 
+    /// The numbers in the metadata of the artifacts that the steps produced, as `STEP.NAME`.
+    #[must_use]
+    pub fn metrics(&self) -> BTreeMap<String, &Value> {
+        let mut metrics = BTreeMap::new();
+        for link in self.links().into_iter().filter(|link| link.direction == Direction::Output) {
+            let ArtifactLink { step, key, artifact, .. } = link;
+            for (name, value) in artifact.metadata.iter().filter(|(_, value)| value.is_number()) {
+                let mut full_name = format!("{}.{name}", step.path);
+                if metrics.contains_key(&full_name) {
+                    full_name = format!("{}.{key}.{name}", step.path);
+                }
+                metrics.insert(full_name, value);
+            }
+        }
+        metrics
+    }
+
     /// The history of every artifact, by its id.
     #[must_use]
     pub fn artifacts(&self) -> BTreeMap<&str, ArtifactHistory<'_>> {

@@ -87,7 +87,13 @@ impl Platform {
         let rest = pick(config, &["imagePullPolicy", "securityContext"]);
         settings.container.extend(rest.as_object().cloned().unwrap_or_default());
         for source in items(&config["initContainers"]) {
-            push(&mut settings.pod, "initContainers", source.clone());
+            let mut container = source.clone();
+            if let Some(Value::Array(mounts)) = container.get_mut("volumeMounts") {
+                for mount in mounts {
+                    *mount = json!({"name": mount["volumeName"], "mountPath": mount["mountPath"]});
+                }
+            }
+            push(&mut settings.pod, "initContainers", container);
         }
         Ok(settings)
     }
@@ -242,7 +248,9 @@ impl Reader<'_> {
         if let Some(memory) = self.config.get("enabledSharedMemory") {
             let volume = json!({"medium": "Memory", "sizeLimit": memory["size"]});
             let volume = json!({"emptyDir": pick(&volume, &["medium", "sizeLimit"])});
-            mount(&json!({"mountPath": "/dev/shm"}), volume);
+            let mut source = pick(memory, &["volumeName"]);
+            source["mountPath"] = "/dev/shm".into();
+            mount(&source, volume);
         }
         Ok(())
     }
@@ -283,7 +291,7 @@ fn camel_case(value: &Value) -> Value {
         }
         let value = match (&*name, value) {
             // These have user-defined keys.
-            ("labels" | "annotations" | "constant", _) => value.clone(),
+            ("labels" | "annotations" | "constant" | "requests" | "limits", _) => value.clone(),
             ("executors", Value::Object(items)) => {
                 items.iter().map(|(label, config)| (label.clone(), camel_case(config))).collect()
             }

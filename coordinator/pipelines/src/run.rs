@@ -35,9 +35,28 @@ pub struct Run {
     pub parameters: Parameters,
     /// The platform spec of the pipeline.
     pub platform: Arc<Platform>,
+    /// Whether tasks that do not depend on a failed one still start.
+    pub keep_going: bool,
+    /// Whether the run's deadline has passed, so that only exit tasks may run.
+    pub is_overdue: bool,
+    /// Whether the run has succeeded. Its results then stand, even if the version that ran it did
+    /// not repeat the steps after a retried one.
+    pub has_succeeded: bool,
+    /// The present locations of pipeline roots that were moved, by their former ones.
+    pub moved_roots: BTreeMap<String, String>,
 }
 
 impl Run {
+    /// Returns the present location of a path that was recorded before its root was moved.
+    #[must_use]
+    pub fn relocate(&self, path: &str) -> String {
+        let moved = self.moved_roots.iter().find_map(|(former, present)| {
+            let rest = path.strip_prefix(former.as_str())?;
+            (rest.is_empty() || rest.starts_with('/')).then(|| format!("{present}{rest}"))
+        });
+        moved.unwrap_or_else(|| path.to_owned())
+    }
+
     /// Returns the folder that holds all outputs of the run.
     #[must_use]
     pub fn folder(&self) -> String {
@@ -72,9 +91,28 @@ pub enum Record {
         reason: String,
         /// The time of the failure, in Unix milliseconds. `None` means that a retry would not help.
         at: Option<u64>,
+        /// What has failed.
+        cause: FailureCause,
     },
     /// The attempt was canceled.
     Canceled,
+}
+
+impl Record {
+    /// Returns a failure that no retry policy applies to.
+    #[must_use]
+    pub fn permanent_failure(reason: String) -> Self {
+        Self::Failed { reason, at: None, cause: FailureCause::Program }
+    }
+}
+
+/// What has failed in an attempt of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureCause {
+    /// The step's program.
+    Program,
+    /// Its node, which was lost or could not start the program.
+    Node,
 }
 
 /// The state of a task.
@@ -133,8 +171,10 @@ pub struct Step {
     pub not_before: u64,
     /// Whether the step uses the workspace of its run.
     pub uses_workspace: bool,
-    /// The cache key, or `None` if caching is disabled.
-    pub fingerprint: Option<String>,
+    /// The cache key, under which later runs find the step's result.
+    pub fingerprint: String,
+    /// Whether the result of an earlier run may replace this step.
+    pub uses_cache: bool,
     /// The input parameters.
     pub parameters: Parameters,
     /// The input artifacts.
@@ -180,6 +220,8 @@ pub struct Progress {
     pub outputs: Outputs,
     /// The steps that are ready to start.
     pub start: Vec<Step>,
+    /// The running steps that the run's deadline ends.
+    pub stop: Vec<crate::StepId>,
     /// All tasks, each before the tasks nested in it.
     pub tasks: Vec<TaskProgress>,
 }

@@ -1,5 +1,4 @@
-//! Schedules of recurring runs, and the macros in their parameters. Times are Unix seconds, and
-//! dates are in UTC.
+//! Schedules of recurring runs. Times are Unix seconds, and dates are in UTC.
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds, Year};
@@ -112,87 +111,6 @@ fn seconds(at: DateTime) -> Option<i64> {
     Some(TimeZone::UTC.to_timestamp(at).ok()?.as_second())
 }
 
-/// The elements of a Go time layout, each with its `strftime` equivalent.
-const GO_LAYOUT_ELEMENTS: [(&str, &str); 13] = [
-    ("2006", "%Y"),
-    ("January", "%B"),
-    ("Jan", "%b"),
-    ("Monday", "%A"),
-    ("Mon", "%a"),
-    ("01", "%m"),
-    ("02", "%d"),
-    ("15", "%H"),
-    ("03", "%I"),
-    ("04", "%M"),
-    ("05", "%S"),
-    ("PM", "%p"),
-    ("06", "%y"),
-];
-
-/// The values of the macros in the parameters of a recurring run.
-#[derive(Debug, Clone, Copy)]
-pub struct Macros<'m> {
-    /// The time for which the run was scheduled.
-    pub scheduled: i64,
-    /// The time at which the run starts.
-    pub now: i64,
-    /// The id of the run.
-    pub run: &'m str,
-    /// The number of the run, counted from 1.
-    pub index: u64,
-}
-
-impl Macros<'_> {
-    /// Expands `[[ScheduledTime]]`, `[[ScheduledTime.2006-01-02]]`, `[[CurrentTime]]`,
-    /// `[[RunUUID]]` and `[[Index]]` in a text.
-    #[must_use]
-    pub fn apply(&self, text: &str) -> String {
-        let mut result = String::with_capacity(text.len());
-        let mut rest = text;
-        while let Some((before, (inside, after))) =
-            rest.split_once("[[").and_then(|(before, rest)| Some((before, rest.split_once("]]")?)))
-        {
-            result.push_str(before);
-            match self.value(inside) {
-                Some(value) => result.push_str(&value),
-                None => result.extend(["[[", inside, "]]"]),
-            }
-            rest = after;
-        }
-        result + rest
-    }
-
-    fn value(&self, name: &str) -> Option<String> {
-        let (name, layout) = name.split_once('.').unwrap_or((name, "20060102150405"));
-        let at = match name {
-            "RunUUID" => return Some(self.run.to_owned()),
-            "Index" => return Some(self.index.to_string()),
-            "ScheduledTime" => self.scheduled,
-            "CurrentTime" => self.now,
-            _ => return None,
-        };
-        Some(civil(at)?.strftime(&to_strftime_format(layout)).to_string())
-    }
-}
-
-fn to_strftime_format(mut layout: &str) -> String {
-    let mut format = String::new();
-    while let Some(first) = layout.chars().next() {
-        match GO_LAYOUT_ELEMENTS.into_iter().find(|(go, _)| layout.starts_with(go)) {
-            Some((go, specifier)) => {
-                format.push_str(specifier);
-                layout = &layout[go.len()..];
-            }
-            None => {
-                format.push(first);
-                format.extend((first == '%').then_some('%'));
-                layout = &layout[first.len_utf8()..];
-            }
-        }
-    }
-    format
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,19 +152,5 @@ mod tests {
         assert_eq!(schedule.latest(NEW_YEAR, NEW_YEAR + 7201), NEW_YEAR + 7200);
         assert_eq!(schedule.latest(NEW_YEAR, NEW_YEAR + 7200), NEW_YEAR + 7200);
         assert_eq!(Schedule::Interval(100).latest(NEW_YEAR, NEW_YEAR + 350), NEW_YEAR + 300);
-    }
-
-    #[test]
-    fn macros_are_expanded() {
-        let macros = Macros { scheduled: NEW_YEAR + 62, now: NEW_YEAR, run: "abc", index: 3 };
-        for (text, expected) in [
-            ("day [[ScheduledTime]]", "day 20260101000102"),
-            ("[[ScheduledTime.2006-01-02 15h04%]]-[[Index]]", "2026-01-01 00h01%-3"),
-            ("[[CurrentTime.Jan 2006]] [[RunUUID]]", "Jan 2026 abc"),
-            ("[[x]] [[ [[Index]]", "[[x]] [[ [[Index]]"),
-            ("]] [[", "]] [["),
-        ] {
-            assert_eq!(macros.apply(text), expected);
-        }
     }
 }

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
+use crate::run::FailureCause;
+
 /// A pipeline: its components, their executors and the root DAG.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -159,11 +161,20 @@ pub struct Importer {
 #[serde(rename_all = "camelCase", default)]
 pub struct ValueOrParameter {
     /// The constant value.
-    #[serde(alias = "constantValue")]
     pub constant: Option<Value>,
+    /// The constant as older compilers write it, such as `{"stringValue": "a"}`.
+    #[serde(alias = "constant_value")]
+    pub constant_value: Option<Map<String, Value>>,
     /// The name of the input.
     #[serde(alias = "runtime_parameter")]
     pub runtime_parameter: Option<String>,
+}
+
+impl ValueOrParameter {
+    /// Returns the constant, from whichever field the compiler wrote.
+    pub(crate) fn constant(&self) -> Option<&Value> {
+        self.constant.as_ref().or_else(|| self.constant_value.as_ref()?.values().next())
+    }
 }
 
 /// A component: either an executor or a DAG of tasks.
@@ -594,9 +605,35 @@ pub struct RetryPolicy {
     /// The maximum delay.
     #[serde(alias = "backoff_max_duration")]
     pub backoff_max_duration: String,
+    /// Which failures are retried.
+    pub policy: RetriedFailures,
+}
+
+/// The failures after which a step is retried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+pub enum RetriedFailures {
+    /// All of them.
+    #[default]
+    #[serde(rename = "POLICY_ALWAYS", alias = "POLICY_UNSPECIFIED")]
+    All,
+    /// Those of the step's program.
+    #[serde(rename = "POLICY_ON_FAILURE")]
+    Program,
+    /// Those of its node, which was lost or could not start the program.
+    #[serde(rename = "POLICY_ON_ERROR", alias = "POLICY_ON_TRANSIENT_ERROR")]
+    Node,
 }
 
 impl RetryPolicy {
+    /// Returns whether the policy applies to a failure.
+    pub(crate) fn covers(&self, cause: FailureCause) -> bool {
+        match self.policy {
+            RetriedFailures::All => true,
+            RetriedFailures::Program => cause == FailureCause::Program,
+            RetriedFailures::Node => cause == FailureCause::Node,
+        }
+    }
+
     /// Returns the delay in milliseconds before the next retry, given the retries so far, or `None`
     /// if none is left.
     pub(crate) fn delay(&self, retries: u32) -> Option<u64> {

@@ -1,11 +1,13 @@
 //! Tests of whole runs with simulated steps.
 
+mod failures;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::{Attempt, Pipeline, Progress, Record, Run, Step, TaskState};
+use crate::{Attempt, FailureCause, Pipeline, Progress, Record, Run, Step, TaskState};
 
 /// Returns a component that runs `image` and has the parameter `x` as input and output.
 fn program(image: &str) -> Value {
@@ -73,7 +75,7 @@ fn play(pipeline: &Pipeline, parameters: Value) -> (Progress, Vec<Vec<String>>) 
         rounds.push(progress.start.iter().map(|step| step.path.clone()).collect());
         for Step { path, program, .. } in progress.start {
             let record = match &*program.image {
-                "fail" => Record::Failed { reason: "exit code 1".into(), at: None },
+                "fail" => Record::permanent_failure("exit code 1".into()),
                 _ => Record::Succeeded {
                     files: [("x".into(), program.args.concat().replace("$$", "$"))].into(),
                 },
@@ -82,6 +84,10 @@ fn play(pipeline: &Pipeline, parameters: Value) -> (Progress, Vec<Vec<String>>) 
         }
     }
     panic!("it does not end");
+}
+
+fn failure(cause: FailureCause) -> Record {
+    Record::Failed { reason: "exit code 1".into(), at: Some(500), cause }
 }
 
 fn states(progress: &Progress) -> BTreeMap<&str, TaskState> {
@@ -353,7 +359,7 @@ fn a_step_that_fails_is_tried_again_later_each_time_in_a_new_folder() {
     }});
     let pipeline = pipeline(&json!({"dag": {"tasks": {"a": task("fail", policy)}}}), &json!({}));
     let after = |step_retries| {
-        let failed = Record::Failed { reason: "exit code 1".into(), at: Some(500) };
+        let failed = failure(FailureCause::Program);
         let known = |_: &str| Some((Attempt { run_retries: 0, step_retries }, failed.clone()));
         pipeline.progress(&new_run(json!({})), &known)
     };
@@ -361,6 +367,36 @@ fn a_step_that_fails_is_tried_again_later_each_time_in_a_new_folder() {
     assert_ne!(steps[0].folder, steps[1].folder);
     assert_eq!(steps.map(|step| step.not_before), [10_500, 30_500, 60_500]);
     assert_eq!((after(2).state, after(3).state), (TaskState::Running, TaskState::Failed));
+}
+
+#[test]
+fn a_step_with_another_default_is_not_the_same() {
+    let fingerprint = |default: &str| {
+        let mut say = program("say");
+        say["inputDefinitions"]["parameters"]["x"]["defaultValue"] = default.into();
+        let root = json!({"dag": {"tasks": {"a": task("say", json!({}))}}});
+        let pipeline = pipeline(&root, &json!({"say": say}));
+        pipeline.progress(&new_run(json!({})), &|_| None).start.remove(0).fingerprint
+    };
+    assert_ne!(fingerprint("1"), fingerprint("2"));
+}
+
+#[test]
+fn a_group_sees_the_parameters_of_its_own_pipeline_even_if_they_are_not_handed_down() {
+    let input = json!({"parameters": {"x": {"componentInputParameter": "pipelinechannel--x"}}});
+    let dag = |task: Value| json!({"dag": {"tasks": {"a": task}}});
+    let components = json!({
+        "comp-condition-1": dag(task("say", json!({"inputs": input}))),
+        "comp-inner": dag(task("comp-condition-1", json!({}))),
+    });
+    let argument = |outermost: Value| {
+        let pipeline = pipeline(&dag(outermost), &components);
+        let run = new_run(json!({"x": "outer"}));
+        pipeline.progress(&run, &|_| None).start.remove(0).program.args.concat()
+    };
+    assert_eq!(argument(task("comp-condition-1", json!({}))), "outer");
+    assert_eq!(argument(task("comp-inner", json!({"inputs": constant("inner")}))), "inner");
+    assert_eq!(argument(task("comp-inner", json!({}))), "");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! and the least recently used ones when the size limit is exceeded. An artifact that an existing
 //! run has reused from an earlier run is kept with that run.
 
+mod claims;
 mod existing;
 
 use std::collections::BTreeMap;
@@ -12,15 +13,15 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use muster_disk::{Cache, Entry};
+use muster_disk::{Cache, Durability, Entry, write_atomic};
 use muster_driver::{Driver, DriverError};
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
 use muster_kinds::timestamp;
 use muster_model::{Timestamp, Uid};
-use muster_pipelines::local_path;
 use muster_state::State;
 use tracing::{info, warn};
 
+pub(crate) use claims::sweep_claims;
 pub(crate) use existing::all_exist;
 
 /// How often the leader scans the artifact root.
@@ -30,6 +31,8 @@ const SCANS_PER_SIZE_CHECK: u32 = 30;
 /// A file in the root that holds the cluster's uid, so that no other cluster deletes
 /// artifacts there.
 const OWNER_FILE: &str = ".muster";
+/// A file in the data directory with each path that the default root has had.
+const ROOTS_FILE: &str = "artifact-roots";
 
 /// The location and size limit of the artifact store.
 #[derive(Debug, Clone)]
@@ -46,8 +49,23 @@ struct StepOutput {
     folder: PathBuf,
 }
 
-/// The time of last use of each folder, or `None` if it is still in use.
-type LastUseByFolder = BTreeMap<PathBuf, Option<Timestamp>>;
+/// The time of last use of each step's folder, or `None` if it is still in use. The key is the id
+/// of the step, which stays the same when the root is moved.
+type LastUseByStep = BTreeMap<String, Option<Timestamp>>;
+
+/// Returns the paths that the default root had before the data directory was moved, and records
+/// the present one.
+pub(crate) fn former_roots(data: &Path, root: &str) -> Vec<String> {
+    let file = data.join(ROOTS_FILE);
+    let recorded = fs::read_to_string(&file).unwrap_or_default();
+    if recorded.lines().all(|line| line != root) {
+        let text = format!("{recorded}{root}\n");
+        if let Err(error) = write_atomic(&file, text.as_bytes(), Durability::Synced) {
+            warn!(file = %file.display(), %error, "cannot record the root of the artifacts");
+        }
+    }
+    recorded.lines().filter(|line| *line != root).map(str::to_owned).collect()
+}
 
 impl Artifacts {
     /// Collects garbage whenever this member is the leader and can access the root.
@@ -142,7 +160,8 @@ fn clean(state: &State, outputs: Vec<StepOutput>, limit: Option<u64>) {
     let (runs, reused) = last_uses(state);
     let mut kept = Vec::new();
     for StepOutput { run, folder } in outputs {
-        let used = [runs.get(&run), reused.get(&folder)].into_iter().flatten().max_by_key(|used| {
+        let step = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let used = [runs.get(&run), reused.get(&step)].into_iter().flatten().max_by_key(|used| {
             // A folder that is in use counts as the most recently used.
             used.map_or(u64::MAX, |at| at.0)
         });
@@ -191,14 +210,14 @@ impl Cache for StepFolders {
 
 /// Returns the time of last use of each run's outputs, and of each folder that a run has reused
 /// from another run.
-fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByFolder) {
-    let (mut runs, mut reused) = (BTreeMap::new(), LastUseByFolder::new());
+fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByStep) {
+    let (mut runs, mut reused) = (BTreeMap::new(), LastUseByStep::new());
     for (_, run) in state.objects_of(RUNS) {
         let status = RunStatus::read(run.status.as_deref());
         let ended = timestamp(&status.completion_time).filter(|_| state::is_final(&status.state));
         runs.insert(run.uid.clone(), ended);
         for result in status.cached.values() {
-            let used = reused.entry(local_path(&result.folder).into()).or_insert(ended);
+            let used = reused.entry(result.step.clone()).or_insert(ended);
             *used = used.and_then(|used| Some(used.max(ended?)));
         }
     }

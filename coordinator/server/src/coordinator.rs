@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tracing::info;
 
-use crate::artifacts::Artifacts;
+use crate::artifacts::{Artifacts, former_roots, sweep_claims};
 use crate::caches;
 use crate::commits::CommitSubscriber;
 use crate::config::{Config, Error as ConfigError, JoinCredential};
@@ -408,14 +408,15 @@ impl Coordinator {
         let feed = Arc::new(feed);
         let feed_task = Arc::clone(&feed);
         tasks.spawn(FEED_TASK, async move { run_with_driver(feed_task.run()).await });
+        let runs = match self.config.pipeline_root {
+            Some(_) => Runs::new(self.config.pipeline_root()),
+            None => Runs::new(self.config.pipeline_root())
+                .with_private_root(true)
+                .with_former_roots(former_roots(&self.config.data, &self.config.pipeline_root())),
+        };
         tasks.spawn(
             CONTROLLERS_TASK,
-            run_with_driver(controllers::run(
-                driver.clone(),
-                Arc::clone(&calls),
-                Runs::new(self.config.pipeline_root())
-                    .with_private_root(self.config.pipeline_root.is_none()),
-            )),
+            run_with_driver(controllers::run(driver.clone(), Arc::clone(&calls), runs)),
         );
         let artifacts = Artifacts {
             root: self.config.pipeline_root().into(),
@@ -423,6 +424,8 @@ impl Coordinator {
             cluster: cluster.clone(),
         };
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(artifacts.collect_garbage(driver.clone())));
+        let sweep = sweep_claims(driver.clone(), Arc::clone(&calls), cluster.clone());
+        tasks.spawn(ARTIFACTS_TASK, run_with_driver(sweep));
         caches::save_settings(&self.config);
         let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
         let folders = folders.map_err(|error| Error::Store(error.to_string()))?;

@@ -4,7 +4,9 @@ mod package;
 
 use std::collections::BTreeMap;
 
-use muster_pipelines::{Schedule, ScheduleError};
+use muster_apimachinery::parse_time;
+use muster_model::Timestamp;
+use muster_pipelines::{Macros, Schedule, ScheduleError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -46,6 +48,12 @@ pub struct RunSpec {
     /// The artifact location, if it is not the default.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub pipeline_root: String,
+    /// Whether tasks that do not depend on a failed one still start.
+    #[serde(skip_serializing_if = "is_false")]
+    pub keep_going: bool,
+    /// The age from which the result of an earlier run is no longer reused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_cache_age_seconds: Option<u64>,
     /// The uid of the RecurringRun that created this run.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub recurring_run: String,
@@ -61,6 +69,17 @@ pub struct RunSpec {
     /// How many retries of the failed steps were requested.
     #[serde(skip_serializing_if = "is_zero")]
     pub retries: u32,
+}
+
+impl RunSpec {
+    /// Returns the given parameters with their macros expanded, for the run with this uid.
+    #[must_use]
+    pub fn expanded_parameters(&self, uid: &str, created: Timestamp) -> Map<String, Value> {
+        let now = i64::try_from(created.0 / 1000).unwrap_or_default();
+        let mut parameters = self.parameters.clone();
+        Macros { scheduled: None, now, run: uid, index: None }.apply_to(&mut parameters);
+        parameters
+    }
 }
 
 /// The uids of a pipeline and of one of its versions.
@@ -104,6 +123,8 @@ pub struct RecurringSpec {
     pub no_catchup: bool,
     /// Whether scheduling is paused.
     pub disabled: bool,
+    /// How many of the runs that have ended are kept; all if it is not set.
+    pub history_limit: Option<usize>,
     /// The template of the runs.
     #[serde(flatten)]
     pub run: RunSpec,
@@ -186,6 +207,18 @@ pub struct RunStatus {
     /// Why it has failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// What its owner should know about it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub warning: String,
+    /// Whether its deadline has passed.
+    #[serde(skip_serializing_if = "is_false")]
+    pub overdue: bool,
+    /// Its first few metrics as `TASK.NAME`, once it has ended.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub metrics: Map<String, Value>,
+    /// The present locations of pipeline roots that were moved, by their former ones.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub moved_roots: BTreeMap<String, String>,
     /// When its first step began.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub start_time: String,
@@ -227,6 +260,17 @@ impl RunStatus {
         }
     }
 
+    /// Returns how many seconds the run has been running, over all its retries. `now` is in Unix
+    /// seconds.
+    #[must_use]
+    pub fn running_seconds(&self, now: u64) -> u64 {
+        let time = |entry: &StateTransition| parse_time(&entry.since).unwrap_or(now);
+        let ends = self.history.iter().skip(1).map(time).chain([now]);
+        let spans =
+            self.history.iter().zip(ends).filter(|(entry, _)| entry.state == state::RUNNING);
+        spans.map(|(entry, end)| end.saturating_sub(time(entry))).sum()
+    }
+
     /// Records a transition to `state` at time `now`.
     pub fn enter(&mut self, state: &str, now: &str) {
         if self.state == state {
@@ -261,4 +305,7 @@ pub struct CachedResult {
     pub folder: String,
     /// The contents of its files.
     pub files: BTreeMap<String, String>,
+    /// The retry of the run in which it was reused.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub retries: u32,
 }

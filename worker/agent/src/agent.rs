@@ -5,6 +5,7 @@
 //! coordinator. Running replicas keep running while the coordinator is down.
 
 mod all_reduce;
+mod artifacts;
 mod blobs;
 mod caches;
 mod calls;

@@ -21,6 +21,11 @@ pub(super) enum StepError {
     InvalidRoot { root: String },
     #[error("its input {uri} is an image; put the model in a folder or bucket")]
     ImageInput { uri: String },
+    #[error(
+        "its input {name} has {} KiB, which is too much for a command line; pass it as an artifact, such as dsl.Dataset",
+        bytes >> 10
+    )]
+    InputTooLarge { name: String, bytes: usize },
     #[error("a step with artifacts in a bucket must specify its command")]
     MissingCommand,
 }

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::annotations::{PROCESS_PACKAGES, WARM};
 use muster_model::{ObjectKey, StepOutputs, Uid, VolumeSource};
-use muster_pipelines::{Run, Step};
+use muster_pipelines::{Program, Run, Step};
 use muster_state::CreateJob;
 use serde_json::{Value, json};
 
 use super::error::StepError;
-use super::{claims, owned_by_run, python, ranks, storage};
+use super::{claims, owned_by_run, python, ranks, shell, storage};
 use crate::admission::admit_job;
 use crate::controller::View;
 use crate::jobs::creation;
@@ -26,6 +25,8 @@ const MAX_LABEL_LEN: usize = 63;
 /// The maximum length of a job's name, which leaves room for the index in the names of its
 /// replicas.
 const MAX_JOB_NAME_LEN: usize = 52;
+/// Linux accepts only shorter arguments and variables.
+const MAX_ARGUMENT_BYTES: usize = 128 << 10;
 
 /// Reads a run without building the values of its pipeline, which may be large.
 #[derive(Default, serde::Deserialize)]
@@ -62,10 +63,10 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for volume in admitted.gang.roles.iter_mut().flat_map(|role| &mut role.pod.volumes) {
-        if let VolumeSource::Claim { of_job, .. } = &mut volume.source {
+        if let VolumeSource::Claim { name, of_job, .. } = &mut volume.source {
             // These volumes have no PersistentVolumeClaim object to wait for.
-            *of_job = [claims::VOLUME, storage::WORKSPACE_VOLUME, storage::ARTIFACT_CLAIM]
-                .contains(&&*volume.name);
+            *of_job = [claims::VOLUME, storage::WORKSPACE_VOLUME].contains(&&*volume.name)
+                || *name == storage::ARTIFACT_CLAIM;
         }
     }
     admitted.gang.metrics = Some(StepOutputs::request(step.files.clone()));
@@ -75,16 +76,10 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
 
 /// Returns the pod template of a step.
 fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError> {
-    let program = &step.program;
-    let mut command = program.command.clone();
-    let mut annotations = json!({});
-    if let Some((packages, rest)) = python::packages(&command) {
-        annotations[PROCESS_PACKAGES] = packages.join(", ").into();
-        command = rest;
-    }
-    if command.iter().any(|word| word.contains("-m kfp.dsl.executor_main")) {
-        annotations[WARM] = "kfp.dsl.executor".into();
-    }
+    let mut program = step.program.clone();
+    let annotations = python::adapt(&mut program);
+    shell::adapt(&mut program);
+    check_size(&program, step)?;
     let env = mlflow_env(view, run, step).into_iter().chain(program.env.iter().cloned());
     let env = env.map(|(name, value)| json!({"name": name, "value": value}));
     let pod_fields = [("KFP_POD_NAME", "metadata.name"), ("KFP_POD_UID", "metadata.uid")]
@@ -100,7 +95,7 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
         "resources": {"requests": program.requests, "limits": program.limits},
     });
     // Without them, the image's own entrypoint and arguments apply.
-    for (name, texts) in [("command", &command), ("args", &program.args)] {
+    for (name, texts) in [("command", &program.command), ("args", &program.args)] {
         if !texts.is_empty() {
             container[name] = json!(texts);
         }
@@ -114,8 +109,22 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
     if claims::is_claim_step(step) {
         claims::set_command(&mut template, step);
     }
-    storage::attach(&mut template["spec"], run, step)?;
+    storage::attach(&mut template, run, step)?;
     Ok(template)
+}
+
+/// Names the input that makes an argument too long, which the node could not.
+fn check_size(program: &Program, step: &Step) -> Result<(), StepError> {
+    let values = program.env.iter().map(|(_, value)| value);
+    let mut words = program.command.iter().chain(&program.args).chain(values);
+    if words.all(|word| word.len() < MAX_ARGUMENT_BYTES) {
+        return Ok(());
+    }
+    let sizes = step.parameters.iter().map(|(name, value)| (value.to_string().len(), name));
+    match sizes.max().filter(|(bytes, _)| *bytes > MAX_ARGUMENT_BYTES / 8) {
+        Some((bytes, name)) => Err(StepError::InputTooLarge { name: name.clone(), bytes }),
+        None => Ok(()),
+    }
 }
 
 /// Merges JSON recursively: objects gain fields, lists gain items, and other values are replaced.

@@ -1,8 +1,8 @@
 //! The progress of a run, for the API and the command line.
 
 use muster_kinds::pipeline::{RunSpec, RunStatus, state};
-use muster_model::{ObjectKey, Uid};
-use muster_pipelines::{Progress, TaskState};
+use muster_model::{JobId, ObjectKey, Uid};
+use muster_pipelines::{Progress, Record, StepId, TaskProgress, TaskState};
 use muster_state::State;
 
 use super::parsed::ParsedRun;
@@ -11,10 +11,38 @@ use super::{describe_run, records};
 /// A run's spec and progress.
 #[derive(Debug, Clone)]
 pub struct RunProgress {
-    /// The spec of the run.
+    /// The spec of the run, with the macros in its parameters expanded.
     pub spec: RunSpec,
     /// The state of the run and of its tasks.
     pub progress: Progress,
+    /// The uid of the run.
+    uid: Uid,
+}
+
+/// An attempt of a step that another one has replaced.
+#[derive(Debug, Clone)]
+pub struct EarlierAttempt {
+    /// Its job.
+    pub job: JobId,
+    /// Why it failed, if it did.
+    pub error: Option<String>,
+}
+
+impl RunProgress {
+    /// Returns the attempts of a task other than its current one, oldest first.
+    #[must_use]
+    pub fn earlier_attempts(&self, state: &State, task: &TaskProgress) -> Vec<EarlierAttempt> {
+        let (run, path) = (&*self.uid.0, &*task.path);
+        let retries = 0..=self.spec.retries;
+        retries
+            .flat_map(|retry| records::attempts(state, run, path, retry))
+            .filter(|(attempt, _)| task.step != Some(StepId::new(run, path, *attempt)))
+            .map(|(_, job)| match records::record(state, job) {
+                Record::Failed { reason, .. } => EarlierAttempt { job, error: Some(reason) },
+                _ => EarlierAttempt { job, error: None },
+            })
+            .collect()
+    }
 }
 
 /// Returns the progress of a run, or `None` if the run does not exist.
@@ -24,7 +52,8 @@ pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
     let parsed: ParsedRun = object.spec()?;
     let status = RunStatus::read(object.status.as_deref());
     let run = describe_run(key, object, &parsed, &status);
-    let ParsedRun { spec, pipeline, .. } = parsed;
+    let ParsedRun { mut spec, pipeline, .. } = parsed;
+    spec.parameters = spec.expanded_parameters(&object.uid.0, object.created);
     let latest_attempt = |path: &str| records::latest_attempt(state, &run, &status, path);
     let mut progress = pipeline.progress(&run, &latest_attempt);
     if state::is_final(status.state_after(spec.retries)) {
@@ -33,12 +62,14 @@ pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
             task.state = if has_started { TaskState::Canceled } else { TaskState::Skipped };
         }
     }
-    Some(RunProgress { spec, progress })
+    Some(RunProgress { spec, progress, uid: object.uid.clone() })
 }
 
-/// Returns the spec of the run with this uid.
+/// Returns the spec of the run with this uid, with the macros in its parameters expanded.
 #[must_use]
 pub fn run_spec(state: &State, id: &str) -> Option<RunSpec> {
     let key = state.object_by_uid(&Uid(id.to_owned()))?;
-    state.tables().objects.get(key)?.spec()
+    let object = state.tables().objects.get(key)?;
+    let spec: RunSpec = object.spec()?;
+    Some(RunSpec { parameters: spec.expanded_parameters(id, object.created), ..spec })
 }

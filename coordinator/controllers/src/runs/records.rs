@@ -1,12 +1,13 @@
 //! Reads the attempts of a run's steps from the state.
 
-use muster_kinds::pipeline::{CachedResult, RESULTS, RunStatus};
-use muster_model::{JobId, JobPhase, ObjectKey, Uid};
-use muster_pipelines::{Attempt, Record, Run, Step, StepId};
+use muster_kinds::pipeline::{CachedResult, RESULTS, RunStatus, state::CANCELED};
+use muster_kinds::timestamp;
+use muster_model::{ExitStatus, JobId, JobPhase, Millis, ObjectKey, Uid};
+use muster_pipelines::{Attempt, FailureCause, Record, Run, Step, StepId};
 use muster_state::State;
 use serde::Deserialize;
 
-use super::storage;
+use super::{claims, storage};
 use crate::controller::View;
 
 /// Returns the latest attempt of a step. An attempt that failed before the run was retried does not
@@ -18,27 +19,48 @@ pub(super) fn latest_attempt(
     path: &str,
 ) -> Option<(Attempt, Record)> {
     let first = Attempt { run_retries: run.retries, step_retries: 0 };
-    if let Some(CachedResult { step, folder, files }) = status.cached.get(path) {
+    if let Some(CachedResult { step, folder, files, retries }) = status.cached.get(path) {
         let (id, folder, files) = (StepId(step.clone()), folder.clone(), files.clone());
-        return Some((first, Record::Cached { id, folder, files }));
+        return Some((
+            Attempt { run_retries: *retries, ..first },
+            Record::Cached { id, folder, files },
+        ));
     }
     if let Some(reason) = status.impossible.get(path) {
-        return Some((first, Record::Failed { reason: reason.clone(), at: None }));
+        return Some((first, Record::permanent_failure(reason.clone())));
     }
     (0..=run.retries).rev().find_map(|run_retries| {
-        let jobs = (0..).map_while(|step_retries| {
-            let attempt = Attempt { run_retries, step_retries };
-            Some((attempt, state.job_by_uid(&Uid(StepId::new(&run.id, path, attempt).0))?))
-        });
-        let (attempt, job) = jobs.last()?;
-        let record = record(state, job);
+        let (attempt, job) = attempts(state, &run.id, path, run_retries).last()?;
+        let record = match record(state, job) {
+            Record::Failed { at: Some(at), .. } if is_canceled_by(status, at) => Record::Canceled,
+            record => record,
+        };
         let counts = run_retries == run.retries
             || !matches!(record, Record::Failed { .. } | Record::Canceled);
         counts.then_some((attempt, record))
     })
 }
 
-fn record(state: &State, id: JobId) -> Record {
+/// Returns the attempts that a step has made in one retry of its run, with their jobs.
+pub(super) fn attempts(
+    state: &State,
+    run: &str,
+    path: &str,
+    run_retries: u32,
+) -> impl Iterator<Item = (Attempt, JobId)> {
+    (0..).map_while(move |step_retries| {
+        let attempt = Attempt { run_retries, step_retries };
+        Some((attempt, state.job_by_uid(&Uid(StepId::new(run, path, attempt).0))?))
+    })
+}
+
+/// Returns whether a job that failed at this time was ended by the termination of its run.
+fn is_canceled_by(status: &RunStatus, failed_at: u64) -> bool {
+    status.state == CANCELED
+        && timestamp(&status.completion_time).is_some_and(|ended| ended.0 <= failed_at)
+}
+
+pub(super) fn record(state: &State, id: JobId) -> Record {
     let (Some(job), Some(status)) = (state.job(id), state.status(id)) else {
         return Record::Running;
     };
@@ -49,7 +71,7 @@ fn record(state: &State, id: JobId) -> Record {
         JobPhase::Succeeded => {
             let outputs = state.step_outputs(job);
             match outputs.error {
-                Some(reason) => Record::Failed { reason, at: None },
+                Some(reason) => Record::permanent_failure(reason),
                 None => Record::Succeeded { files: outputs.values },
             }
         }
@@ -74,7 +96,13 @@ fn record(state: &State, id: JobId) -> Record {
                 "" => message,
                 lines => format!("{message}\n{lines}"),
             };
-            Record::Failed { reason, at: status.completed.map(|at| at.0) }
+            let cause = match failure.map(|failure| &failure.status) {
+                Some(
+                    ExitStatus::Lost | ExitStatus::NeverStarted | ExitStatus::StartFailed { .. },
+                ) => FailureCause::Node,
+                _ => FailureCause::Program,
+            };
+            Record::Failed { reason, at: status.completed.map(|at| at.0), cause }
         }
         _ => Record::Running,
     }
@@ -92,14 +120,37 @@ struct ResultSpec {
     folder: String,
 }
 
-/// Returns the result of an earlier successful step with the same cache key.
-pub(super) fn cached_result(view: &View<'_>, step: &Step) -> Option<CachedResult> {
-    let key = result_key(view.key, step.fingerprint.as_deref()?);
-    let object = view.state.tables().objects.get(&key)?;
-    let ResultSpec { step, folder } = object.spec()?;
-    let job = view.state.job_by_uid(&Uid(step.clone()))?;
+/// Returns what a StepResult says, and the job that it refers to.
+fn result(state: &State, key: &ObjectKey) -> Option<(ResultSpec, JobId)> {
+    let spec: ResultSpec = state.tables().objects.get(key)?.spec()?;
+    let job = state.job_by_uid(&Uid(spec.step.clone()))?;
+    Some((spec, job))
+}
+
+/// Returns whether a StepResult refers to a step that has not ended.
+pub(super) fn is_result_pending(state: &State, key: &ObjectKey) -> bool {
+    let status = result(state, key).and_then(|(_, job)| state.status(job));
+    status.is_some_and(|status| !status.phase.is_final())
+}
+
+/// Returns the result of an earlier successful step with the same cache key, if the step may use
+/// it.
+pub(super) fn cached_result(
+    view: &View<'_>,
+    run: &Run,
+    step: &Step,
+    max_age: Option<Millis>,
+) -> Option<CachedResult> {
+    if !step.uses_cache || claims::is_claim_step(step) {
+        return None;
+    }
+    let key = result_key(view.key, &step.fingerprint);
+    let (ResultSpec { step, folder }, job) = result(view.state, &key)?;
+    let age = view.now.since(view.state.status(job)?.completed?);
     match record(view.state, job) {
-        Record::Succeeded { files } => Some(CachedResult { step, folder, files }),
+        Record::Succeeded { files } if max_age.is_none_or(|max_age| age < max_age) => {
+            Some(CachedResult { step, folder: run.relocate(&folder), files, retries: run.retries })
+        }
         _ => None,
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use muster_model::annotations::COPY_ON_WRITE;
 use muster_model::{ExitStatus, StartFailure};
-use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket};
+use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket, step_folder};
 use serde_json::{Value, json};
 
 use super::error::StepError;
@@ -27,27 +28,27 @@ pub(super) fn mount(pod: &mut Value, name: &str, path: &str, mut volume: Value) 
     merge(&mut pod["containers"][0]["volumeMounts"], json!([{"name": name, "mountPath": path}]));
 }
 
-/// Mounts a folder below [`CLAIM_ROOT`] at `path`.
-fn mount_from_claim(pod: &mut Value, folder: &str, path: &str) {
-    let volume =
-        json!({"name": ARTIFACT_CLAIM, "persistentVolumeClaim": {"claimName": ARTIFACT_CLAIM}});
+/// Mounts a folder below [`CLAIM_ROOT`] at `path`, from the volume `name`.
+fn mount_from_claim(pod: &mut Value, name: &str, folder: &str, path: &str) {
+    let volume = json!({"name": name, "persistentVolumeClaim": {"claimName": ARTIFACT_CLAIM}});
     if !pod["volumes"].as_array().is_some_and(|volumes| volumes.contains(&volume)) {
         merge(&mut pod["volumes"], json!([volume]));
     }
     let sub_path = folder.strip_prefix(CLAIM_ROOT).unwrap_or_default();
-    let mount = json!({"name": ARTIFACT_CLAIM, "mountPath": path, "subPath": sub_path});
+    let mount = json!({"name": name, "mountPath": path, "subPath": sub_path});
     merge(&mut pod["containers"][0]["volumeMounts"], json!([mount]));
 }
 
-/// Mounts a step's input artifacts, its output folder and the workspace into its pod.
-pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), StepError> {
+/// Mounts a step's input artifacts, its output folder and the workspace into its pod template.
+pub(super) fn attach(template: &mut Value, run: &Run, step: &Step) -> Result<(), StepError> {
+    let pod = &mut template["spec"];
     let created_host_path =
         |path: &str| json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}});
     let folder = &step.folder;
     let is_local = folder.starts_with('/');
     let is_in_claim = folder.starts_with(CLAIM_ROOT);
     if is_in_claim {
-        mount_from_claim(pod, folder, folder);
+        mount_from_claim(pod, ARTIFACT_CLAIM, folder, folder);
     } else if is_local {
         mount(pod, "step", folder, created_host_path(folder));
     } else if !in_bucket(folder) {
@@ -56,7 +57,7 @@ pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), Step
     // The workspace is at the same depth as the folders of steps, so it is cleaned up with them.
     let workspace = format!("{}/_workspace/files", run.folder());
     if step.uses_workspace && is_in_claim {
-        mount_from_claim(pod, &workspace, WORKSPACE);
+        mount_from_claim(pod, ARTIFACT_CLAIM, &workspace, WORKSPACE);
     } else if step.uses_workspace {
         let volume = match is_local {
             true => created_host_path(&workspace),
@@ -71,21 +72,7 @@ pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), Step
     if let Some(image) = inputs.iter().find(|uri| uri.starts_with("oci://")) {
         return Err(StepError::ImageInput { uri: (*image).clone() });
     }
-    let in_claim = inputs.iter().filter(|uri| uri.starts_with(CLAIM_ROOT));
-    let producers: BTreeSet<&str> =
-        in_claim.filter_map(|uri| Some(uri.rsplit_once('/')?.0)).collect();
-    for producer in producers {
-        mount_from_claim(pod, producer, producer);
-    }
-    let on_host = inputs.iter().filter(|uri| uri.starts_with('/') && !uri.starts_with(CLAIM_ROOT));
-    for (index, path) in on_host.enumerate() {
-        mount(
-            pod,
-            &format!("{INPUT_VOLUME_PREFIX}{index}"),
-            path,
-            json!({"hostPath": {"path": path}}),
-        );
-    }
+    let input_volumes = mount_inputs(pod, &inputs);
     let fetched = inputs.into_iter().filter(|uri| in_bucket(uri));
     let uris: Vec<&String> = [folder].into_iter().chain(fetched).collect();
     // A function may write an artifact to a custom path, from which it must be copied.
@@ -94,7 +81,35 @@ pub(super) fn attach(pod: &mut Value, run: &Run, step: &Step) -> Result<(), Step
     if uris.iter().any(|uri| in_bucket(uri)) || step.program.command.iter().any(has_custom_paths) {
         transfer(pod, &uris)?;
     }
+    if !input_volumes.is_empty() {
+        template["metadata"]["annotations"][COPY_ON_WRITE] = input_volumes.join(", ").into();
+    }
     Ok(())
+}
+
+/// Mounts the input artifacts that are not in buckets, and returns the names of their volumes. The
+/// output of a step is mounted with its folder, so that the program can move or delete it.
+fn mount_inputs(pod: &mut Value, inputs: &BTreeSet<&String>) -> Vec<String> {
+    let mut paths = BTreeSet::new();
+    for (index, uri) in inputs.iter().filter(|uri| uri.starts_with('/')).enumerate() {
+        let folder = step_folder(uri);
+        paths.insert(folder.unwrap_or(uri.as_str()));
+        if folder.is_some() && !uri.starts_with(CLAIM_ROOT) {
+            // This volume only makes the node check that the artifact exists.
+            let name = format!("{INPUT_VOLUME_PREFIX}file-{index}");
+            merge(&mut pod["volumes"], json!([{"name": name, "hostPath": {"path": uri}}]));
+        }
+    }
+    let mut names = Vec::new();
+    for (index, path) in paths.into_iter().enumerate() {
+        let name = format!("{INPUT_VOLUME_PREFIX}{index}");
+        match path.starts_with(CLAIM_ROOT) {
+            true => mount_from_claim(pod, &name, path, path),
+            false => mount(pod, &name, path, json!({"hostPath": {"path": path}})),
+        }
+        names.push(name);
+    }
+    names
 }
 
 /// Wraps the command in `muster step`, which downloads and uploads artifacts.

@@ -62,6 +62,17 @@ fn status(member: &Member) -> RecurringStatus {
 }
 
 #[test]
+fn only_the_newest_of_the_runs_that_have_ended_are_kept() {
+    let mut member = start(&json!({"historyLimit": 2}));
+    let mut node = Node::register(&mut member);
+    for minute in 1..=4 {
+        advance_to(&mut member, minute * 60);
+        node.finish(&mut member, echo);
+    }
+    assert_eq!(scheduled_seconds(&member), [180, 240]);
+}
+
+#[test]
 fn a_run_starts_at_its_time_with_macros_expanded() {
     let mut member =
         start(&json!({"parameters": {"word": "[[Index]] at [[ScheduledTime.15:04]]"}}));

@@ -1,11 +1,12 @@
 //! Pipeline runs: the order of steps, failures, retries, caching, deadlines and deletion.
 
-use muster_controllers::{Answer, Controller, Manager, Runs};
+use muster_controllers::{Answer, Controller, Manager, Runs, run_progress};
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
 use muster_model::{
     Exit, ExitStatus, HostPathKind, MemberId, ObjectKey, Rank, ReplicaId, StartFailure, Uid,
     VolumeSource,
 };
+use muster_pipelines::TaskState;
 use muster_state::{
     AnnounceMember, Body, Job, PutObject, Quota, ReplicaReport, ReportReplicas, Reported,
 };
@@ -199,14 +200,55 @@ fn cached_results_are_reused_only_while_their_files_exist() {
 }
 
 #[test]
-fn terminating_a_run_deletes_its_active_job() {
+fn a_run_without_the_cache_renews_it_and_old_results_expire() {
+    let (mut member, mut node) = start(&two_steps());
+    member.reply = Answer::FilesExist(true);
+    node.finish(&mut member, echo);
+    let mut uncached = two_steps();
+    uncached["pipelineSpec"]["root"]["dag"]["tasks"]["first"]["cachingOptions"] = json!({});
+    member.apply(&run_key("b"), &uncached);
+    node.finish(&mut member, |_| Played {
+        values: vec![("x".into(), "new".into())],
+        exit_code: Some(0),
+    });
+    member.clock_offset += 60_000;
+    for (name, max_age, expected) in [("c", 100, Some("new")), ("d", 50, None)] {
+        let mut spec = two_steps();
+        spec["maxCacheAgeSeconds"] = max_age.into();
+        member.apply(&run_key(name), &spec);
+        node.finish(&mut member, echo);
+        let cached = status(&member, name).cached;
+        assert_eq!(cached.get("first").map(|result| &*result.files["x"]), expected);
+    }
+}
+
+#[test]
+fn artifacts_and_cached_results_follow_a_moved_root() {
+    let (mut member, mut node) = start(&two_steps());
+    member.reply = Answer::FilesExist(true);
+    node.finish(&mut member, echo);
+    let moved = Runs::new("/moved".into()).with_former_roots(vec!["/artifacts".into()]);
+    member.manager = Manager::new(vec![Box::new(moved)]);
+    member.apply(&run_key("b"), &two_steps());
+    node.finish(&mut member, echo);
+    assert_eq!(status(&member, "b").cached.len(), 2);
+    for name in ["a", "b"] {
+        let tasks = run_progress(&member.state, &run_key(name)).unwrap().progress.tasks;
+        assert!(tasks[0].outputs.artifacts["model"][0].uri.starts_with("/moved/"), "{name}");
+    }
+}
+
+#[test]
+fn terminating_a_run_ends_its_active_job_and_keeps_it() {
     let mut spec = two_steps();
     let (mut member, mut node) = start(&spec);
     spec["terminate"] = true.into();
     member.apply(&run_key("a"), &spec);
     node.finish(&mut member, echo);
     assert_eq!(status(&member, "a").state, state::CANCELED);
-    assert!(arguments(&member).is_empty() && node.ran.is_empty());
+    assert!(arguments(&member) == ["a"] && node.ran.is_empty());
+    let tasks = run_progress(&member.state, &run_key("a")).unwrap().progress.tasks;
+    assert_eq!(tasks[0].state, TaskState::Canceled);
 }
 
 fn with_deadline() -> Value {
@@ -229,7 +271,7 @@ fn a_run_fails_at_its_deadline() {
         status.state == state::FAILED && status.error.contains("activeDeadlineSeconds"),
         "{status:?}"
     );
-    assert!(arguments(&member).is_empty());
+    assert_eq!(arguments(&member), ["a"], "the job stays, with its log");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::scope::{CHANNEL_PREFIX, Scope};
 use super::{Evaluator, Siblings};
 use crate::artifact::Inputs;
 use crate::contract::{Attempt, Contract, StepId};
@@ -19,7 +20,7 @@ impl Evaluator<'_> {
         &self,
         name: &str,
         task: &Task,
-        outer: &Inputs,
+        outer: &Scope<'_>,
         task_path: &str,
         siblings: &Siblings<'_>,
     ) -> Result<Inputs, TaskError> {
@@ -30,7 +31,7 @@ impl Evaluator<'_> {
                 (Some(output), _) => siblings
                     .get(&*output.producer_task)
                     .and_then(|task| task.outputs.artifacts.get(&output.output_artifact_key)),
-                (None, Some(input)) => outer.artifacts.get(input),
+                (None, Some(input)) => outer.inputs.artifacts.get(input),
                 (None, None) => None,
             };
             if let Some(found) = found {
@@ -71,13 +72,13 @@ impl Evaluator<'_> {
     fn platform_parameter(
         &self,
         source: &ParameterInput,
-        outer: &Inputs,
+        outer: &Scope<'_>,
         siblings: &Siblings<'_>,
     ) -> Result<Option<Value>, TaskError> {
-        let from_outer = |name: &str| outer.parameters.get(&format!("pipelinechannel--{name}"));
+        let from_outer = |name: &str| outer.parameter(&format!("{CHANNEL_PREFIX}{name}"));
         let mut found = self.parameter(source, outer, siblings);
         if let (None, Some(name)) = (&found, &source.component_input_parameter) {
-            found = from_outer(name).or(self.run.parameters.get(name)).cloned();
+            found = from_outer(name).cloned();
         }
         if let (None, Some(output)) = (&found, &source.task_output_parameter) {
             let (task, name) = (&output.producer_task, &output.output_parameter_key);
@@ -95,7 +96,7 @@ impl Evaluator<'_> {
     fn parameter(
         &self,
         source: &ParameterInput,
-        outer: &Inputs,
+        outer: &Scope<'_>,
         siblings: &Siblings<'_>,
     ) -> Option<Value> {
         if let Some(output) = &source.task_output_parameter {
@@ -103,11 +104,11 @@ impl Evaluator<'_> {
             return task.outputs.parameters.get(&output.output_parameter_key).cloned();
         }
         if let Some(name) = &source.component_input_parameter {
-            return outer.parameters.get(name).cloned();
+            return outer.parameter(name).cloned();
         }
         if let Some(value) = &source.runtime_value {
-            let named = || outer.parameters.get(value.runtime_parameter.as_ref()?).cloned();
-            return value.constant.clone().map(values::normalize).or_else(named);
+            let named = || outer.parameter(value.runtime_parameter.as_ref()?).cloned();
+            return value.constant().cloned().map(values::normalize).or_else(named);
         }
         let name = &source.task_final_status.as_ref()?.producer_task;
         let task = siblings.get(&**name)?;

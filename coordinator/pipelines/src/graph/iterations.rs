@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::scope::Context;
 use super::{Evaluation, Evaluator};
 use crate::artifact::Inputs;
 use crate::error::TaskError;
@@ -80,17 +81,19 @@ impl Evaluator<'_> {
         component: &Component,
         iterations: Vec<Inputs>,
         task_path: &str,
+        context: Context<'_>,
     ) -> Evaluation {
         let mut evaluations: Vec<(String, Evaluation)> = Vec::with_capacity(iterations.len());
         for (index, inputs) in iterations.iter().enumerate() {
             let path = format!("{task_path}.{index}");
-            let mut iteration = self.component(task, component, inputs, &path);
+            let mut iteration = self.component(task, component, inputs, &path, context);
             if component.is_dag() {
                 iteration.tasks.insert(0, TaskProgress::of_iteration(&path, &iteration));
             }
             evaluations.push((path, iteration));
         }
-        limit_starts(&mut evaluations, task.iterator_policy.parallelism_limit);
+        let limit = task.iterator_policy.parallelism_limit;
+        limit_starts(&mut evaluations, limit, self.run.keep_going);
         let named = evaluations
             .iter()
             .map(|(path, iteration)| (path.rsplit('/').next().unwrap_or_default(), iteration));
@@ -99,16 +102,15 @@ impl Evaluator<'_> {
             collect_outputs(component, &evaluations, &mut combined);
         }
         for (_, iteration) in evaluations {
-            combined.start.extend(iteration.start);
-            combined.tasks.extend(iteration.tasks);
+            combined.absorb(iteration);
         }
         combined
     }
 }
 
 /// Limits the iterations that start to the parallelism limit, and skips those that have not started
-/// after a failure.
-fn limit_starts(evaluations: &mut [(String, Evaluation)], limit: i64) {
+/// after a failure, unless the run keeps going.
+fn limit_starts(evaluations: &mut [(String, Evaluation)], limit: i64, keep_going: bool) {
     let has_failed = evaluations.iter().any(|(_, iteration)| iteration.state == TaskState::Failed);
     let active = evaluations
         .iter()
@@ -120,7 +122,7 @@ fn limit_starts(evaluations: &mut [(String, Evaluation)], limit: i64) {
         .iter_mut()
         .filter(|(_, iteration)| !iteration.has_started && !iteration.state.is_final())
     {
-        if has_failed {
+        if has_failed && !keep_going {
             *iteration = Evaluation::with_reason(
                 TaskState::Skipped,
                 "another iteration failed before it started",

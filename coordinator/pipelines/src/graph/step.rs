@@ -3,11 +3,12 @@
 use serde_json::{Value, json};
 
 use super::inputs::apply_defaults;
+use super::scope::Context;
 use super::{Evaluation, Evaluator};
 use crate::artifact::{Artifact, Inputs, Outputs};
 use crate::cache;
 use crate::contract::{Attempt, Contract, StepId};
-use crate::error::TaskError;
+use crate::error::{DEADLINE_EXCEEDED, TaskError};
 use crate::placeholders::Placeholders;
 use crate::platform::{CREATE_CLAIM_IMAGE, WORKSPACE};
 use crate::program;
@@ -22,6 +23,7 @@ impl Evaluator<'_> {
         component: &Component,
         inputs: &Inputs,
         path: &str,
+        context: Context<'_>,
     ) -> Evaluation {
         let label = component.executor_label.as_deref().unwrap_or_default();
         let executors = &self.pipeline.spec().deployment_spec.executors;
@@ -33,24 +35,12 @@ impl Evaluator<'_> {
         }
         let mut with_defaults = inputs.clone();
         apply_defaults(component, &mut with_defaults);
-        let first = Attempt { run_retries: self.run.retries, step_retries: 0 };
-        let (attempt, mut record) = (self.latest_attempt)(path).unzip();
-        let (mut attempt, mut not_before) = (attempt.unwrap_or(first), 0);
-        if let Some(Record::Failed { at: Some(at), .. }) = record
-            && let Some(delay) = task.retry_policy.delay(attempt.step_retries)
-        {
-            attempt.step_retries += 1;
-            (record, not_before) = (None, at.saturating_add(delay));
-        }
-        if let Some(Record::Succeeded { files }) = &record
-            && attempt.run_retries < first.run_retries
-            && Contract::values(&component.output_definitions.parameters, files).is_err()
-        {
-            (attempt, record) = (first, None);
-        }
+        let is_overdue = self.run.is_overdue && !context.is_exit_task;
+        let CurrentAttempt { attempt, record, not_before, is_repeated } =
+            self.current_attempt(component, path, context, is_overdue);
         let name = path.rsplit('/').next().unwrap_or_default();
         let (id, folder) = match &record {
-            Some(Record::Cached { id, folder, .. }) => (id.clone(), folder.clone()),
+            Some(Record::Cached { id, folder, .. }) => (id.clone(), self.run.relocate(folder)),
             _ => {
                 let id = StepId::new(&self.run.id, path, attempt);
                 let folder = Contract::folder_of(self.run, name, &id);
@@ -67,15 +57,19 @@ impl Evaluator<'_> {
         };
         let mut evaluation = match (&executor.importer, &executor.container, record) {
             (Some(importer), ..) => import(importer, &contract),
+            (None, Some(_), None) if is_overdue => {
+                Ok(Evaluation::with_reason(TaskState::Failed, DEADLINE_EXCEEDED))
+            }
             (None, Some(container), None) => {
-                let has_started = attempt != first;
+                let has_started = attempt.step_retries > 0;
                 let state = if has_started { TaskState::Running } else { TaskState::Pending };
                 let mut containers = executors.values().flat_map(|executor| &executor.container);
                 let creates_claims =
                     containers.any(|container| container.image == CREATE_CLAIM_IMAGE);
-                prepare_step(task, container, path, &contract, inputs, creates_claims).map(|step| {
+                prepare_step(task, container, path, &contract, creates_claims).map(|step| {
+                    let uses_cache = step.uses_cache && !is_repeated;
                     Evaluation {
-                        start: vec![Step { not_before, ..step }],
+                        start: vec![Step { not_before, uses_cache, ..step }],
                         has_started,
                         ..Evaluation::new(state)
                     }
@@ -85,6 +79,12 @@ impl Evaluator<'_> {
             (None, None, _) => Err(TaskError::MissingContainer { label: label.into() }),
         }
         .unwrap_or_else(|error| Evaluation { has_started: true, ..Evaluation::failed(&error) });
+        if executor.importer.is_none() {
+            evaluation.last_retry = attempt.run_retries;
+        }
+        if is_overdue && evaluation.state == TaskState::Running {
+            evaluation.stop.push(id.clone());
+        }
         evaluation.tasks.push(TaskProgress {
             path: path.to_owned(),
             name: name.to_owned(),
@@ -96,6 +96,53 @@ impl Evaluator<'_> {
         });
         evaluation
     }
+
+    /// Returns the latest attempt of a step, or the one that is due because of a retry.
+    fn current_attempt(
+        &self,
+        component: &Component,
+        path: &str,
+        context: Context<'_>,
+        is_overdue: bool,
+    ) -> CurrentAttempt {
+        let first = CurrentAttempt {
+            attempt: Attempt { run_retries: self.run.retries, step_retries: 0 },
+            record: None,
+            not_before: 0,
+            is_repeated: false,
+        };
+        let Some((attempt, record)) = (self.latest_attempt)(path) else { return first };
+        if attempt.run_retries < context.upstream_retry && !self.run.has_succeeded {
+            return CurrentAttempt { is_repeated: true, ..first };
+        }
+        if let Record::Failed { at: Some(at), cause, .. } = record
+            && !is_overdue
+            && context.retry_policy.covers(cause)
+            && let Some(delay) = context.retry_policy.delay(attempt.step_retries)
+        {
+            let attempt = Attempt { step_retries: attempt.step_retries + 1, ..attempt };
+            let not_before = at.saturating_add(delay);
+            return CurrentAttempt { attempt, not_before, is_repeated: true, ..first };
+        }
+        if let Record::Succeeded { files } = &record
+            && attempt.run_retries < self.run.retries
+            && Contract::values(&component.output_definitions.parameters, files).is_err()
+        {
+            return first;
+        }
+        CurrentAttempt { attempt, record: Some(record), ..first }
+    }
+}
+
+/// The attempt that determines the state of a step.
+struct CurrentAttempt {
+    attempt: Attempt,
+    /// `None` if it has not started.
+    record: Option<Record>,
+    /// See [`Step::not_before`].
+    not_before: u64,
+    /// Whether it replaces an earlier attempt, so that it must run and not come from the cache.
+    is_repeated: bool,
 }
 
 fn check_required_inputs(component: &Component, inputs: &Inputs) -> Result<(), TaskError> {
@@ -118,19 +165,17 @@ fn prepare_step(
     container: &Container,
     path: &str,
     contract: &Contract<'_>,
-    inputs: &Inputs,
     creates_claims: bool,
 ) -> Result<Step, TaskError> {
     let pipeline = &contract.run.pipeline;
     let component = contract.component;
+    let mut inputs = contract.inputs.clone();
     let mut settings = inputs.settings.clone();
     let mut program = program::resolve(container, contract)?;
     let mut parameters = component.input_definitions.parameters.iter();
-    let mut inputs = inputs.clone();
     if let Some((name, _)) = parameters.find(|(_, spec)| spec.kind() == ParameterType::TaskConfig) {
         let config = settings.pass_through(&mut program, &component.task_config_passthroughs);
         inputs.parameters.insert(name.clone(), config);
-        apply_defaults(component, &mut inputs);
         let with_config =
             Contract { inputs: &inputs, folder: contract.folder.clone(), ..*contract };
         let Program { command, args, .. } = program::resolve(container, &with_config)?;
@@ -149,6 +194,7 @@ fn prepare_step(
         folder: contract.folder.clone(),
         files: contract.files(),
         fingerprint: cache::fingerprint(pipeline, task, component, container, &inputs, run_scope),
+        uses_cache: task.caching_options.enable_cache,
         parameters: contract.inputs.parameters.clone(),
         artifacts: inputs.artifacts,
         outputs: component.output_definitions.parameters.clone(),
@@ -180,7 +226,7 @@ fn evaluate_record(record: Record, contract: &Contract<'_>) -> Result<Evaluation
 /// get the same artifact id.
 fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, TaskError> {
     let placeholders = Placeholders { contract };
-    let uri = match (&importer.artifact_uri.constant, &importer.artifact_uri.runtime_parameter) {
+    let uri = match (importer.artifact_uri.constant(), &importer.artifact_uri.runtime_parameter) {
         (Some(uri), _) => placeholders.value(uri)?,
         (None, Some(name)) => contract.inputs.parameters.get(name).cloned().unwrap_or_default(),
         (None, None) => Value::Null,

@@ -39,8 +39,11 @@ pub(crate) async fn all_exist(
             };
             matches!(timeout(BUCKET_LOOKUP_TIMEOUT, location.exists()).await, Ok(Ok(true)))
         } else {
-            let answers =
-                agents.ask_all(question::About::File(uri.clone()), NODE_LOOKUP_TIMEOUT).await;
+            let about = match uri.strip_prefix(Runs::CLAIM_ROOT) {
+                Some(path) => question::About::Artifact(format!("{namespace}/{path}")),
+                None => question::About::File(uri.clone()),
+            };
+            let answers = agents.ask_all(about, NODE_LOOKUP_TIMEOUT).await;
             answers.values().any(|answer| *answer == answer::What::HasFile(true))
         };
         if !exists {

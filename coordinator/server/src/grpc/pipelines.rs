@@ -25,7 +25,7 @@ const FOLLOW: TaskKind =
 /// Each update renders the whole run. To bound the CPU cost, it is followed by a pause of this many
 /// times its duration, and at least [`MIN_PAUSE`].
 const PAUSE_FACTOR: u32 = 10;
-const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// The reasons why steps wait change without a commit, so progress is also refreshed at
 /// this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -106,17 +106,23 @@ fn progress(
 ) -> Option<wire::PipelineRunProgress> {
     let object = state.tables().objects.get(key)?;
     let status = RunStatus::read(object.status.as_deref());
-    let RunProgress { spec, progress } = run_progress(state, key)?;
+    let run = run_progress(state, key)?;
+    let RunProgress { spec, progress, .. } = &run;
     Some(wire::PipelineRunProgress {
         state: status.state_after(spec.retries).into(),
         error: status.error,
-        tasks: progress.tasks.iter().map(|task| task_to_wire(state, leader, task)).collect(),
+        tasks: progress.tasks.iter().map(|task| task_to_wire(state, leader, &run, task)).collect(),
         outputs: json!(progress.outputs).to_string().into_bytes(),
-        warnings: Vec::new(),
+        warnings: [status.warning].into_iter().filter(|text| !text.is_empty()).collect(),
     })
 }
 
-fn task_to_wire(state: &State, leader: LeaderView<'_>, task: &TaskProgress) -> wire::PipelineTask {
+fn task_to_wire(
+    state: &State,
+    leader: LeaderView<'_>,
+    run: &RunProgress,
+    task: &TaskProgress,
+) -> wire::PipelineTask {
     let job = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
     let status = job.and_then(|job| state.status(job)).filter(|_| task.state != TaskState::Cached);
     let at = |time: Option<Timestamp>| time.map_or(0, |time| time.0);
@@ -130,18 +136,22 @@ fn task_to_wire(state: &State, leader: LeaderView<'_>, task: &TaskProgress) -> w
             job_summary(state, leader, job).filter(|_| !is_new).map(|summary| summary.detail)
         }
     };
+    let job_name = |job| state.job(job).map_or_else(String::new, |job| job.key.name.to_string());
+    let earlier_attempts =
+        run.earlier_attempts(state, task).into_iter().map(|attempt| wire::PipelineAttempt {
+            job: job_name(attempt.job),
+            error: attempt.error.unwrap_or_default(),
+        });
     wire::PipelineTask {
         path: task.path.clone(),
         name: task.name.clone(),
         state: state_name.as_str().unwrap_or_default().into(),
         error: task.error.clone().or(wait_reason).unwrap_or_default(),
-        job: job
-            .and_then(|job| state.job(job))
-            .map_or_else(String::new, |job| job.key.name.to_string()),
+        job: job.map(job_name).unwrap_or_default(),
         started_ms: at(status.and_then(|status| status.started)),
         ended_ms: at(status.and_then(|status| status.completed)),
         inputs: task.inputs.to_string().into_bytes(),
         outputs: json!(task.outputs).to_string().into_bytes(),
-        earlier_attempts: Vec::new(),
+        earlier_attempts: earlier_attempts.collect(),
     }
 }

@@ -1,15 +1,19 @@
 //! PipelineRun (`muster.dev/v1`): one run of a compiled pipeline, whose steps are jobs.
 
-use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use muster_apimachinery::{Column, ResourceInfo, Subresource, age};
 use muster_model::annotations::Scope;
 use muster_pipelines::{Pipeline, Problems};
+use serde::Deserialize as _;
+use serde_json::Value;
 
 use crate::action::Action;
 use crate::annotations::check_pipeline_steps;
+use crate::document::shorten;
 use crate::findings::Findings;
 use crate::node::Node;
+use crate::pipeline::RunStatus;
 use crate::resource::Definition;
-use crate::schema::Type::{Any, Flag, Int32, Map, Object as Obj, Text};
+use crate::schema::Type::{Any, Flag, Int32, Int64, Map, Object as Obj, Text};
 use crate::schema::{Object, used};
 
 /// The group and version of the pipeline resources that upstream does not define.
@@ -37,6 +41,8 @@ static SPEC: Object = Object {
         used("platformSpec", Any),
         used("parameters", Map(&Any)),
         used("pipelineRoot", Text),
+        used("keepGoing", Flag),
+        used("maxCacheAgeSeconds", Int64),
         used("recurringRun", Text),
         used("scheduledTime", Text),
         used("terminate", Flag),
@@ -47,6 +53,10 @@ static SPEC: Object = Object {
 
 /// The mutable fields of a run's spec.
 const MUTABLE: [&str; 3] = ["terminate", "archived", "retries"];
+
+/// How much a table shows of one parameter or metric, and of all of them.
+const MAX_VALUE_CHARS: usize = 24;
+const MAX_CELL_CHARS: usize = 100;
 
 pub(super) struct PipelineRun;
 
@@ -71,6 +81,9 @@ impl Definition for PipelineRun {
                 Column::NAME,
                 Column::at("State", "/status/state"),
                 Column::AGE,
+                Column::text("Duration", duration),
+                Column::text("Parameters", |run, _| assignments(&run["spec"]["parameters"])),
+                Column::text("Metrics", |run, _| assignments(&run["status"]["metrics"])).wide(),
                 Column::at("Pipeline", "/spec/pipelineSpec/pipelineInfo/name").wide(),
                 Column::at("Error", "/status/error").wide(),
             ]
@@ -90,6 +103,7 @@ impl Definition for PipelineRun {
 
     fn check(&self, run: &Node<'_>, findings: &mut Findings) {
         let spec = run.field("spec");
+        check_not_negative(&spec.field("maxCacheAgeSeconds"), findings);
         if let Some(pipeline) = check_pipeline(&spec, findings) {
             let given = spec.field("parameters");
             let empty = serde_json::Map::new();
@@ -108,6 +122,32 @@ impl Definition for PipelineRun {
                     .forbidden(new.field(field).path(), "cannot change after the run is created");
             }
         }
+    }
+}
+
+fn duration(run: &Value, now: u64) -> Value {
+    age(RunStatus::deserialize(&run["status"]).unwrap_or_default().running_seconds(now)).into()
+}
+
+/// Formats the entries of an object as `NAME=VALUE`, on one short line.
+fn assignments(object: &Value) -> Value {
+    let entries = object.as_object().into_iter().flatten().map(|(name, value)| {
+        let text = match value {
+            Value::String(text) => text.replace(char::is_control, " "),
+            Value::Number(number) if number.is_f64() => {
+                let four_digits = format!("{:.3e}", number.as_f64().unwrap_or_default());
+                four_digits.parse::<f64>().unwrap_or_default().to_string()
+            }
+            other => other.to_string(),
+        };
+        format!("{name}={}", shorten(&text, MAX_VALUE_CHARS))
+    });
+    shorten(&entries.collect::<Vec<_>>().join(" "), MAX_CELL_CHARS).into()
+}
+
+pub(super) fn check_not_negative(field: &Node<'_>, findings: &mut Findings) {
+    if let Some(number) = field.int().filter(|number| *number < 0) {
+        findings.invalid(field.path(), number, "must not be negative");
     }
 }
 

@@ -1,10 +1,12 @@
 //! RecurringRun (`muster.dev/v1`): runs a pipeline on a schedule.
 
-use muster_apimachinery::{Column, ResourceInfo, parse_time};
+use muster_apimachinery::{Column, ResourceInfo, parse_time, rfc3339};
 use muster_model::annotations::Scope;
 use muster_pipelines::Schedule;
+use serde_json::Value;
 
-use super::pipeline_run::{INFO, VERSION, check_pipeline};
+use super::pipeline_run::{INFO, VERSION, check_not_negative, check_pipeline};
+use crate::action::Action;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::resource::Definition;
@@ -22,6 +24,8 @@ static SPEC: Object = Object {
         used("platformSpec", Any),
         used("parameters", Map(&Any)),
         used("pipelineRoot", Text),
+        used("keepGoing", Flag),
+        used("maxCacheAgeSeconds", Int64),
         used("cron", Text),
         used("intervalSeconds", Int64),
         used("startTime", Text),
@@ -29,6 +33,7 @@ static SPEC: Object = Object {
         used("maxConcurrency", Int32),
         used("noCatchup", Flag),
         used("disabled", Flag),
+        used("historyLimit", Int32),
     ],
 };
 
@@ -56,6 +61,8 @@ impl Definition for RecurringRun {
                 Column::at("Interval", "/spec/intervalSeconds"),
                 Column::at("Runs", "/status/runs"),
                 Column::AGE,
+                Column::text("Next", next_run),
+                Column::at("Error", "/status/error").wide(),
             ]
         }
     }
@@ -64,10 +71,20 @@ impl Definition for RecurringRun {
         Some(&SPEC)
     }
 
+    fn actions(&self) -> Vec<Action> {
+        vec![
+            Action::new("suspend").setting("/spec/disabled", true),
+            Action::new("resume").setting("/spec/disabled", false),
+        ]
+    }
+
     fn check(&self, recurring: &Node<'_>, findings: &mut Findings) {
         let spec = recurring.field("spec");
         if !spec.field("pipelineVersion").is_set() {
             check_pipeline(&spec, findings);
+        }
+        for name in ["maxCacheAgeSeconds", "historyLimit"] {
+            check_not_negative(&spec.field(name), findings);
         }
         let (cron, interval) = (spec.field("cron"), spec.field("intervalSeconds"));
         match (cron.nonempty(), interval.int()) {
@@ -95,4 +112,26 @@ impl Definition for RecurringRun {
             }
         }
     }
+}
+
+/// Returns the next time of the schedule after `now`, or why there is none.
+fn next_run(recurring: &Value, now: u64) -> Value {
+    let spec = &recurring["spec"];
+    if spec["disabled"] == true {
+        return "suspended".into();
+    }
+    let time = |value: &Value| i64::try_from(parse_time(value.as_str()?)?).ok();
+    let find = || {
+        let schedule = match spec["intervalSeconds"].as_i64() {
+            Some(seconds) => Schedule::Interval(seconds.max(1)),
+            None => Schedule::cron(spec["cron"].as_str()?).ok()?,
+        };
+        let last = time(&recurring["status"]["lastScheduled"])
+            .or_else(|| time(&spec["startTime"]))
+            .or_else(|| time(&recurring["metadata"]["creationTimestamp"]))?;
+        let next = schedule.next(schedule.latest(last, i64::try_from(now).ok()?))?;
+        let is_in_time = time(&spec["endTime"]).is_none_or(|end| next <= end);
+        u64::try_from(next).ok().filter(|_| is_in_time)
+    };
+    find().map_or_else(|| "never".to_owned(), rfc3339).into()
 }

@@ -216,6 +216,7 @@ impl Agent {
         if let Some(claims) = &config.claims {
             runtime_config.claims.clone_from(claims);
         }
+        let claims = runtime_config.claims.clone();
         runtime_config.node.agent = exec::variables(&config.data);
         runtime_config.isolates_users = config.isolates_users;
         let isolates_gpus = config.isolates_users
@@ -313,6 +314,7 @@ impl Agent {
                 Arc::clone(&gpus.monitor),
                 Arc::clone(&runtime),
                 config.isolates_users,
+                claims,
             ),
             gpus,
             capacity_changed_at: Millis(0),

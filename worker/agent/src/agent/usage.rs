@@ -1,7 +1,8 @@
-//! Answers the coordinator's queries about this node: resource usage, stack traces, and whether a
-//! file exists.
+//! Answers the coordinator's queries about this node: resource usage, stack traces, whether a
+//! file exists, and which pipeline runs have artifacts here.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
 use tokio::sync::mpsc;
 
-use super::convert;
+use super::{artifacts, convert};
 use crate::machine::{self, GpuActivity, GpuMonitor};
 use crate::runtime::{ProcessUsage, Runtime};
 
@@ -28,6 +29,8 @@ pub(super) struct NodeInspector {
     gpus: Arc<OnceLock<GpuMonitor>>,
     runtime: Arc<dyn Runtime>,
     isolates_users: bool,
+    /// The directory of the node's claims.
+    claims: PathBuf,
 }
 
 impl NodeInspector {
@@ -35,8 +38,9 @@ impl NodeInspector {
         gpus: Arc<OnceLock<GpuMonitor>>,
         runtime: Arc<dyn Runtime>,
         isolates_users: bool,
+        claims: PathBuf,
     ) -> Self {
-        Self { gpus, runtime, isolates_users }
+        Self { gpus, runtime, isolates_users, claims }
     }
 
     /// Computes the answer in the background and sends it to the coordinator.
@@ -54,9 +58,14 @@ impl NodeInspector {
                 question::About::Stacks(job) => {
                     Some(answer::What::Stacks(inspector.stacks(JobId(job))))
                 }
-                question::About::AllReduce(_)
-                | question::About::Artifact(_)
-                | question::About::ArtifactSweep(_) => None,
+                question::About::AllReduce(_) => None,
+                question::About::Artifact(path) => {
+                    Some(answer::What::HasFile(artifacts::exists(&inspector.claims, &path)))
+                }
+                question::About::ArtifactSweep(sweep) => {
+                    let uids = artifacts::sweep(&inspector.claims, &sweep);
+                    Some(answer::What::StoredRuns(wire::StoredRuns { uids }))
+                }
                 question::About::File(path) => {
                     // Root must not tell users which other files exist.
                     let name = path.rsplit('/').next().unwrap_or_default();
