@@ -36,6 +36,7 @@ fn main() -> ExitCode {
         },
         Some("warm") => Ok(muster_shim::warm::run(&arguments.collect::<Vec<_>>())),
         Some("step") => Ok(muster_step::run(&words())),
+        Some(muster_models::COMMAND) => Ok(muster_models::run()),
         Some("copier") => Ok(muster_copier::run(&words().concat())),
         Some("image-worker") => Ok(muster_images::worker::run(&words())),
         Some("all-reduce") => Ok(muster_agent::all_reduce(&words().concat())),

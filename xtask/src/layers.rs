@@ -51,6 +51,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-environments",
     "muster-images",
     "muster-folders",
+    "muster-models",
     "muster-client",
     "muster-shim",
     "muster-copier",

@@ -514,6 +514,7 @@ impl Coordinator {
         let blobs = BlobService {
             folders: Some(Arc::new(FolderSource::new(folders.clone(), arrivals))),
             images: None,
+            models: None,
         };
         let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
         let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders));

@@ -165,6 +165,9 @@ impl State {
     /// Returns the node from which a replica's node fetches the image: that of an earlier replica
     /// of the role. `None` means that the node pulls the image itself.
     fn fetch_from(&self, job: JobId, replica: &Replica, spec: &GangSpec) -> Option<NodeId> {
+        if spec.service().is_some() {
+            return self.node_with_models(job).filter(|node| *node != replica.node);
+        }
         let is_of_role = |id: &ReplicaId| {
             id.job == job && self.replica(*id).is_some_and(|other| other.role == replica.role)
         };

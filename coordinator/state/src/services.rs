@@ -72,6 +72,25 @@ impl State {
         Some(ServiceReplica { job, spec, health, failure })
     }
 
+    /// Returns the node from which a replica's models are best fetched. All replicas with the same
+    /// models get the same answer, so that no two nodes wait for each other.
+    pub(crate) fn node_with_models(&self, id: JobId) -> Option<NodeId> {
+        fn locations(job: &Job) -> Vec<&muster_model::ModelLocation> {
+            let models = job.gang.roles.iter().flat_map(|role| role.pod.models());
+            models.map(|model| &model.location).collect()
+        }
+        let wanted = Some(locations(self.job(id)?)).filter(|wanted| !wanted.is_empty())?;
+        let owned = Owned::Job(id);
+        let owner = self.owners_of(&owned).first()?;
+        let candidates = self.service_replicas(owner).filter_map(|other| {
+            let node = self.replica(replica_id(other.job.id, Rank(0)))?.node;
+            let is_useful =
+                other.health >= ServiceHealth::Starting && locations(other.job) == wanted;
+            is_useful.then_some((other.health != ServiceHealth::Ready, other.job.id, node))
+        });
+        candidates.min().map(|(_, _, node)| node)
+    }
+
     /// Returns the replicas of services that an object owns.
     pub fn service_replicas(&self, owner: &Uid) -> impl Iterator<Item = ServiceReplica<'_>> {
         self.owned(owner).filter_map(|owned| match owned {

@@ -37,6 +37,8 @@ pub enum Collection {
     Folder(Digest),
     /// One pull of an image by a gang.
     ImagePull(String),
+    /// A model, named by its key in the cache of models.
+    Model(Digest),
 }
 
 /// The blobs that are requested from a collection.
@@ -77,6 +79,7 @@ impl From<BlobRequest> for GetBlobsRequest {
         let collection = match request.collection {
             Collection::Folder(folder) => WireCollection::Folder(folder.to_bytes()),
             Collection::ImagePull(pull) => WireCollection::ImagePull(pull),
+            Collection::Model(key) => WireCollection::Model(key.to_bytes()),
         };
         let (digests, name) = match request.selection {
             Selection::Digests(digests) => (digests, String::new()),
@@ -99,6 +102,7 @@ impl TryFrom<GetBlobsRequest> for BlobRequest {
         let collection = match request.collection {
             Some(WireCollection::Folder(folder)) => Collection::Folder(digest(&folder)?),
             Some(WireCollection::ImagePull(pull)) => Collection::ImagePull(pull),
+            Some(WireCollection::Model(key)) => Collection::Model(digest(&key)?),
             None => {
                 return Err(Status::invalid_argument(
                     "the request names no collection that this version knows",

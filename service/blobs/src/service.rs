@@ -16,6 +16,7 @@ use crate::request::{BlobRequest, Chunks, Collection, Source};
 pub struct BlobService {
     pub folders: Option<Arc<dyn Source>>,
     pub images: Option<Arc<dyn Source>>,
+    pub models: Option<Arc<dyn Source>>,
 }
 
 impl BlobService {
@@ -23,6 +24,7 @@ impl BlobService {
         let source = match request.collection {
             Collection::Folder(_) => &self.folders,
             Collection::ImagePull(_) => &self.images,
+            Collection::Model(_) => &self.models,
         };
         match source {
             Some(source) => source.get(request).await,

@@ -55,7 +55,8 @@ async fn call(routes: Routes, request: BlobRequest) -> Result<String, Status> {
 
 #[tokio::test]
 async fn requests_arrive_unchanged_at_peers_of_every_version() {
-    let service = BlobService { folders: Some(Arc::new(Echo)), images: Some(Arc::new(Echo)) };
+    let service =
+        BlobService { folders: Some(Arc::new(Echo)), images: Some(Arc::new(Echo)), models: None };
     let current = Routes::new(BlobsServer::new(service.clone()));
     let old_agent = Routes::new(FolderPartsServer::new(service.clone()))
         .add_service(ImagePartsServer::new(service.clone()));
@@ -77,7 +78,7 @@ async fn requests_arrive_unchanged_at_peers_of_every_version() {
 
 #[tokio::test]
 async fn a_collection_without_a_store_is_not_found() {
-    let service = BlobService { folders: Some(Arc::new(Echo)), images: None };
+    let service = BlobService { folders: Some(Arc::new(Echo)), ..BlobService::default() };
     let request = image_request(Selection::Name("manifests/latest".into()));
     let status = call(Routes::new(BlobsServer::new(service)), request).await.unwrap_err();
     assert_eq!(status.code(), Code::NotFound);

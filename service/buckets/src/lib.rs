@@ -5,6 +5,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod versions;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,8 @@ use object_store::path::Path as Key;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use tokio::fs::{self, File};
 use tokio::io::{AsyncWriteExt as _, BufReader};
+
+pub use versions::Object;
 
 /// The number of files that are transferred concurrently.
 const CONCURRENT_TRANSFERS: usize = 8;

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
-use object_store::{Certificate, ClientOptions, RetryConfig};
+use object_store::{Certificate, ClientOptions, HeaderMap, HeaderValue, RetryConfig};
 
 use crate::transport::{Bucket, Connector};
 use crate::{Error, REQUEST_TIMEOUT};
@@ -36,6 +36,10 @@ pub(crate) fn client(
         options =
             authorities(&bundle)?.into_iter().fold(options, ClientOptions::with_root_certificate);
     }
+    if setting("S3_VERIFY_SSL").is_some_and(|value| matches!(&*value.to_lowercase(), "0" | "false"))
+    {
+        options = options.with_allow_invalid_certificates(true);
+    }
     let mut endpoint = setting("AWS_ENDPOINT_URL_S3").or_else(|| setting("AWS_ENDPOINT_URL"));
     let mut keys = setting("AWS_ACCESS_KEY_ID").zip(setting("AWS_SECRET_ACCESS_KEY"));
     if scheme == "gs" {
@@ -44,6 +48,13 @@ pub(crate) fn client(
         let google = emulator.as_deref().unwrap_or(GOOGLE_ENDPOINT);
         // Do not send the credentials for another server to Google.
         keys = keys.filter(|_| endpoint.as_deref() == Some(google));
+        let token = setting("GOOGLE_OAUTH_ACCESS_TOKEN").map(|token| format!("Bearer {token}"));
+        if let Some(header) = token.and_then(|token| HeaderValue::try_from(token).ok()) {
+            let mut headers = HeaderMap::new();
+            headers.insert("authorization", header);
+            options = options.with_default_headers(headers);
+            keys = None;
+        }
         endpoint =
             Some(if google.contains("://") { google.into() } else { format!("http://{google}") });
     } else if scheme != "s3" && endpoint.is_none() {

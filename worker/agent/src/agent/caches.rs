@@ -37,16 +37,18 @@ pub(super) enum CacheKind {
     Environments,
     Images,
     Folders,
+    Models,
 }
 
 impl CacheKind {
-    const ALL: [Self; 3] = [Self::Environments, Self::Images, Self::Folders];
+    const ALL: [Self; 4] = [Self::Environments, Self::Images, Self::Folders, Self::Models];
 
     fn name(self) -> &'static str {
         match self {
             Self::Environments => "environments",
             Self::Images => "images",
             Self::Folders => "folders",
+            Self::Models => "models",
         }
     }
 
@@ -55,6 +57,7 @@ impl CacheKind {
         match self {
             Self::Environments | Self::Images => 25,
             Self::Folders => 5,
+            Self::Models => 15,
         }
     }
 }
@@ -126,6 +129,7 @@ impl NodeCaches {
             CacheKind::Environments => self.environments.clone(),
             CacheKind::Images => images_folder(&self.environments),
             CacheKind::Folders => self.data.join("parts"),
+            CacheKind::Models => self.data.join(crate::runtime::MODELS_DIR),
         }
     }
 
@@ -171,6 +175,7 @@ impl NodeCaches {
         Some(match kind {
             CacheKind::Environments => Box::new(EnvironmentStore::open(&path).ok()?),
             CacheKind::Images => Box::new(muster_images::Store::open(&path).ok()?),
+            CacheKind::Models => Box::new(muster_models::Store::new(path)),
             CacheKind::Folders => Box::new(FolderCache {
                 store: muster_folders::Store::open(&path).ok()?,
                 in_use: folders_in_use.iter().copied().collect(),
@@ -194,12 +199,12 @@ mod tests {
         };
         let limits =
             |caches: &NodeCaches| caches.usage().iter().map(|pool| pool.limit).collect::<Vec<_>>();
-        assert_eq!(limits(&default), [Some(FileSystem::of(&data).unwrap().capacity / 100 * 55)]);
+        assert_eq!(limits(&default), [Some(FileSystem::of(&data).unwrap().capacity / 100 * 70)]);
         assert_eq!(NodeCaches::load(&data).unwrap(), None);
 
-        let explicit = NodeCaches { budget: Some(1_100), ..default };
-        assert_eq!(limits(&explicit), [Some(1_100)]);
-        assert_eq!(CacheKind::ALL.map(|kind| explicit.share(kind)), [500, 500, 100]);
+        let explicit = NodeCaches { budget: Some(1_400), ..default };
+        assert_eq!(limits(&explicit), [Some(1_400)]);
+        assert_eq!(CacheKind::ALL.map(|kind| explicit.share(kind)), [500, 500, 100, 300]);
         explicit.save();
         assert_eq!(NodeCaches::load(&data).unwrap(), Some(explicit));
     }

@@ -251,7 +251,13 @@ impl Agent {
                 identity.set_witness_port(listener.port).map_err(Error::Identity)?;
                 peer_address.clone_from(&listener.address);
                 let images = local_images(&image_folder, &tasks);
-                let blobs = BlobService { folders: Some(folders.source()?), images: Some(images) };
+                let models =
+                    muster_models::Store::new(config.data.join(crate::runtime::MODELS_DIR));
+                let blobs = BlobService {
+                    folders: Some(folders.source()?),
+                    images: Some(images),
+                    models: Some(Arc::new(models)),
+                };
                 listener.open(&standing, blobs, &tasks);
             }
         }

@@ -117,6 +117,16 @@ impl MappedImages {
 }
 
 impl Images for MappedImages {
+    fn peer(&self, address: &str) -> Option<std::sync::Arc<dyn muster_blobs::Source>> {
+        Some(self.folders.as_ref()?.agent(address))
+    }
+
+    fn enforce_budget(&self) {
+        if let Some(caches) = &self.caches {
+            caches.enforce_budget(&[]);
+        }
+    }
+
     fn materialize_folder(
         &self,
         spec: &LaunchSpec,
@@ -143,8 +153,8 @@ impl Images for MappedImages {
             may_have_grown = true;
             progress(text);
         })?;
-        if may_have_grown && let Some(caches) = &self.caches {
-            caches.enforce_budget(&[]);
+        if may_have_grown {
+            self.enforce_budget();
         }
         Ok(environment)
     }

@@ -96,8 +96,13 @@ impl SentFolders {
         Store::open(&self.caches.path(CacheKind::Folders))
     }
 
+    /// The agent at a peer address.
+    pub(super) fn agent(&self, address: &str) -> Arc<dyn Source> {
+        other_agent(address, self.link.credentials())
+    }
+
     fn sources(&self, spec: &LaunchSpec) -> Vec<Arc<dyn Source>> {
-        let agent = |address: &String| other_agent(address, self.link.credentials());
+        let agent = |address: &String| self.agent(address);
         let members = self.link.connections().into_iter();
         let members =
             members.map(|connection| -> Arc<dyn Source> { Arc::new(Peer::new(connection)) });

@@ -44,6 +44,14 @@ pub trait Images: Send + Sync + 'static {
     ) -> Result<(), ImageError> {
         Err(ImageError { reason: "this agent cannot fetch folders".into(), permanent: true })
     }
+
+    /// Returns the agent at a peer address, as a source of models.
+    fn peer(&self, _address: &str) -> Option<Arc<dyn muster_blobs::Source>> {
+        None
+    }
+
+    /// Evicts from the node's caches until they are within their budget. Blocks.
+    fn enforce_budget(&self) {}
 }
 
 /// A request for an image that containers of a pod use.

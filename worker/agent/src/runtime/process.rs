@@ -11,6 +11,7 @@ mod devices;
 mod directory;
 mod folder;
 mod isolation;
+mod models;
 mod prepare;
 mod replica;
 mod shared;
@@ -42,6 +43,7 @@ use crate::machine::GpuOffer;
 pub use adopt::Error;
 pub use config::{Config, ShimCommand};
 pub(crate) use directory::ACCOUNTS_DIR;
+pub(crate) use models::MODELS_DIR;
 use replica::Origin;
 use shared::Shared;
 

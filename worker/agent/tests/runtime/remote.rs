@@ -42,6 +42,7 @@ impl Options {
         Config {
             data: self.data.clone(),
             claims: self.data.join("claims"),
+            model_variables: Vec::new(),
             shim: ShimCommand { program: self.shim.clone(), arguments: vec!["shim".into()] },
             node: NodeFacts {
                 name: "node-a".into(),

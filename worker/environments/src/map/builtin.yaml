@@ -180,6 +180,117 @@ rules:
     # It imports setuptools and does not ask for it.
     packages: ["paddlepaddle=={version}", setuptools]
 
+  # --- Muster's model server -------------------------------------------------------------------------------
+  # The agent names these images itself. The tag is the version of the library that saved the model.
+  - name: serve-sklearn-0
+    image: "muster.dev/servers/sklearn:{version<0.24}"
+    python: "3.9"
+    packages: ["scikit-learn==0.24.2", pandas, "numpy<1.24", "scipy<1.11", orjson, httptools, uvloop, h2]
+  - name: serve-sklearn-0.24
+    image: "muster.dev/servers/sklearn:{version<1}"
+    python: "3.9"
+    packages: ["scikit-learn=={version}", pandas, "numpy<1.24", "scipy<1.11", orjson, httptools, uvloop, h2]
+  - name: serve-sklearn-1.0
+    image: "muster.dev/servers/sklearn:{version<1.1.3}"
+    python: ">=3.9,<3.11"
+    packages: ["scikit-learn=={version}", pandas, "numpy<2", "scipy<1.11", orjson, httptools, uvloop, h2]
+  - name: serve-sklearn-1.1
+    image: "muster.dev/servers/sklearn:{version<1.3.1}"
+    python: ">=3.9,<3.12"
+    packages: ["scikit-learn=={version}", pandas, "numpy<2", orjson, httptools, uvloop, h2]
+  # The only release of 1.4.1.
+  - name: serve-sklearn-1.4.1
+    image: "muster.dev/servers/sklearn:1.4.1"
+    python: ">=3.9,<3.13"
+    packages: ["scikit-learn==1.4.1.post1", pandas, "numpy<2", orjson, httptools, uvloop, h2]
+  - name: serve-sklearn-numpy-1
+    image: "muster.dev/servers/sklearn:{version<1.4.2}"
+    python: ">=3.9,<3.13"
+    packages: ["scikit-learn=={version}", pandas, "numpy<2", orjson, httptools, uvloop, h2]
+  - name: serve-sklearn-before-1.5.2
+    image: "muster.dev/servers/sklearn:{version<1.5.2}"
+    python: ">=3.9,<3.13"
+    packages: ["scikit-learn=={version}", pandas, numpy, orjson, httptools, uvloop, h2]
+  - name: serve-sklearn-before-1.7
+    image: "muster.dev/servers/sklearn:{version<1.7}"
+    python: ">=3.9,<3.14"
+    packages: ["scikit-learn=={version}", pandas, numpy, orjson, httptools, uvloop, h2]
+  - name: serve-sklearn-1.7
+    image: "muster.dev/servers/sklearn:{version<1.8}"
+    python: ">=3.10"
+    packages: ["scikit-learn=={version}", pandas, numpy, orjson, httptools, uvloop, h2]
+  - name: serve-sklearn
+    image: ["muster.dev/servers/sklearn:{version}", "muster.dev/servers/sklearn"]
+    python: ">=3.11"
+    packages: ["scikit-learn=={version}", pandas, numpy, orjson, httptools, uvloop, h2]
+  - name: serve-xgboost-numpy-1
+    image: "muster.dev/servers/xgboost:{version<2.1.1}"
+    python: ">=3.9,<3.13"
+    packages: ["xgboost=={version}", "numpy<2", "setuptools<82", orjson, httptools, uvloop, h2]
+  - name: serve-xgboost
+    image: ["muster.dev/servers/xgboost:{version}", "muster.dev/servers/xgboost"]
+    python: ">=3.10"
+    packages: ["xgboost-cpu=={version}", numpy, orjson, httptools, uvloop, h2]
+  - name: serve-lightgbm
+    image: "muster.dev/servers/lightgbm"
+    packages: [lightgbm, numpy, orjson, httptools, uvloop, h2]
+  - name: serve-onnx
+    image: "muster.dev/servers/onnx"
+    python: ">=3.10"
+    packages: [onnxruntime, numpy, orjson, httptools, uvloop, h2]
+    gpuPackages: ["onnxruntime-gpu[cuda,cudnn]", numpy, orjson, httptools, uvloop, h2]
+  # A newer TensorFlow reads the SavedModels of those that have no wheels for a current Python.
+  - name: serve-tensorflow-old
+    image: "muster.dev/servers/tensorflow:{version<2.12}"
+    python: ">=3.9,<3.12"
+    packages: ["tensorflow==2.15.1", orjson, httptools, uvloop, h2]
+    gpuPackages: ["tensorflow[and-cuda]==2.15.1", orjson, httptools, uvloop, h2]
+  - name: serve-tensorflow-before-2.15.1
+    image: "muster.dev/servers/tensorflow:{version<2.15.1}"
+    python: ">=3.9,<3.12"
+    packages: ["tensorflow=={version}", orjson, httptools, uvloop, h2]
+    gpuPackages: ["tensorflow[and-cuda]==2.15.1", orjson, httptools, uvloop, h2]
+  - name: serve-tensorflow-before-2.20
+    image: "muster.dev/servers/tensorflow:{version<2.20}"
+    python: ">=3.9,<3.13"
+    packages: ["tensorflow=={version}", orjson, httptools, uvloop, h2]
+    gpuPackages: ["tensorflow[and-cuda]=={version}", orjson, httptools, uvloop, h2]
+  - name: serve-tensorflow
+    image: ["muster.dev/servers/tensorflow:{version}", "muster.dev/servers/tensorflow"]
+    python: ">=3.10,<3.14"
+    packages: ["tensorflow=={version}", orjson, httptools, uvloop, h2]
+    gpuPackages: ["tensorflow[and-cuda]=={version}", orjson, httptools, uvloop, h2]
+  - name: serve-pytorch-before-2.9
+    image: "muster.dev/servers/pytorch:{version<2.9}"
+    python: ">=3.9,<3.14"
+    packages: ["torch=={version}", numpy, orjson, httptools, uvloop, h2]
+  - name: serve-pytorch
+    image: ["muster.dev/servers/pytorch:{version}", "muster.dev/servers/pytorch"]
+    python: ">=3.10"
+    packages: ["torch=={version}", numpy, orjson, httptools, uvloop, h2]
+  - name: serve-huggingface
+    image: "muster.dev/servers/huggingface"
+    python: ">=3.10"
+    packages: ["transformers[serving]", torch, numpy, orjson, httptools, uvloop, h2]
+  - name: serve-vllm
+    image: "muster.dev/servers/vllm"
+    python: ">=3.10,<3.14"
+    packages: [vllm, orjson, httptools, uvloop, h2]
+  # Here the tag is the version of Python. The packages that the model lists are added.
+  - name: serve-mlflow
+    image: "muster.dev/servers/mlflow:{python<3.13}"
+    python: "{python}"
+    packages: ["mlserver==1.7.1", "mlserver-mlflow==1.7.1", orjson, httptools, uvloop, h2]
+  - name: serve-mlflow-any
+    image: "muster.dev/servers/mlflow"
+    python: ">=3.9,<3.13"
+    packages: ["mlserver==1.7.1", "mlserver-mlflow==1.7.1", orjson, httptools, uvloop, h2]
+  # Later versions of Alibi may not be used in production.
+  - name: serve-alibi
+    image: "muster.dev/servers/alibi"
+    python: ">=3.9,<3.12"
+    packages: ["alibi==0.9.4", click, "numpy<2", orjson, httptools, uvloop, h2]
+
   # --- Plain Python ----------------------------------------------------------------------------------------
   - name: python
     image:

@@ -24,6 +24,8 @@ pub(super) struct ReplicaAccount {
     pub(super) allows_root: bool,
     /// What the job's owner should know about the choice.
     pub(super) notices: Vec<String>,
+    /// The folders in the cache of models that the replica uses.
+    pub(super) model_paths: Vec<std::path::PathBuf>,
 }
 
 /// Checks that a job may run on a node that does not isolate users.
@@ -107,7 +109,14 @@ pub(super) fn choose(
         account.home = home;
     }
     let namespace_group = job.namespace_id;
-    Ok(Some(ReplicaAccount { account, is_numeric, namespace_group, allows_root, notices }))
+    Ok(Some(ReplicaAccount {
+        account,
+        is_numeric,
+        namespace_group,
+        allows_root,
+        notices,
+        model_paths: Vec::new(),
+    }))
 }
 
 /// Returns the account of a job whose coordinator is of version 0.2. All nodes derive the same id.

@@ -24,6 +24,8 @@ pub struct Config {
     /// The parent directory of PersistentVolumeClaims. If all nodes share it, they also share the
     /// claims.
     pub claims: PathBuf,
+    /// The agent's variables that say how storage is reached.
+    pub model_variables: Vec<(String, String)>,
     /// How a shim is started.
     pub shim: ShimCommand,
     /// What the node adds to every container's environment. Its facts about GPUs come from `gpus`.
@@ -77,6 +79,7 @@ impl Config {
         Self {
             claims: data.join(CLAIMS),
             data,
+            model_variables: muster_models::node_variables(environment),
             shim: ShimCommand::own(),
             node: NodeFacts {
                 name: name.to_owned(),

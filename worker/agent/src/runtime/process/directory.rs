@@ -7,6 +7,7 @@
 //! <data>/logs/<job uid>/<role>-<index>.g<generation>.log      its output; stays when the replica is removed
 //! <data>/folders/<job uid>/copy/<name>/                  the folder that was sent for a job; stays as long as its logs
 //! <data>/parts/                                          cached parts of sent folders
+//! <data>/models/                                         the cache of models
 //! <data>/warm/                                           the program and the sockets of fork servers
 //! <data>/accounts/<job uid>                              the account that a job runs as; stays as long as its logs
 //! <data>/homes/<uid>/                                    the home of an account that has no other

@@ -20,6 +20,7 @@ use tracing::warn;
 use super::account::{self, ReplicaAccount};
 use super::directory::{self, connect};
 use super::folder;
+use super::models;
 use super::prepare::{self, Environments, StartedShim};
 use super::shared::{Handle, Key, Orders, Shared};
 use super::shim_link::ShimLink;
@@ -163,14 +164,22 @@ impl Replica {
         let mut orders = self.orders.clone();
         let stopped = orders.wait_for(|orders| orders.stop.is_some());
         let prepared = async {
-            let chosen = self.choose_account(&spec).await?;
+            let mut chosen = self.choose_account(&spec).await?;
             let owner = chosen.as_ref().map(|chosen| &chosen.account);
             let spec = folder::materialize(&self.shared, self.key, spec, owner).await?;
+            let (spec, leases) =
+                models::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
             let environments =
                 prepare::environments(&self.shared, self.key, &spec, chosen.as_ref()).await?;
-            Ok::<_, Failure>((spec, environments, chosen, self.acquire_start_permit().await))
+            Ok::<_, Failure>((
+                spec,
+                environments,
+                chosen,
+                leases,
+                self.acquire_start_permit().await,
+            ))
         };
-        let (spec, environments, chosen, start_permit) = tokio::select! {
+        let (spec, environments, chosen, _leases, start_permit) = tokio::select! {
             prepared = prepared => prepared?,
             // This cancels the work on its images, unless other replicas are waiting for them.
             _ = stopped => return Ok(None),

@@ -1,0 +1,81 @@
+//! All objects of a location with their versions, for readers that keep a copy.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use object_store::path::Path as Key;
+use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStoreExt as _};
+
+use crate::{Error, Location};
+
+/// An object at or below a location.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Object {
+    pub key: String,
+    /// Its path below the location, or the last part of its key if it is the location itself.
+    pub name: String,
+    pub size: u64,
+    /// Its ETag.
+    pub tag: Option<String>,
+}
+
+impl Location {
+    /// Returns at most `limit` objects below this location, or else the object at it.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    pub async fn objects(&self, limit: usize) -> Result<Vec<Object>, Error> {
+        let listed = self.store.list(Some(&self.key)).take(limit);
+        let listed: Result<Vec<ObjectMeta>, _> = listed.try_collect().await;
+        let below = listed.iter().flatten().filter(|found| found.location != self.key);
+        let mut objects: Vec<Object> = below.map(|found| self.describe(found)).collect();
+        // Some tools store an empty object for each folder.
+        let parents = objects.iter().filter_map(|object| object.key.rsplit_once('/'));
+        let parents: BTreeSet<String> = parents.map(|(parent, _)| parent.to_owned()).collect();
+        objects.retain(|object| {
+            object.size > 0 || object.name.contains('.') && !parents.contains(&object.key)
+        });
+        if objects.is_empty() && !self.key.as_ref().is_empty() {
+            // One object may be readable in a bucket that may not be listed.
+            match self.store.head(&self.key).await {
+                Ok(found) => return Ok(vec![self.describe(&found)]),
+                Err(object_store::Error::NotFound { .. }) => {}
+                // The refusal of a listing has a text, that of a HEAD has none.
+                Err(error) => return Err(listed.err().unwrap_or(error).into()),
+            }
+        }
+        listed?;
+        Ok(objects)
+    }
+
+    fn describe(&self, found: &ObjectMeta) -> Object {
+        let key = found.location.to_string();
+        let below = key.strip_prefix(self.key.as_ref()).unwrap_or_default().trim_start_matches('/');
+        let name =
+            if below.is_empty() { found.location.filename().unwrap_or_default() } else { below };
+        Object {
+            name: name.to_owned(),
+            size: found.size,
+            tag: found.e_tag.clone(),
+            key: key.clone(),
+        }
+    }
+
+    /// Streams an object of [`Location::objects`] from a byte on.
+    ///
+    /// # Errors
+    /// Fails if the request fails, or the object no longer has the ETag `tag`.
+    pub async fn read_from(
+        &self,
+        key: &str,
+        tag: Option<String>,
+        offset: u64,
+    ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+        let range = (offset > 0).then_some(GetRange::Offset(offset));
+        let options = GetOptions { if_match: tag, range, ..GetOptions::default() };
+        let found = self.store.get_opts(&Key::parse(key)?, options).await?;
+        Ok(found.into_stream().map_err(Error::from).boxed())
+    }
+}

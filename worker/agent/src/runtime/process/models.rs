@@ -1,0 +1,78 @@
+//! The models of a replica, which are fetched before its environment is chosen.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_model::{LaunchSpec, Uid};
+use muster_models::{Lease, Node, Store};
+use muster_shim::Failure;
+
+use super::account::ReplicaAccount;
+use super::shared::{Key, Shared};
+use super::{directory, isolation};
+use crate::runtime::contract::EventKind;
+use crate::runtime::images::ImageLock;
+
+/// The directory of the cache, in the data directory.
+pub(crate) const MODELS_DIR: &str = "models";
+
+/// Replaces the pod's model volumes with paths of this node, and lets its account reach them. The
+/// leases must be kept until the replica's directory exists.
+pub(super) async fn provide(
+    shared: &Arc<Shared>,
+    key: Key,
+    mut spec: LaunchSpec,
+    chosen: Option<&mut ReplicaAccount>,
+) -> Result<(LaunchSpec, Vec<Lease>), Failure> {
+    if !muster_models::is_needed(&spec.role.pod) {
+        return Ok((spec, Vec::new()));
+    }
+    // The download continues as long as any replica of the revision waits for it.
+    let revisions: String = spec.role.pod.models().map(|model| model.revision.as_str()).collect();
+    let ImageLock { lock, cancel_guard } = shared.image_locks.get(&revisions, &BTreeMap::new());
+    let guard = match Arc::clone(&lock).try_lock_owned() {
+        Ok(guard) => guard,
+        Err(_) => {
+            shared.report_progress(key, "waiting for its model".to_owned());
+            lock.lock_owned().await
+        }
+    };
+    let cancel = cancel_guard.0.clone();
+    let account = chosen.as_ref().map(|chosen| chosen.account.clone());
+    let task_shared = Arc::clone(shared);
+    let providing = tokio::task::spawn_blocking(move || {
+        let (shared, _guard) = (task_shared, guard);
+        let data = &shared.data;
+        let rights = account.map(|account| isolation::file_rights(data, &spec.job_uid, account));
+        let node = Node {
+            store: &Store::new(data.path().join(MODELS_DIR)),
+            replica: &data.replica(&directory::name(&spec)),
+            claims: &shared.config.claims,
+            copies_of: &|job: &Uid| data.copies_of(job),
+            variables: &shared.config.model_variables,
+            isolates_users: shared.config.isolates_users,
+            rights: rights.as_ref(),
+            peer: spec.fetch_from.as_deref().and_then(|address| shared.images.peer(address)),
+            is_cancelled: &|| cancel.is_cancelled(),
+            progress: &|text| shared.report_progress(key, text),
+        };
+        let provided = muster_models::provide(&mut spec, &node)?;
+        if provided.has_grown {
+            shared.images.enforce_budget();
+        }
+        Ok::<_, muster_models::Error>((spec, provided))
+    });
+    let (spec, provided) = match providing.await {
+        Ok(result) => result.map_err(|error| Failure::transient(error.to_string()))?,
+        Err(panic) => {
+            return Err(Failure::transient(format!("fetching a model has failed: {panic}")));
+        }
+    };
+    for text in provided.notices {
+        shared.emit(key, EventKind::Notice { text }).await;
+    }
+    if let Some(chosen) = chosen {
+        chosen.model_paths = provided.paths;
+    }
+    Ok((spec, provided.leases))
+}

@@ -1,0 +1,144 @@
+//! `muster fetch-model`: carries out one [`Task`] for the agent.
+
+mod archive;
+mod bucket;
+mod download;
+mod folder;
+mod google;
+mod hub;
+mod web;
+
+use std::fs;
+use std::io::{self, BufRead as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use muster_disk::human_size;
+use serde_json::{Value, json};
+
+use crate::inspect::{self, inspect};
+use crate::task::{Report, Task};
+pub(crate) use archive::is_archive;
+use folder::Folder;
+
+/// The agent notices a cancellation, and this process the agent's death, only with a report.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// Limit for the files of a model.
+const MAX_FILES: usize = 100_000;
+
+/// The bytes written so far, and those expected. The process has only one task.
+static DONE: AtomicU64 = AtomicU64::new(0);
+static TOTAL: AtomicU64 = AtomicU64::new(0);
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
+    #[error("{0}")]
+    Bucket(#[from] muster_buckets::Error),
+    #[error("{0}")]
+    Connection(String),
+    #[error("the server answered {status}{body}")]
+    Answer { status: reqwest::StatusCode, body: String },
+    #[error("the server's answer is not understood: {0}")]
+    Malformed(String),
+    #[error("{0} changed or was damaged during the download")]
+    Changed(String),
+    #[error("the Secret's entry {entry} {problem}")]
+    Credentials { entry: &'static str, problem: &'static str },
+    #[error("nothing is there")]
+    Empty,
+    #[error("it needs more than the {} that are free on the node's disk", human_size(*.0))]
+    NoSpace(u64),
+    #[error("it has more than {MAX_FILES} files")]
+    TooManyFiles,
+    #[error("its entry {0:?} leads out of the model's folder")]
+    Escapes(PathBuf),
+    #[error("its entry {0:?} is neither a file, a folder, nor a link to one of its files")]
+    SpecialFile(PathBuf),
+    #[error(
+        "the archive unpacks to more than {}, which is out of proportion to its size; store the \
+         model's files unpacked",
+        human_size(*.0)
+    )]
+    Expands(u64),
+    #[error("the archive cannot be read: {0}")]
+    Zip(#[from] zip::result::ZipError),
+    #[error("{0}")]
+    Inspect(#[from] inspect::Error),
+}
+
+/// Runs the task on standard input, and reports on standard output.
+#[must_use]
+pub fn run() -> ExitCode {
+    let (sender, results) = mpsc::channel();
+    thread::spawn(move || sender.send(read_task().and_then(execute)));
+    loop {
+        let report = match results.recv_timeout(REPORT_INTERVAL) {
+            Ok(Ok(answer)) => Report::Done(answer),
+            Ok(Err(error)) => Report::Failed(error.to_string()),
+            Err(RecvTimeoutError::Disconnected) => return ExitCode::FAILURE,
+            Err(RecvTimeoutError::Timeout) => Report::Progress {
+                done: DONE.load(Ordering::Relaxed),
+                total: TOTAL.load(Ordering::Relaxed),
+            },
+        };
+        if writeln!(io::stdout(), "{}", json!(report)).is_err() {
+            return ExitCode::FAILURE;
+        }
+        if !matches!(report, Report::Progress { .. }) {
+            return ExitCode::SUCCESS;
+        }
+    }
+}
+
+fn read_task() -> Result<Task, Error> {
+    let mut line = String::new();
+    io::stdin().lock().read_line(&mut line)?;
+    Ok(serde_json::from_str(&line).map_err(io::Error::from)?)
+}
+
+fn execute(task: Task) -> Result<Value, Error> {
+    // This fails only if a provider is already installed.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    Ok(match task {
+        Task::List(remote) => json!(muster_service::block_on(download::list(&remote))??),
+        Task::Download { remote, to } => {
+            json!(muster_service::block_on(download::download(&remote, &Folder::new(to)))??)
+        }
+        Task::Copy { path, to } => {
+            copy(&path, &Folder::new(to))?;
+            Value::Null
+        }
+        Task::Receive { to } => {
+            archive::unpack_tar(io::stdin().lock(), &Folder::new(to), u64::MAX)?;
+            // The agent expects all that it sends to be read.
+            io::copy(&mut io::stdin().lock(), &mut io::sink())?;
+            Value::Null
+        }
+        Task::Inspect { path, format } => json!(inspect(&path, format)?),
+    })
+}
+
+/// Copies a local file or folder, following links, or unpacks an archive.
+fn copy(source: &Path, folder: &Folder) -> Result<(), Error> {
+    let name = Path::new(source.file_name().unwrap_or_default());
+    if is_archive(source) && source.is_file() {
+        return archive::unpack(source, folder);
+    }
+    let files = muster_buckets::files(source)?;
+    folder.expect(files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()))?;
+    for path in &files {
+        let inside = path.strip_prefix(source).ok().filter(|_| path != source).unwrap_or(name);
+        let file =
+            fs::File::open(path).map_err(|source| Error::File { path: path.clone(), source });
+        folder.copy(inside, file?)?;
+    }
+    if files.is_empty() { Err(Error::Empty) } else { Ok(()) }
+}

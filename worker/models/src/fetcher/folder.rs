@@ -1,0 +1,77 @@
+//! The folder that receives a model. All writes go through it, so that its limits always apply.
+
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::io::{Read, Write as _};
+use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use super::{DONE, Error, MAX_FILES, TOTAL};
+use crate::task::Destination;
+
+const BUFFER_BYTES: usize = 1 << 18;
+const MAX_DEPTH: usize = 64;
+
+/// It never holds a symbolic link, so a path without `..` stays inside.
+pub(super) struct Folder {
+    to: Destination,
+    bytes: Cell<u64>,
+    entries: Cell<usize>,
+}
+
+impl Folder {
+    pub(super) fn new(to: Destination) -> Self {
+        Self { to, bytes: Cell::new(0), entries: Cell::new(0) }
+    }
+
+    /// Announces the sizes of the files to come, and refuses them at once if they cannot fit.
+    pub(super) fn expect(&self, sizes: impl Iterator<Item = u64>) -> Result<(), Error> {
+        let total = sizes.fold(0, u64::saturating_add);
+        TOTAL.store(total, Ordering::Relaxed);
+        if total > self.to.max_bytes { Err(Error::NoSpace(self.to.max_bytes)) } else { Ok(()) }
+    }
+
+    /// Returns the full path of an entry.
+    pub(super) fn path(&self, name: &Path) -> Result<PathBuf, Error> {
+        let is_plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);
+        if !name.components().all(is_plain) || name.components().count() > MAX_DEPTH {
+            return Err(Error::Escapes(name.to_owned()));
+        }
+        Ok(self.to.folder.join(name))
+    }
+
+    /// Counts a new entry, and creates the folders above it.
+    pub(super) fn add(&self, name: &Path) -> Result<PathBuf, Error> {
+        let path = self.path(name)?;
+        let new_parents = path.ancestors().skip(1).take_while(|parent| !parent.exists()).count();
+        self.entries.set(self.entries.get() + 1 + new_parents);
+        if self.entries.get() > MAX_FILES {
+            return Err(Error::TooManyFiles);
+        }
+        fs::create_dir_all(path.parent().unwrap_or(&path))?;
+        Ok(path)
+    }
+
+    pub(super) fn create(&self, name: &Path) -> Result<File, Error> {
+        File::create(self.add(name)?).map_err(|source| Error::File { path: name.into(), source })
+    }
+
+    pub(super) fn write(&self, file: &mut File, bytes: &[u8]) -> Result<(), Error> {
+        self.bytes.set(self.bytes.get() + bytes.len() as u64);
+        if self.bytes.get() > self.to.max_bytes {
+            return Err(Error::NoSpace(self.to.max_bytes));
+        }
+        DONE.store(self.bytes.get(), Ordering::Relaxed);
+        Ok(file.write_all(bytes)?)
+    }
+
+    /// Writes a file, and returns its size.
+    pub(super) fn copy(&self, name: &Path, mut content: impl Read) -> Result<u64, Error> {
+        let (mut file, mut buffer, mut size) = (self.create(name)?, vec![0; BUFFER_BYTES], 0);
+        while let length @ 1.. = content.read(&mut buffer)? {
+            self.write(&mut file, &buffer[..length])?;
+            size += length as u64;
+        }
+        Ok(size)
+    }
+}

@@ -1,0 +1,248 @@
+//! Reads from a model's bytes which libraries saved it.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
+use std::path::Path;
+
+use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::format::Format;
+
+/// Libraries write their version near the beginning or the end of a file.
+const HEAD_BYTES: u64 = 16 << 20;
+const TAIL_BYTES: u64 = 1 << 20;
+/// A compressed file has to be read to reach its end.
+const MAX_DECOMPRESSED_BYTES: u64 = 8 << 30;
+/// The newest XGBoost that reads the binary format, which has no version that is easy to find.
+const BINARY_XGBOOST: &str = "1.7.6";
+
+/// Modules that a pickle may name, and their packages.
+const PICKLED_PACKAGES: [(&str, &str); 6] = [
+    ("lightgbm.", "lightgbm"),
+    ("catboost.", "catboost"),
+    ("imblearn.", "imbalanced-learn"),
+    ("category_encoders.", "category-encoders"),
+    ("cloudpickle.", "cloudpickle"),
+    ("dill._dill", "dill"),
+];
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Libraries {
+    /// The version of the format's library, or of Python for MLflow.
+    pub(crate) version: Option<String>,
+    /// Further requirements.
+    pub(crate) packages: Vec<String>,
+    /// Whether it is a language model that generates text.
+    pub(crate) generates_text: bool,
+}
+
+impl Libraries {
+    pub(super) fn of(format: Format, file: &Path) -> io::Result<Self> {
+        let mut found = Self::default();
+        match format {
+            Format::Sklearn => found = Self::of_pickle(&ends(file)?),
+            Format::Xgboost => {
+                let bytes = ends(file)?;
+                let is_binary = !bytes.starts_with(b"{") && bytes.first() != Some(&0x80);
+                found.version =
+                    xgboost_version(&bytes).or(is_binary.then(|| BINARY_XGBOOST.into()));
+            }
+            Format::TensorFlow => found.version = tensorflow_version(&ends(file)?),
+            Format::PyTorch => found.version = torch_version(file),
+            Format::HuggingFace => {
+                let config: Value = serde_json::from_slice(&ends(file)?).unwrap_or_default();
+                let name = config["architectures"][0].as_str().unwrap_or_default();
+                found.generates_text = config["is_encoder_decoder"] != true
+                    && ["CausalLM", "LMHeadModel", "ConditionalGeneration"]
+                        .iter()
+                        .any(|ending| name.ends_with(ending));
+            }
+            Format::Mlflow => {
+                found.version = version_after(&ends(file)?, b"python_version:")
+                    .map(|version| version.split('.').take(2).collect::<Vec<_>>().join("."));
+                let listed = ends(&file.with_file_name("requirements.txt")).unwrap_or_default();
+                found.packages = requirements(&String::from_utf8_lossy(&listed));
+            }
+            // These read the files of their earlier versions.
+            Format::Onnx | Format::LightGbm | Format::Alibi => {}
+        }
+        Ok(found)
+    }
+
+    fn of_pickle(bytes: &[u8]) -> Self {
+        let named =
+            PICKLED_PACKAGES.iter().filter(|(module, _)| find(bytes, module.as_bytes()).is_some());
+        let mut packages: Vec<String> = named.map(|(_, package)| (*package).to_owned()).collect();
+        if find(bytes, b"xgboost.").is_some() {
+            packages
+                .push(xgboost_version(bytes).map_or("xgboost".into(), |v| format!("xgboost=={v}")));
+        }
+        if bytes.starts_with(&[0x04, 0x22, 0x4d, 0x18]) {
+            packages.push("lz4".into());
+        }
+        Self { version: version_after(bytes, b"_sklearn_version"), packages, generates_text: false }
+    }
+}
+
+/// The lines of a requirements file that name a package of the index.
+fn requirements(text: &str) -> Vec<String> {
+    let lines = text.lines().map(|line| line.split(['#', ';']).next().unwrap_or_default().trim());
+    let is_package = |line: &&str| line.starts_with(char::is_alphanumeric) && !line.contains('/');
+    // A local version such as `+cpu` is not in the index.
+    lines.filter(is_package).filter_map(|line| line.split('+').next()).map(str::to_owned).collect()
+}
+
+/// Returns the beginning and the end of a file, decompressed if joblib compressed it.
+fn ends(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = BufReader::new(File::open(path)?);
+    let size = file.get_ref().metadata()?.len();
+    let start = file.fill_buf()?;
+    let (is_gzip, is_zlib) = (start.starts_with(&[0x1f, 0x8b]), start.starts_with(&[0x78]));
+    if is_gzip {
+        return Ok(ends_of_stream(MultiGzDecoder::new(file)));
+    } else if is_zlib {
+        return Ok(ends_of_stream(ZlibDecoder::new(file)));
+    }
+    let mut bytes = Vec::new();
+    file.by_ref().take(HEAD_BYTES).read_to_end(&mut bytes)?;
+    file.seek(SeekFrom::Start(size.saturating_sub(TAIL_BYTES).max(HEAD_BYTES)))?;
+    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// A damaged stream ends early. The library that loads it reports that better.
+fn ends_of_stream(stream: impl Read) -> Vec<u8> {
+    let mut stream = stream.take(MAX_DECOMPRESSED_BYTES);
+    let mut read = |limit: u64| {
+        let mut bytes = Vec::new();
+        let _ = stream.by_ref().take(limit).read_to_end(&mut bytes);
+        bytes
+    };
+    let (head, mut earlier, mut last) = (read(HEAD_BYTES), Vec::new(), read(TAIL_BYTES));
+    while last.len() as u64 == TAIL_BYTES {
+        earlier = std::mem::replace(&mut last, read(TAIL_BYTES));
+    }
+    [head, earlier, last].concat()
+}
+
+/// Returns what follows the first occurrence of `needle`.
+pub(super) fn find<'a>(bytes: &'a [u8], needle: &[u8]) -> Option<&'a [u8]> {
+    let mut rest = bytes;
+    loop {
+        // This uses the standard library's fast search for one byte.
+        rest.skip_until(*needle.first()?).ok().filter(|skipped| *skipped > 0)?;
+        if let Some(after) = rest.strip_prefix(&needle[1..]) {
+            return Some(after);
+        }
+    }
+}
+
+/// Returns the dotted number that comes shortly after `key`.
+fn version_after(bytes: &[u8], key: &[u8]) -> Option<String> {
+    let after = find(bytes, key)?;
+    let mut words =
+        after[..after.len().min(32)].split(|byte| !byte.is_ascii_digit() && *byte != b'.');
+    words.find_map(|word| {
+        let text = std::str::from_utf8(word).ok()?.trim_matches('.');
+        text.contains('.').then(|| text.to_owned())
+    })
+}
+
+/// Reads `"version": [major, minor, patch]` in JSON or in UBJSON.
+fn xgboost_version(bytes: &[u8]) -> Option<String> {
+    let numbers: Vec<u8> = match find(bytes, b"version[#L\0\0\0\0\0\0\0\x03") {
+        Some([b'i', major, b'i', minor, b'i', patch, ..]) => vec![*major, *minor, *patch],
+        _ => {
+            let after = find(bytes, b"\"version\":")?;
+            serde_json::Deserializer::from_slice(after).into_iter::<Vec<u8>>().next()?.ok()?
+        }
+    };
+    let [major, minor, patch] = numbers[..] else { return None };
+    Some(format!("{major}.{minor}.{patch}"))
+}
+
+/// Reads `meta_graphs[0].meta_info_def.tensorflow_version` of a SavedModel.
+fn tensorflow_version(bytes: &[u8]) -> Option<String> {
+    let text = [2, 1, 5].into_iter().try_fold(bytes, protobuf_field)?;
+    version_after(&[b":".as_slice(), text].concat(), b":")
+}
+
+/// Returns the first length-delimited field with this number, as far as `message` has it.
+fn protobuf_field(mut message: &[u8], number: u64) -> Option<&[u8]> {
+    loop {
+        let (tag, value) = (varint(&mut message)?, varint(&mut message)?);
+        match tag & 7 {
+            0 => {}
+            2 => {
+                let length = usize::try_from(value).ok()?.min(message.len());
+                let (field, rest) = message.split_at(length);
+                if tag >> 3 == number {
+                    return Some(field);
+                }
+                message = rest;
+            }
+            _ => return None,
+        }
+    }
+}
+
+fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    let length = bytes.iter().take(9).position(|byte| byte & 0x80 == 0)? + 1;
+    let (digits, rest) = bytes.split_at(length);
+    *bytes = rest;
+    Some(digits.iter().rev().fold(0, |value, digit| (value << 7) | u64::from(digit & 0x7f)))
+}
+
+/// Only the archives of `torch.export` name a version.
+fn torch_version(file: &Path) -> Option<String> {
+    let mut archive = zip::ZipArchive::new(BufReader::new(File::open(file).ok()?)).ok()?;
+    let is_program = |name: &&str| {
+        name.ends_with("models/model.json") || name.ends_with("serialized_exported_program.json")
+    };
+    let name = archive.file_names().find(is_program)?.to_owned();
+    let program = ends_of_stream(archive.by_name(&name).ok()?);
+    version_after(&program, b"\"torch_version\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn versions_are_read_from_each_format() {
+        for pickle in [
+            b"\x8c\x10_sklearn_version\x94\x8c\x051.3.2\x94ub".as_slice(),
+            b"__sklearn_versionq1X\x05\0\0\x001.3.2q2ub",
+        ] {
+            assert_eq!(Libraries::of_pickle(pickle).version.as_deref(), Some("1.3.2"));
+        }
+        let pickled = b"xgboost.sklearn version[#L\0\0\0\0\0\0\0\x03i\x02i\x01i\x04}";
+        assert_eq!(Libraries::of_pickle(pickled).packages, ["xgboost==2.1.4"]);
+        assert_eq!(xgboost_version(br#"{"version": [3, 0, 1]}"#).as_deref(), Some("3.0.1"));
+        let saved_model = b"\x08\x01\x12\x7f\x0a\x0b\x22\x01s\x2a\x062.13.0";
+        assert_eq!(tensorflow_version(saved_model).as_deref(), Some("2.13.0"));
+        let listed = "mlflow==2.9\n-f x\ntorch==2.1.0+cpu # local\n./wheel.whl\n";
+        assert_eq!(requirements(listed), ["mlflow==2.9", "torch==2.1.0"]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn any_bytes_give_a_dotted_number_or_nothing(rest in any::<Vec<u8>>()) {
+            let bytes = [b"_sklearn_version\"version\":".as_slice(), &rest].concat();
+            let pickled = Libraries::of_pickle(&bytes).version;
+            let versions = [pickled, xgboost_version(&bytes), tensorflow_version(&rest)];
+            for version in versions.into_iter().flatten() {
+                prop_assert!(version.chars().all(|c| c.is_ascii_digit() || c == '.'));
+            }
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! L2: the models of services.
+//!
+//! ```text
+//!  provide (in the agent)                      muster fetch-model (one process for each task)
+//!    fetched for this revision before? --no--> List: is it there, and which version?
+//!    in the store?                     --no--> Receive from another node, or Download
+//!    for a built-in server             ------> Inspect: which format, saved by which library?
+//! ```
+//!
+//! Everything that follows a user's address or parses a model happens in the child process, under
+//! a temporary account or that of the job.
+
+mod child;
+mod fetcher;
+mod format;
+mod inspect;
+mod peers;
+mod provide;
+mod server;
+mod settings;
+mod store;
+mod task;
+
+pub use child::TaskError;
+pub use fetcher::run;
+pub use provide::{Error, Node, Provided, is_needed, provide};
+pub use settings::node_variables;
+pub use store::{Lease, Store};
+
+/// The subcommand of `muster` that calls [`run`].
+pub const COMMAND: &str = "fetch-model";

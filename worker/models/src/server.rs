@@ -1,0 +1,222 @@
+//! Sets up a container of the built-in server for the model that it got.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use muster_blobs::Digest;
+use muster_model::annotations::{PACKAGES, PROCESS_PACKAGES, RUNTIME, WARM};
+use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec};
+
+use crate::format::Format;
+use crate::inspect::Inspection;
+use crate::provide::Error;
+use crate::store::{Store, create_private};
+
+/// The prefix of the names under which the image map has an environment for each format.
+const ENVIRONMENTS: &str = "muster.dev/servers";
+const PACKAGE: &str = "muster_serving";
+const SERVER_MODULES: &str = "argparse, asyncio, httptools, numpy, orjson, uvloop";
+
+macro_rules! sources {
+    ($($name:literal),*) => {
+        &[$(($name, include_str!(concat!("../../../python/muster_serving/", $name)))),*]
+    };
+}
+
+const SOURCES: &[(&str, &str)] = sources!["__init__.py"];
+
+static VERSION: LazyLock<Digest> = LazyLock::new(|| {
+    Digest::of(SOURCES.iter().map(|(_, text)| *text).collect::<String>().as_bytes())
+});
+
+pub(crate) fn package_folder(store: &Store) -> PathBuf {
+    store.path("servers").join(VERSION.short())
+}
+
+/// Writes the server's package unless it is there, and returns the folder for `PYTHONPATH`.
+pub(crate) fn install(store: &Store) -> io::Result<PathBuf> {
+    let folder = package_folder(store);
+    if folder.exists() {
+        return Ok(folder);
+    }
+    let staging = store.stage(*VERSION)?;
+    if !folder.exists() {
+        let files = staging.empty_folder()?;
+        fs::create_dir(files.join(PACKAGE))?;
+        for (name, text) in SOURCES {
+            let path = files.join(PACKAGE).join(name);
+            fs::write(&path, text)?;
+            fs::set_permissions(path, Permissions::from_mode(0o644))?;
+        }
+        for path in [files.join(PACKAGE), files.clone()] {
+            fs::set_permissions(path, Permissions::from_mode(0o755))?;
+        }
+        create_private(&store.path("servers"))?;
+        muster_disk::sync_file_system(&files)?;
+        fs::rename(files, &folder)?;
+    }
+    Ok(folder)
+}
+
+/// Whether a container asks for the built-in server, and has not got an environment yet.
+pub(crate) fn is_unconfigured(container: &ContainerSpec) -> bool {
+    container.image.starts_with(MODEL_SERVER_IMAGE)
+}
+
+/// Returns the last value of an option, as the server's parser does.
+fn option<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
+    let args = &container.args;
+    let value = |(index, arg): (usize, &'a String)| match arg.strip_prefix(name)? {
+        "" => args.get(index + 1).map(String::as_str),
+        rest => rest.strip_prefix('='),
+    };
+    args.iter().enumerate().rev().find_map(value)
+}
+
+/// What a container of the built-in server asks for.
+pub(crate) struct Request {
+    container: usize,
+    volume: String,
+    /// `None` lets the files decide.
+    pub(crate) format: Option<Format>,
+    wants_vllm: bool,
+}
+
+impl Request {
+    /// Returns the request of the container that serves the model in `volume`, if there is one.
+    pub(crate) fn of(pod: &PodSpec, volume: &str) -> Result<Option<Self>, Error> {
+        let serves = |container: &ContainerSpec| {
+            let folder = option(container, "--model_dir").map(Path::new);
+            let mut mounts = container.mounts.iter().filter(|mount| mount.volume == volume);
+            is_unconfigured(container)
+                && mounts.any(|mount| {
+                    folder.is_some_and(|path| Path::new(&mount.path).starts_with(path))
+                })
+        };
+        let Some(index) = pod.containers.iter().position(serves) else { return Ok(None) };
+        let container = &pod.containers[index];
+        let name = option(container, "--format").unwrap_or_default().to_lowercase();
+        let format = match name.as_str() {
+            "" | "auto" | "triton" => None,
+            "vllm" => Some(Format::HuggingFace),
+            _ => {
+                let known = Format::ALL.into_iter().find(|format| format.name() == name);
+                Some(known.ok_or_else(|| Error::UnknownFormat(name.clone()))?)
+            }
+        };
+        let has_gpu = pod.gpu_share.is_some()
+            || container.limits.iter().any(|(name, amount)| name.is_nvidia_device() && amount > 0);
+        let wants_vllm = has_gpu && option(container, "--backend") != Some("huggingface");
+        Ok(Some(Self { container: index, volume: volume.to_owned(), format, wants_vllm }))
+    }
+
+    pub(crate) fn may_use_transformers(&self) -> bool {
+        self.format.is_none_or(|format| format == Format::HuggingFace)
+    }
+
+    /// Points the container to its model and to the environment that suits it. Returns a warning
+    /// if its `runtimeVersion` has no effect.
+    pub(crate) fn configure(
+        &self,
+        pod: &mut PodSpec,
+        model: &Inspection,
+        package: &Path,
+    ) -> Option<String> {
+        let container = &mut pod.containers[self.container];
+        let (name, tag) = container.image.split_once(':').unwrap_or((container.image.as_str(), ""));
+        let is_version = |text: &&str| {
+            text.split('.').all(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
+        };
+        let tag = tag.trim_end_matches("-gpu");
+        let requested = Some(tag).filter(|_| name.ends_with("/tensorflow")).filter(is_version);
+        let version = requested.or(model.libraries.version.as_deref().filter(is_version));
+        let warning = (requested.is_none() && !["", "latest"].contains(&tag)).then(|| {
+            format!(
+                "runtimeVersion {tag} is ignored, because it does not name a version of the model's \
+                 library. The environment follows the model; the annotation {PACKAGES} changes it."
+            )
+        });
+        let uses_vllm = self.wants_vllm && model.libraries.generates_text;
+        let server = if uses_vllm { "vllm" } else { model.format.name() };
+        container.image = format!("{ENVIRONMENTS}/{server}:{}", version.unwrap_or("latest"));
+        // With the node's own path, the server also runs where mounts are not permitted.
+        container.mounts.retain(|mount| mount.volume != self.volume);
+        let literal = |path: &Path| path.display().to_string().replace('$', "$$");
+        container.args.push(format!("--format={server}"));
+        container.args.push(format!("--model_dir={}", literal(&model.path)));
+        let has_path = container.env.iter().any(|variable| variable.name == "PYTHONPATH");
+        let path = format!("{}{}", if has_path { "$(PYTHONPATH):" } else { "" }, literal(package));
+        container.env.push(EnvVar { name: "PYTHONPATH".into(), source: EnvSource::Value(path) });
+        annotate(pod, model);
+        warning
+    }
+}
+
+fn annotate(pod: &mut PodSpec, model: &Inspection) {
+    let modules = model.format.preloaded_modules();
+    let warm = modules.map_or("false".into(), |modules| format!("{SERVER_MODULES}, {modules}"));
+    pod.annotations.entry(WARM.into()).or_insert(warm);
+    if pod.containers.len() == 1 && pod.init_containers.is_empty() {
+        // No registry has the image.
+        pod.annotations.insert(RUNTIME.into(), "process".into());
+    }
+    let own = pod.options().packages().map(str::to_owned);
+    let own_names: Vec<String> =
+        own.iter().flat_map(|own| own.split([',', '\n'])).map(package_name).collect();
+    let needed =
+        model.libraries.packages.iter().filter(|new| !own_names.contains(&package_name(new)));
+    let mut packages: Vec<String> = needed.cloned().collect();
+    if !packages.is_empty() {
+        let key = if own.is_some() { PACKAGES } else { PROCESS_PACKAGES };
+        packages.extend(own);
+        pod.annotations.insert(key.into(), packages.join(", "));
+    }
+}
+
+fn package_name(requirement: &str) -> String {
+    let is_in_name = |c: &char| c.is_ascii_alphanumeric() || "-_.".contains(*c);
+    let name: String = requirement.trim().chars().take_while(is_in_name).collect();
+    name.to_lowercase().replace('_', "-")
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::VolumeMount;
+
+    use super::*;
+    use crate::inspect::Libraries;
+
+    fn configured(image: &str, format: Format, own_packages: &str) -> (PodSpec, Option<String>) {
+        let mount = VolumeMount { volume: "v".into(), path: "/m".into(), ..VolumeMount::default() };
+        let container = ContainerSpec {
+            image: format!("{MODEL_SERVER_IMAGE}{image}"),
+            args: vec!["--format=auto".into(), "--model_dir".into(), "/m".into()],
+            mounts: vec![mount],
+            ..ContainerSpec::default()
+        };
+        let mut pod = PodSpec { containers: vec![container], ..PodSpec::default() };
+        pod.annotations.insert(PACKAGES.into(), own_packages.into());
+        let packages = vec!["xgboost==2.0.0".into(), "lz4".into()];
+        let libraries = Libraries { version: Some("1.5".into()), packages, generates_text: false };
+        let model = Inspection { format, path: "/cache/model".into(), libraries };
+        let request = Request::of(&pod, "v").unwrap().unwrap();
+        let warning = request.configure(&mut pod, &model, Path::new("/server"));
+        (pod, warning)
+    }
+
+    #[test]
+    fn the_environment_follows_the_model_unless_the_manifest_names_a_version() {
+        let (pod, warning) = configured(":v0.15.0", Format::Sklearn, "XGBoost<2");
+        assert_eq!(pod.containers[0].image, "muster.dev/servers/sklearn:1.5");
+        assert_eq!(option(&pod.containers[0], "--model_dir"), Some("/cache/model"));
+        assert_eq!(pod.annotations[PACKAGES], "lz4, XGBoost<2");
+        assert!(warning.unwrap().starts_with("runtimeVersion v0.15.0 is ignored"));
+
+        let (pod, warning) = configured("/tensorflow:2.13.0-gpu", Format::TensorFlow, "a");
+        assert_eq!(pod.containers[0].image, "muster.dev/servers/tensorflow:2.13.0");
+        assert_eq!(warning, None);
+    }
+}

@@ -1,0 +1,262 @@
+//! The node's cache of models.
+//!
+//! ```text
+//! entries/KEY/files/       a model; the modification time of `users` is its last use
+//! entries/KEY/users/NAME   a link to the directory of a replica that uses it
+//! staging/KEY/             a model that is being fetched, locked by the fetching thread
+//! revisions/ID             the KEY that a revision of a service has got
+//! servers/DIGEST/          the Python package of the built-in server
+//! ```
+//!
+//! A KEY is the digest of the address, the credentials and the version of a model. Only a request
+//! with the same credentials therefore finds it.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use muster_blobs::Digest;
+use muster_disk::{Cache, Durability, Entry, Trash, sync_file_system, usage, write_atomic_private};
+
+const FILES: &str = "files";
+const USERS: &str = "users";
+/// A revision that has not started a replica for this long asks its source again.
+const REVISION_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+
+/// A handle to the cache in a directory, which is created on first use.
+#[derive(Debug, Clone)]
+pub struct Store {
+    root: PathBuf,
+}
+
+/// Keeps a model in the cache until its replica's directory exists.
+#[derive(Debug)]
+pub struct Lease {
+    pub(crate) files: PathBuf,
+    _lock: File,
+}
+
+/// The exclusive right to fetch a model. What it has written is deleted on drop.
+pub(crate) struct Staging {
+    path: PathBuf,
+    trash: Trash,
+    _lock: File,
+}
+
+impl Store {
+    #[must_use]
+    pub fn new(root: PathBuf) -> Self {
+        Self { root }
+    }
+
+    pub(crate) fn path(&self, part: &str) -> PathBuf {
+        self.root.join(part)
+    }
+
+    fn entry(&self, key: Digest) -> PathBuf {
+        self.path("entries").join(key.digits())
+    }
+
+    fn trash(&self) -> Trash {
+        Trash::new(self.path("trash"))
+    }
+
+    fn list(&self, part: &str) -> impl Iterator<Item = PathBuf> + use<> {
+        fs::read_dir(self.path(part)).into_iter().flatten().flatten().map(|entry| entry.path())
+    }
+
+    /// Returns a model if it is in the cache.
+    pub(crate) fn lease(&self, key: Digest) -> Option<Lease> {
+        let lock = File::open(self.entry(key)).ok()?;
+        lock.lock_shared().ok()?;
+        let files = self.entry(key).join(FILES);
+        is_at(&lock, &self.entry(key)).then_some(Lease { files, _lock: lock })
+    }
+
+    /// Keeps a leased model as long as the directory `replica` exists.
+    pub(crate) fn register(&self, key: Digest, replica: &Path) -> io::Result<()> {
+        let users = self.entry(key).join(USERS);
+        for user in fs::read_dir(&users)?.flatten().map(|user| user.path()) {
+            // A recent one may belong to a replica that is still waiting for its environment.
+            if !user.exists() && age(&user) > Duration::from_secs(86_400) {
+                let _ = fs::remove_file(user);
+            }
+        }
+        match symlink(replica, users.join(replica.file_name().unwrap_or_default())) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn key_of_revision(&self, revision: Digest) -> Option<Digest> {
+        fs::read_to_string(self.path("revisions").join(revision.digits())).ok()?.parse().ok()
+    }
+
+    pub(crate) fn record_revision(&self, revision: Digest, key: Digest) -> io::Result<()> {
+        let folder = self.path("revisions");
+        create_private(&folder)?;
+        let text = key.to_string();
+        write_atomic_private(&folder.join(revision.digits()), text.as_bytes(), Durability::Buffered)
+    }
+
+    pub(crate) fn is_fetching(&self, key: Digest) -> bool {
+        self.path("staging").join(key.digits()).exists()
+    }
+
+    /// Waits until no other thread fetches the model.
+    pub(crate) fn stage(&self, key: Digest) -> io::Result<Staging> {
+        let path = self.path("staging").join(key.digits());
+        loop {
+            create_private(&path)?;
+            let lock = match File::open(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                opened => opened?,
+            };
+            lock.lock()?;
+            if is_at(&lock, &path) {
+                return Ok(Staging { path, trash: self.trash(), _lock: lock });
+            }
+        }
+    }
+
+    /// Moves a fetched model into the cache.
+    pub(crate) fn commit(&self, staging: &Staging, key: Digest) -> io::Result<Lease> {
+        let entry = staging.entry();
+        create_private(&entry.join(USERS))?;
+        create_private(&self.path("entries"))?;
+        // After a power cut, an entry must not hold empty files.
+        sync_file_system(&entry)?;
+        let lock = File::open(&entry)?;
+        lock.lock_shared()?;
+        match fs::rename(&entry, self.entry(key)) {
+            Ok(()) => Ok(Lease { files: self.entry(key).join(FILES), _lock: lock }),
+            Err(error) => self.lease(key).ok_or(error),
+        }
+    }
+}
+
+impl Staging {
+    fn entry(&self) -> PathBuf {
+        self.path.join("entry")
+    }
+
+    /// Returns an empty folder for the model's files, without what an earlier attempt has left.
+    pub(crate) fn empty_folder(&self) -> io::Result<PathBuf> {
+        self.trash.discard(&self.entry())?;
+        let files = self.entry().join(FILES);
+        fs::create_dir_all(&files)?;
+        Ok(files)
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        let _ = self.trash.discard(&self.entry());
+        let _ = fs::remove_dir(&self.path);
+    }
+}
+
+impl Cache for Store {
+    fn usage(&self) -> u64 {
+        usage(&self.root)
+    }
+
+    fn entries(&self) -> io::Result<Vec<Entry>> {
+        let describe = |path: PathBuf| {
+            Some(Entry {
+                id: path.file_name()?.to_str()?.to_owned(),
+                size: usage(&path),
+                last_used: path.join(USERS).metadata().ok()?.modified().ok()?,
+                is_held: lock_unused(&path).is_none(),
+            })
+        };
+        Ok(self.list("entries").filter_map(describe).collect())
+    }
+
+    fn evict(&self, ids: &[String]) -> io::Result<()> {
+        for path in ids.iter().map(|id| self.path("entries").join(id)) {
+            if let Some(_lock) = lock_unused(&path) {
+                self.trash().discard(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_leftovers(&self) {
+        for path in self.list("staging") {
+            if let Some(_lock) = lock_unused(&path) {
+                let _ = self.trash().discard(&path);
+            }
+        }
+        for path in self.list("revisions") {
+            let key = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok());
+            if key.is_some_and(|key| !self.entry(key).exists()) || age(&path) > REVISION_LIFETIME {
+                let _ = fs::remove_file(path);
+            }
+        }
+        let current = crate::server::package_folder(self);
+        for path in self.list("servers").filter(|path| *path != current) {
+            if age(&path) > REVISION_LIFETIME {
+                let _ = self.trash().discard(&path);
+            }
+        }
+        self.trash().leftovers().into_iter().for_each(muster_disk::Discarded::delete);
+    }
+}
+
+/// Locks a directory if no thread has it and no replica uses it.
+fn lock_unused(path: &Path) -> Option<File> {
+    let lock = File::open(path).ok()?;
+    lock.try_lock().ok()?;
+    let mut users = fs::read_dir(path.join(USERS)).into_iter().flatten().flatten();
+    (is_at(&lock, path) && !users.any(|user| user.path().exists())).then_some(lock)
+}
+
+/// Whether an open directory has not been moved or replaced.
+fn is_at(directory: &File, path: &Path) -> bool {
+    let both = directory.metadata().ok().zip(path.metadata().ok());
+    both.is_some_and(|(open, named)| open.ino() == named.ino())
+}
+
+fn age(path: &Path) -> Duration {
+    let modified = path.symlink_metadata().and_then(|found| found.modified());
+    modified.ok().and_then(|time| SystemTime::now().duration_since(time).ok()).unwrap_or_default()
+}
+
+pub(crate) fn create_private(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_model_is_evicted_only_when_neither_a_lease_nor_a_replica_holds_it() {
+        let root = tempfile::tempdir().unwrap();
+        let (store, replica) =
+            (Store::new(root.path().join("models")), root.path().join("replica"));
+        let (key, revision) = (Digest::of(b"model"), Digest::of(b"revision"));
+        let staging = store.stage(key).unwrap();
+        fs::write(staging.empty_folder().unwrap().join("weights"), "1").unwrap();
+        store.remove_leftovers();
+        let lease = store.commit(&staging, key).unwrap();
+        drop(staging);
+        assert!(!store.is_fetching(key));
+        store.register(key, &replica).unwrap();
+        store.record_revision(revision, key).unwrap();
+        let survives = || {
+            store.evict(&[key.digits()]).unwrap();
+            store.remove_leftovers();
+            store.key_of_revision(revision).is_some()
+        };
+        assert!(survives() && lease.files.join("weights").exists());
+        fs::create_dir(&replica).unwrap();
+        drop(lease);
+        assert!(survives());
+        fs::remove_dir(&replica).unwrap();
+        assert!(!survives() && store.lease(key).is_none());
+    }
+}
