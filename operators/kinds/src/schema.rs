@@ -5,6 +5,10 @@
 //! on, as an API server would.
 
 pub(crate) mod core;
+#[cfg(test)]
+pub(crate) mod coverage;
+#[cfg(test)]
+mod job_fields;
 mod lifecycle;
 mod openapi;
 mod scheduling;
@@ -85,8 +89,12 @@ pub(crate) struct Field {
 /// How Muster treats a field.
 #[derive(Debug, Clone, Copy)]
 enum Support {
-    /// The field has an effect, or its lack of effect is unobservable.
+    /// The field has an effect. The tests require an example that shows it.
     Used,
+    /// The field asks for nothing, in Kubernetes either: it describes the object, or the server writes it.
+    Descriptive,
+    /// The field causes a warning, except with these values, which ask for what Muster does anyway.
+    IgnoredUnless(&'static [&'static str]),
     /// The field has no effect and causes a warning with this advice.
     Ignored(&'static str),
     /// The field is rejected with this advice, because a job that needs it cannot work.
@@ -99,9 +107,25 @@ pub(crate) const fn used(name: &'static str, kind: Type) -> Field {
     Field { name, kind, support }
 }
 
-/// A field without effect that needs no warning, such as the scheduler's name.
+/// A field that is not a setting, such as a time stamp.
+pub(crate) const fn descriptive(name: &'static str, kind: Type) -> Field {
+    let support = Support::Descriptive;
+    Field { name, kind, support }
+}
+
+/// As [`descriptive`].
 pub(crate) const fn ignored_silently(name: &'static str, kind: Type) -> Field {
-    used(name, kind)
+    descriptive(name, kind)
+}
+
+/// As [`ignored`], without a warning for the values that describe what Muster does anyway.
+pub(crate) const fn ignored_unless(
+    name: &'static str,
+    kind: Type,
+    values: &'static [&'static str],
+) -> Field {
+    let support = Support::IgnoredUnless(values);
+    Field { name, kind, support }
 }
 
 /// A field without effect that is worth a warning.
@@ -199,7 +223,14 @@ fn check_field(
         return;
     }
     match field.support {
-        Support::Used => {}
+        Support::Used | Support::Descriptive => {}
+        Support::IgnoredUnless(values) => {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            if !text.is_empty() && !values.contains(&text.as_str()) {
+                let advice = values.first().map(|value| format!("Muster behaves as with {value}"));
+                findings.not_acted_on(path, (owner, field.name), &advice.unwrap_or_default());
+            }
+        }
         // An empty object still selects a volume source.
         Support::Refused(advice) if value.is_object() || !is_empty(value) => {
             return findings.forbidden(path, format!("not supported yet; {advice}"));

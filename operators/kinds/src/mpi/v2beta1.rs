@@ -18,7 +18,7 @@ use crate::replica::{Replica, set_label};
 use crate::roles::ReplicaSpec;
 use crate::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::schema::{
-    Object, Type, ignored_silently,
+    Object, Type, ignored_unless, ignored_with_advice,
     training::{REPLICA_SPEC, RUN_POLICY},
     used,
 };
@@ -41,17 +41,19 @@ static KIND_INFO: KindInfo = KindInfo {
     selector_in_status: false,
 };
 
+const CREATION_POLICIES: [&str; 2] = ["AtStartup", "WaitForWorkersReady"];
+
 static SPEC: Object = Object {
     name: "MPIJobSpec",
     fields: &[
-        used("launcherCreationPolicy", Type::Text),
+        // All replicas of a gang start together, which satisfies both.
+        ignored_unless("launcherCreationPolicy", Type::Text, &CREATION_POLICIES),
         used("mpiImplementation", Type::Text),
         used(SPECS, Type::Map(&Type::Object(&REPLICA_SPEC))),
         used("runLauncherAsWorker", Type::Flag),
         used("runPolicy", Type::Object(&RUN_POLICY)),
         used("slotsPerWorker", Type::Int32),
-        // Muster does not use ssh.
-        ignored_silently("sshAuthMountPath", Type::Text),
+        ignored_with_advice("sshAuthMountPath", Type::Text, "Muster starts the ranks without ssh"),
     ],
 };
 
@@ -77,9 +79,7 @@ impl Kind for MpiJob {
         let slots = super::slots(job, findings);
         let implementation =
             super::one_of(&spec.field("mpiImplementation"), &[OPEN_MPI, INTEL, MPICH], findings);
-        // Either policy has the same effect, because all replicas of a gang start together.
-        let creation = ["AtStartup", "WaitForWorkersReady"];
-        super::one_of(&spec.field("launcherCreationPolicy"), &creation, findings);
+        super::one_of(&spec.field("launcherCreationPolicy"), &CREATION_POLICIES, findings);
         let launcher_is_worker = spec.field("runLauncherAsWorker").flag();
         for replica_spec in &mut replica_specs {
             set_command(replica_spec, findings);

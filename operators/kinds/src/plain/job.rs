@@ -32,7 +32,7 @@ use crate::schema::{
     Object,
     Type::{Any, Flag, Int32, Int64, Object as Obj, Text},
     core::JOB_POD_TEMPLATE,
-    ignored, ignored_silently, ignored_with_advice, used,
+    ignored, descriptive, ignored_unless, ignored_with_advice, used,
 };
 use crate::status::{JobView, condition_status, insert_conditions, insert_times};
 
@@ -75,9 +75,10 @@ pub(crate) static SPEC: Object = Object {
         used("scheduling", Obj(&group::JOB_SCHEDULING)),
         ignored_with_advice("podFailurePolicy", Any, "use backoffLimit"),
         ignored("successPolicy", Any),
-        ignored_silently("manualSelector", Flag),
-        ignored_silently("podReplacementPolicy", Text),
-        ignored_silently("selector", Any),
+        ignored("manualSelector", Flag),
+        ignored_unless("podReplacementPolicy", Text, &["Failed", "TerminatingOrFailed"]),
+        // The server writes it, unless `manualSelector` is set.
+        descriptive("selector", Any),
     ],
 };
 

@@ -9,7 +9,7 @@ use crate::findings::Findings;
 use crate::node::Node;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{List, Map, Object as Obj, Text};
-use crate::schema::{Object, ignored_silently, used};
+use crate::schema::{Object, descriptive, used};
 use crate::{metadata, pod, schema};
 
 static SPEC: Object = Object {
@@ -28,7 +28,7 @@ static TAINT: Object = Object {
         used("key", Text),
         used("value", Text),
         used("effect", Text),
-        ignored_silently("timeAdded", Text),
+        descriptive("timeAdded", Text),
     ],
 };
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::object::ObjectView;
 use crate::resource::{Definition, InvalidName, Source};
-use crate::schema::{Field, Type::Any, ignored_silently};
+use crate::schema::{Field, Type::Any, descriptive};
 
 pub(super) struct Namespace;
 
@@ -45,7 +45,7 @@ impl Definition for Namespace {
     }
 
     fn fields(&self) -> &'static [Field] {
-        const { &[ignored_silently("spec", Any)] }
+        const { &[descriptive("spec", Any)] }
     }
 
     fn check_name(&self, name: &str) -> Result<(), InvalidName> {

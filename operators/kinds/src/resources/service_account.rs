@@ -4,14 +4,14 @@ use muster_apimachinery::{ResourceInfo, Subresource, Verb};
 
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, List, Object as Obj};
-use crate::schema::{Field, core::LOCAL_REF, ignored_silently};
+use crate::schema::{Field, core::LOCAL_REF, descriptive, ignored_unless, ignored_with_advice};
 
 pub(super) struct ServiceAccount;
 
 static FIELDS: &[Field] = &[
-    ignored_silently("secrets", List(&Any)),
-    ignored_silently("imagePullSecrets", List(&Obj(&LOCAL_REF))),
-    ignored_silently("automountServiceAccountToken", Flag),
+    descriptive("secrets", List(&Any)),
+    ignored_with_advice("imagePullSecrets", List(&Obj(&LOCAL_REF)), "set them on the pod"),
+    ignored_unless("automountServiceAccountToken", Flag, &["false"]),
 ];
 
 impl Definition for ServiceAccount {

@@ -10,7 +10,7 @@ use crate::findings::Findings;
 use crate::kind::Kind;
 use crate::node::Node;
 use crate::schema::Type::{Any, Int32, List, Object as Obj, Text};
-use crate::schema::{Field, Object, ignored, ignored_silently, unsupported, used};
+use crate::schema::{Field, Object, ignored, descriptive, unsupported, used};
 
 /// The `spec` of each PodGroup of a namespace, by name.
 pub type PodGroups = BTreeMap<String, Value>;
@@ -63,8 +63,8 @@ pub(crate) static POD_GROUP_SPEC: Object = Object {
         ignored("parentCompositePodGroupName", Text),
         ignored("preemptionPolicy", Text),
         ignored("priority", Int32),
-        ignored_silently("podGroupTemplateRef", Any),
-        ignored_silently("workloadRef", Any),
+        descriptive("podGroupTemplateRef", Any),
+        descriptive("workloadRef", Any),
     ],
 };
 

@@ -3,7 +3,7 @@
 use super::Type::{self, Any, Flag, Int32, Int64, List, Map, Object as Obj, Quantity, Text};
 use super::lifecycle::{LIFECYCLE, POD_SECURITY, PROBE, SECURITY};
 use super::scheduling::{AFFINITY, SPREAD, TOLERATION};
-use super::{Field, Object, ignored, ignored_silently, ignored_with_advice, unsupported, used};
+use super::{Field, Object, ignored, descriptive, ignored_unless, ignored_with_advice, unsupported, used};
 
 const TEXTS: Type = List(&Text);
 const TEXT_MAP: Type = Map(&Text);
@@ -20,15 +20,15 @@ pub(crate) static METADATA: Object = Object {
         used("annotations", TEXT_MAP),
         used("finalizers", TEXTS),
         used("ownerReferences", OWNERS),
-        ignored_silently("clusterName", Text),
-        ignored_silently("creationTimestamp", Text),
-        ignored_silently("deletionGracePeriodSeconds", Int64),
-        ignored_silently("deletionTimestamp", Text),
-        ignored_silently("generation", Int64),
-        ignored_silently("managedFields", List(&Any)),
-        ignored_silently("resourceVersion", Text),
-        ignored_silently("selfLink", Text),
-        ignored_silently("uid", Text),
+        descriptive("clusterName", Text),
+        descriptive("creationTimestamp", Text),
+        descriptive("deletionGracePeriodSeconds", Int64),
+        descriptive("deletionTimestamp", Text),
+        descriptive("generation", Int64),
+        descriptive("managedFields", List(&Any)),
+        descriptive("resourceVersion", Text),
+        descriptive("selfLink", Text),
+        descriptive("uid", Text),
     ],
 };
 
@@ -44,9 +44,24 @@ static OWNER: Object = Object {
     ],
 };
 
+/// The `metadata` of a pod template. As in Kubernetes, a pod takes its name and namespace from its job.
+static TEMPLATE_METADATA: Object = Object {
+    name: "PodTemplateMeta",
+    fields: &[
+        used("labels", TEXT_MAP),
+        used("annotations", TEXT_MAP),
+        ignored_with_advice("finalizers", TEXTS, "set them on the job"),
+        ignored_with_advice("ownerReferences", OWNERS, "set them on the job"),
+        descriptive("name", Text),
+        descriptive("generateName", Text),
+        descriptive("namespace", Text),
+        descriptive("creationTimestamp", Text),
+    ],
+};
+
 pub(crate) static POD_TEMPLATE: Object = Object {
     name: "PodTemplateSpec",
-    fields: &[used("metadata", Obj(&METADATA)), used("spec", Obj(&POD))],
+    fields: &[used("metadata", Obj(&TEMPLATE_METADATA)), used("spec", Obj(&POD))],
 };
 
 /// `activeDeadlineSeconds` must come first; see [`with_deadline`].
@@ -68,7 +83,7 @@ static POD_FIELDS: [Field; 43] = [
     ignored("hostAliases", List(&Any)),
     ignored("hostIPC", Flag),
     ignored("hostPID", Flag),
-    ignored("hostUsers", Flag),
+    ignored_unless("hostUsers", Flag, &["true"]),
     ignored("hostname", Text),
     ignored("hostnameOverride", Text),
     ignored_with_advice("nodeName", Text, "use nodeSelector"),
@@ -86,14 +101,14 @@ static POD_FIELDS: [Field; 43] = [
     ignored("subdomain", Text),
     ignored("topologySpreadConstraints", List(&Obj(&SPREAD))),
     ignored("workloadRef", Any),
-    ignored_silently("automountServiceAccountToken", Flag),
-    ignored_silently("dnsPolicy", Text),
-    ignored_silently("enableServiceLinks", Flag),
-    ignored_silently("hostNetwork", Flag),
-    ignored_silently("schedulerName", Text),
-    ignored_silently("serviceAccount", Text),
-    ignored_silently("serviceAccountName", Text),
-    ignored_silently("setHostnameAsFQDN", Flag),
+    ignored_unless("automountServiceAccountToken", Flag, &["false"]),
+    ignored_unless("dnsPolicy", Text, &["Default", "ClusterFirst", "ClusterFirstWithHostNet"]),
+    ignored_unless("enableServiceLinks", Flag, &["false"]),
+    ignored_unless("hostNetwork", Flag, &["true"]),
+    ignored_unless("schedulerName", Text, &["muster", "default-scheduler"]),
+    ignored_unless("serviceAccount", Text, &["default"]),
+    ignored_unless("serviceAccountName", Text, &["default"]),
+    ignored("setHostnameAsFQDN", Flag),
 ];
 
 static POD: Object = Object { name: "PodSpec", fields: &POD_FIELDS };
@@ -104,7 +119,7 @@ pub(crate) static BARE_POD: Object = Object { name: "PodSpec", fields: &BARE_POD
 /// The template of a Job, in which `activeDeadlineSeconds` limits each index of an array.
 pub(crate) static JOB_POD_TEMPLATE: Object = Object {
     name: "PodTemplateSpec",
-    fields: &[used("metadata", Obj(&METADATA)), used("spec", Obj(&BARE_POD))],
+    fields: &[used("metadata", Obj(&TEMPLATE_METADATA)), used("spec", Obj(&BARE_POD))],
 };
 
 static BARE_POD_FIELDS: [Field; 43] = with_deadline(POD_FIELDS);
@@ -136,12 +151,12 @@ static CONTAINER: Object = Object {
         ignored("restartPolicyRules", List(&Any)),
         used("securityContext", Obj(&SECURITY)),
         used("startupProbe", Obj(&PROBE)),
-        ignored_silently("resizePolicy", List(&Any)),
-        ignored_silently("stdin", Flag),
-        ignored_silently("stdinOnce", Flag),
+        ignored("resizePolicy", List(&Any)),
+        ignored_with_advice("stdin", Flag, "use muster exec -i"),
+        ignored("stdinOnce", Flag),
         used("terminationMessagePath", Text),
-        ignored_silently("terminationMessagePolicy", Text),
-        ignored_silently("tty", Flag),
+        ignored_unless("terminationMessagePolicy", Text, &["File"]),
+        ignored_with_advice("tty", Flag, "use muster exec -it"),
     ],
 };
 
@@ -150,7 +165,7 @@ static PORT: Object = Object {
     fields: &[
         used("name", Text),
         used("containerPort", Int32),
-        used("protocol", Text),
+        descriptive("protocol", Text),
         ignored("hostIP", Text),
         ignored("hostPort", Int32),
     ],
@@ -183,7 +198,7 @@ static ENV_SOURCE: Object = Object {
 
 static FIELD_REF: Object = Object {
     name: "ObjectFieldSelector",
-    fields: &[ignored_silently("apiVersion", Text), used("fieldPath", Text)],
+    fields: &[ignored_unless("apiVersion", Text, &["v1"]), used("fieldPath", Text)],
 };
 
 static RESOURCE_REF: Object = Object {
@@ -331,12 +346,15 @@ static PROJECTION: Object = Object {
     fields: &[
         used("configMap", Obj(&PROJECTED_OBJECT)),
         used("secret", Obj(&PROJECTED_OBJECT)),
-        used("downwardAPI", Obj(&DOWNWARD)),
+        used("downwardAPI", Obj(&PROJECTED_FIELDS)),
         unsupported("clusterTrustBundle", Any, "keep the certificates in a ConfigMap"),
         unsupported("podCertificate", Any, NO_TOKEN),
         unsupported("serviceAccountToken", Any, NO_TOKEN),
     ],
 };
+
+static PROJECTED_FIELDS: Object =
+    Object { name: "DownwardAPIProjection", fields: &[used("items", List(&Obj(&FIELD_FILE)))] };
 
 static PROJECTED_OBJECT: Object = Object {
     name: "ConfigMapProjection",

@@ -2,7 +2,7 @@
 //! effect.
 
 use super::Type::{self, Any, Flag, Int32, Int64, IntOrText, List, Object as Obj, Text};
-use super::{Object, ignored, used};
+use super::{Object, ignored, ignored_unless, used};
 
 pub(super) static PROBE: Object = Object {
     name: "Probe",
@@ -75,7 +75,8 @@ static CAPABILITIES: Object =
 pub(super) static SECURITY: Object = Object {
     name: "SecurityContext",
     fields: &[
-        used("allowPrivilegeEscalation", Flag),
+        // The node decides: container engines and nodes that isolate users forbid it, and others allow it.
+        ignored_unless("allowPrivilegeEscalation", Flag, &[]),
         ignored("appArmorProfile", Obj(&PROFILE)),
         ignored("capabilities", Obj(&CAPABILITIES)),
         ignored("privileged", Flag),
@@ -86,7 +87,7 @@ pub(super) static SECURITY: Object = Object {
         used("runAsUser", Int64),
         ignored("seLinuxOptions", OPTIONS),
         ignored("seccompProfile", Obj(&PROFILE)),
-        used("windowsOptions", Any),
+        ignored("windowsOptions", Any),
     ],
 };
 
@@ -95,7 +96,7 @@ pub(super) static POD_SECURITY: Object = Object {
     fields: &[
         ignored("appArmorProfile", Obj(&PROFILE)),
         used("fsGroup", Int64),
-        used("fsGroupChangePolicy", Text),
+        ignored("fsGroupChangePolicy", Text),
         used("runAsGroup", Int64),
         used("runAsNonRoot", Flag),
         used("runAsUser", Int64),
@@ -103,8 +104,8 @@ pub(super) static POD_SECURITY: Object = Object {
         ignored("seLinuxOptions", OPTIONS),
         ignored("seccompProfile", Obj(&PROFILE)),
         used("supplementalGroups", List(&Int64)),
-        used("supplementalGroupsPolicy", Text),
+        ignored("supplementalGroupsPolicy", Text),
         ignored("sysctls", List(&Any)),
-        used("windowsOptions", Any),
+        ignored("windowsOptions", Any),
     ],
 };

@@ -57,7 +57,8 @@ pub(crate) fn schemas(
 
 fn with_description(field: &Field, mut schema: Value) -> Value {
     let (summary, advice) = match field.support {
-        Support::Used => return schema,
+        Support::Used | Support::Descriptive => return schema,
+        Support::IgnoredUnless(_) => ("Without effect in Muster", ""),
         Support::Ignored(advice) => ("Without effect in Muster", advice),
         Support::Refused(advice) => ("Not supported by Muster", advice),
     };

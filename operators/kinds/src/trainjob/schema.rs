@@ -3,8 +3,8 @@
 use crate::schema::Type::{self, Any, Flag, Int32, Int64, List, Map, Object as Obj, Text};
 use crate::schema::{
     Object,
-    core::{ENV, NAME_REF, RESOURCES},
-    ignored_silently, ignored_with_advice, used,
+    core::{ENV, LOCAL_REF, RESOURCES},
+    descriptive, ignored_unless, ignored_with_advice, used,
 };
 
 const ENVS: Type = List(&Obj(&ENV));
@@ -29,7 +29,7 @@ pub(super) static SPEC: Object = Object {
 
 static RUNTIME_REF: Object = Object {
     name: "RuntimeRef",
-    fields: &[used("apiGroup", Text), used("kind", Text), used("name", Text)],
+    fields: &[ignored_unless("apiGroup", Text, &["trainer.kubeflow.org"]), used("kind", Text), used("name", Text)],
 };
 
 static INITIALIZER: Object = Object {
@@ -39,7 +39,7 @@ static INITIALIZER: Object = Object {
 
 static SOURCE: Object = Object {
     name: "DatasetInitializer",
-    fields: &[used("storageUri", Text), used("env", ENVS), used("secretRef", Obj(&NAME_REF))],
+    fields: &[used("storageUri", Text), used("env", ENVS), used("secretRef", Obj(&LOCAL_REF))],
 };
 
 static TRAINER: Object = Object {
@@ -59,8 +59,8 @@ static TRAINER: Object = Object {
 static RUNTIME_PATCH: Object = Object {
     name: "RuntimePatch",
     fields: &[
-        used("manager", Text),
-        ignored_silently("time", Text),
+        descriptive("manager", Text),
+        descriptive("time", Text),
         used("trainingRuntimeSpec", Obj(&RUNTIME_SPEC)),
     ],
 };
@@ -70,7 +70,7 @@ static RUNTIME_SPEC: Object =
 
 static JOB_SET: Object = Object {
     name: "JobSetTemplatePatch",
-    fields: &[ignored_silently("metadata", Any), used("spec", Obj(&JOB_SET_SPEC))],
+    fields: &[ignored_with_advice("metadata", Any, NOT_PODS), used("spec", Obj(&JOB_SET_SPEC))],
 };
 
 static JOB_SET_SPEC: Object = Object {
@@ -85,7 +85,7 @@ static REPLICATED_JOB: Object = Object {
 
 static JOB_TEMPLATE: Object = Object {
     name: "JobTemplatePatch",
-    fields: &[ignored_silently("metadata", Any), used("spec", Obj(&JOB_SPEC))],
+    fields: &[ignored_with_advice("metadata", Any, NOT_PODS), used("spec", Obj(&JOB_SPEC))],
 };
 
 static JOB_SPEC: Object = Object { name: "JobSpecPatch", fields: &[used("template", Any)] };

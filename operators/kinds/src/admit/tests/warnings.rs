@@ -9,8 +9,8 @@ fn a_plain_job_has_none() {
     assert_eq!(warnings(&job()), Vec::<String>::new());
     let common = [
         ("C.imagePullPolicy", json!("Always")),
-        ("W.serviceAccountName", json!("x")),
-        ("W.schedulerName", json!("volcano")),
+        ("W.serviceAccountName", json!("default")),
+        ("W.schedulerName", json!("default-scheduler")),
         ("W.securityContext", json!({})),
         ("W.tolerations", json!([])),
         ("W.hostNetwork", json!(true)),
