@@ -329,6 +329,10 @@ pub(crate) struct Node {
     /// first, and never those in use. [default: 55 % of the file system]
     #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = disk_budget)]
     pub(crate) disk_budget: Option<u64>,
+    /// The limit for the log of each replica and start, such as 1GB. A longer log keeps its first MiB and at least half
+    /// of this size at its end. [default: 128Mi]
+    #[arg(long, value_name = "SIZE", env = "MUSTER_LOG_LIMIT", value_parser = disk_budget)]
+    pub(crate) log_limit: Option<u64>,
     /// Do not use control groups. Resource limits are then not enforced.
     #[arg(long)]
     pub(crate) no_cgroups: bool,

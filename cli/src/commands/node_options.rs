@@ -51,6 +51,7 @@ pub(super) fn agent_config(
             map: image_map(data, node.images.as_deref()),
         },
         disk_budget: node.disk_budget,
+        log_limit: node.log_limit,
         runtime: node.runtime,
         engine: node.engine.clone(),
         registries: registry_config(&node.registries),

@@ -1,17 +1,20 @@
 //! The log file of a replica, with rotation.
 //!
 //! Lines are appended to the file with the name of the log. When it reaches its limit it is renamed to `<log>.<n>` with
-//! the next number, and the file before it is deleted. So there are two files at most, and a reader can tell from the
-//! numbers whether it has missed one. A log that cannot be written never stops a rank: the lines are dropped.
+//! the next number, and the file before it is deleted. Of the first file, the beginning is kept, because it shows how the
+//! program was configured. A reader can tell from the numbers whether it has missed a file. A log that cannot be written never stops a rank: the lines are dropped.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use muster_model::Generation;
 
 const BUFFER_BYTES: usize = 256 << 10;
+
+/// How much of its beginning a log keeps.
+const MAX_BEGINNING_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct LogFile {
@@ -96,11 +99,22 @@ impl LogFile {
         fs::rename(&self.path, rotated_path(&self.path, self.rotations + 1))?;
         self.rotations += 1;
         (self.file, self.size) = (None, 0);
+        if self.rotations == 2 {
+            let _ = keep_beginning(&self.path, (self.limit / 2).min(MAX_BEGINNING_BYTES));
+        }
         if self.rotations > 1 {
             let _ = fs::remove_file(rotated_path(&self.path, self.rotations - 1));
         }
         Ok(())
     }
+}
+
+/// Copies the whole lines among the first `bytes` of a log's first file.
+fn keep_beginning(log: &Path, bytes: u64) -> io::Result<()> {
+    let mut beginning = vec![0; usize::try_from(bytes).unwrap_or(0)];
+    let length = File::open(rotated_path(log, 1))?.read_at(&mut beginning, 0)?;
+    let end = beginning[..length].iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+    append(&beginning_path(log))?.write_all(&beginning[..end])
 }
 
 fn append(path: &Path) -> io::Result<File> {
@@ -113,6 +127,12 @@ pub fn rotated_path(log: &Path, n: u64) -> PathBuf {
     let mut name = log.as_os_str().to_owned();
     name.push(format!(".{n}"));
     name.into()
+}
+
+/// Returns the path of the file that holds the beginning of a log whose first file was deleted.
+#[must_use]
+pub fn beginning_path(log: &Path) -> PathBuf {
+    rotated_path(log, 0)
 }
 
 /// Returns the number of the newest rotated file of a log, or 0 if there is none.
@@ -161,7 +181,19 @@ mod tests {
         assert_eq!(rotated, "line 3 ..\n");
         assert!(!rotated_path(&path, 3).exists());
         assert_eq!(newest_rotation(&path), 4);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn the_first_whole_lines_are_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("worker-0.g1.log");
+        let mut log = LogFile::open(&path, 32).unwrap();
+        for line in 0..30 {
+            log.buffer().extend_from_slice(format!("line {line}\n").as_bytes());
+            assert_eq!(log.flush(), None);
+        }
+        assert_eq!(fs::read_to_string(beginning_path(&path)).unwrap(), "line 0\nline 1\n");
     }
 
     #[test]

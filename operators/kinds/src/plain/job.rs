@@ -32,7 +32,7 @@ use crate::schema::{
     Object,
     Type::{Any, Flag, Int32, Int64, Object as Obj, Text},
     core::JOB_POD_TEMPLATE,
-    ignored, descriptive, ignored_unless, ignored_with_advice, used,
+    descriptive, ignored, ignored_unless, ignored_with_advice, used,
 };
 use crate::status::{JobView, condition_status, insert_conditions, insert_times};
 

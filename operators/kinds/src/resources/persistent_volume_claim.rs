@@ -8,7 +8,9 @@ use crate::node::Node;
 use crate::object::ObjectView;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, List, Map, Object as Obj, Quantity, Text};
-use crate::schema::{Object, ignored, ignored_unless, ignored_with_advice, quantity, unsupported, used};
+use crate::schema::{
+    Object, ignored, ignored_unless, ignored_with_advice, quantity, unsupported, used,
+};
 
 const OWN_DIRECTORY: &str = "a claim is a directory of its own name";
 const COPY_ADVICE: &str = "copy the files there with a job";
@@ -18,7 +20,11 @@ static SPEC: Object = Object {
     fields: &[
         used("accessModes", List(&Text)),
         used("resources", Obj(&RESOURCES)),
-        ignored_with_advice("storageClassName", Text, "a claim is a directory below the agent's --claims-dir"),
+        ignored_with_advice(
+            "storageClassName",
+            Text,
+            "a claim is a directory below the agent's --claims-dir",
+        ),
         ignored("volumeAttributesClassName", Text),
         ignored_unless("volumeMode", Text, &["Filesystem"]),
         ignored_with_advice("selector", Any, OWN_DIRECTORY),

@@ -10,7 +10,7 @@ use crate::findings::Findings;
 use crate::kind::Kind;
 use crate::node::Node;
 use crate::schema::Type::{Any, Int32, List, Object as Obj, Text};
-use crate::schema::{Field, Object, ignored, descriptive, unsupported, used};
+use crate::schema::{Field, Object, descriptive, ignored, unsupported, used};
 
 /// The `spec` of each PodGroup of a namespace, by name.
 pub type PodGroups = BTreeMap<String, Value>;

@@ -3,7 +3,9 @@
 use super::Type::{self, Any, Flag, Int32, Int64, List, Map, Object as Obj, Quantity, Text};
 use super::lifecycle::{LIFECYCLE, POD_SECURITY, PROBE, SECURITY};
 use super::scheduling::{AFFINITY, SPREAD, TOLERATION};
-use super::{Field, Object, ignored, descriptive, ignored_unless, ignored_with_advice, unsupported, used};
+use super::{
+    Field, Object, descriptive, ignored, ignored_unless, ignored_with_advice, unsupported, used,
+};
 
 const TEXTS: Type = List(&Text);
 const TEXT_MAP: Type = Map(&Text);

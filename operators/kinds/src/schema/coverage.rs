@@ -45,7 +45,8 @@ impl Coverage {
             if self.shown.contains(&occurrence.name) {
                 continue;
             }
-            let outcomes: Vec<T> = variants(example, &occurrence).iter().filter_map(&outcome).collect();
+            let outcomes: Vec<T> =
+                variants(example, &occurrence).iter().filter_map(&outcome).collect();
             if outcomes.is_empty() || outcomes.iter().any(|other| *other != original) {
                 self.shown.insert(occurrence.name);
             }

@@ -29,7 +29,11 @@ pub(super) static SPEC: Object = Object {
 
 static RUNTIME_REF: Object = Object {
     name: "RuntimeRef",
-    fields: &[ignored_unless("apiGroup", Text, &["trainer.kubeflow.org"]), used("kind", Text), used("name", Text)],
+    fields: &[
+        ignored_unless("apiGroup", Text, &["trainer.kubeflow.org"]),
+        used("kind", Text),
+        used("name", Text),
+    ],
 };
 
 static INITIALIZER: Object = Object {

@@ -107,6 +107,8 @@ pub struct Config {
     /// The limit for all of the node's caches together, in bytes. Defaults to a share of the file
     /// system.
     pub disk_budget: Option<u64>,
+    /// The limit for the log of one replica in one generation, in bytes.
+    pub log_limit: Option<u64>,
     /// The runtime that runs containers.
     pub runtime: RuntimeChoice,
     /// The socket of the container engine. Defaults to the first well-known socket that accepts

@@ -213,6 +213,9 @@ impl Agent {
             &machine,
             &variables,
         );
+        if let Some(limit) = config.log_limit {
+            runtime_config.log_limit = limit / 2;
+        }
         if let Some(claims) = &config.claims {
             runtime_config.claims.clone_from(claims);
         }

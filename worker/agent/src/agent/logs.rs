@@ -27,8 +27,10 @@ pub(super) async fn send(
     let mut log = runtime.logs(&query).map_err(io::Error::other)?;
     let send = |lines| outputs.send(Output::Lines(wire::LogLines { lines }));
     while let Some(chunk) = log.next().await.map_err(io::Error::other)? {
-        if chunk.gap {
-            send(vec![gap(chunk.entries.first())]).await.map_err(io::Error::other)?;
+        if chunk.missing_bytes > 0 {
+            send(vec![gap(chunk.missing_bytes, chunk.entries.first())])
+                .await
+                .map_err(io::Error::other)?;
         }
         for entries in chunk.entries.chunks(MAX_LINES_PER_MESSAGE) {
             send(entries.iter().map(line).collect()).await.map_err(io::Error::other)?;
@@ -44,12 +46,15 @@ pub(super) fn query(job_uid: String, replica: &str, generation: u32) -> LogQuery
 }
 
 /// Builds the placeholder for lines that log rotation deleted before they were read.
-fn gap(next: Option<&Entry>) -> wire::LogLine {
-    let text = "muster: lines are missing here: the log outgrew its limit before they were read";
+fn gap(bytes: u64, next: Option<&Entry>) -> wire::LogLine {
+    let text = format!(
+        "muster: about {} MB of this log are missing here: it outgrew the node's limit (--log-limit)",
+        bytes.div_ceil(1_000_000)
+    );
     wire::LogLine {
         time_ns: next.map_or(0, |entry| entry.stamp.0),
         stderr: true,
-        text: text.as_bytes().to_vec().into(),
+        text: text.into_bytes().into(),
         ..wire::LogLine::default()
     }
 }

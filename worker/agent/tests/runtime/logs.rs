@@ -181,13 +181,19 @@ for i in range(4000):
         }
     }
     assert_eq!(numbers, (0..4000).collect::<Vec<_>>());
-    // Two files are kept.
+    // The beginning and the last two files are kept.
     let folder = lab.options.data.join("logs").join(&lab.job.0);
     let kept: Vec<_> = std::fs::read_dir(&folder).unwrap().collect();
-    assert_eq!(kept.len(), 2, "{kept:?}");
+    assert_eq!(kept.len(), 3, "{kept:?}");
     let last = node.output(&spec).await;
     assert!(last.lines().last().unwrap().starts_with("003999"));
-    assert!(!last.contains("000000 "));
+    assert!(last.starts_with("000000 ") && !last.contains("001000 "));
+    let mut whole = node.log(&query(&lab));
+    let mut missing = 0;
+    while let Some(chunk) = whole.next().await.unwrap() {
+        missing += chunk.missing_bytes;
+    }
+    assert!((100_000..500_000).contains(&missing), "{missing}");
     node.finish(&lab).await;
 }
 

@@ -1,4 +1,4 @@
-//! The files of one log: the current file and the rotated file before it.
+//! The files of one log: the current file, the rotated file before it, and the beginning if more was dropped.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use muster_model::Generation;
 use muster_privileges::untrusted;
-use muster_shim::log_file::{newest_rotation, rotated_path, until_file};
+use muster_shim::log_file::{beginning_path, newest_rotation, rotated_path, until_file};
 
 /// An open file of a log. Files are numbered from 1, and keep their number when they are rotated.
 #[derive(Debug, Clone)]
@@ -59,6 +59,7 @@ pub(crate) fn remove_old_generations(folder: &Path, short_name: &str, newest: Ge
         }) {
             let _ = fs::remove_file(file);
         }
+        let _ = fs::remove_file(beginning_path(&log));
         let _ = fs::remove_file(until_file(&log));
         let _ = fs::remove_file(log);
     }
@@ -70,10 +71,16 @@ pub(super) fn is_full(log: &Path, number: u64) -> bool {
 }
 
 /// Opens the file with this number, or the oldest later one that still exists. Returns `None` if
-/// that file has not been created yet.
+/// that file has not been created yet. The beginning of a log that has lost files has the number 0.
 pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> {
     loop {
         let newest = newest_rotation(log);
+        if number == 0
+            && newest > 1
+            && let Ok(file) = untrusted::open(&beginning_path(log))
+        {
+            return Ok(Some(LogFile { file: Arc::new(file), number }));
+        }
         // The most recently rotated file is the oldest one that is kept.
         let wanted = number.max(newest).max(1);
         let (path, is_current) = match wanted > newest {

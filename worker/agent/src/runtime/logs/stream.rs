@@ -19,9 +19,9 @@ const READ_CHUNK_BYTES: usize = 256 << 10;
 /// A chunk of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogChunk {
-    /// Whether lines are missing before this chunk, because a whole file was deleted before the
-    /// reader reached it.
-    pub gap: bool,
+    /// About how many bytes of the log are missing before this chunk, because they were deleted before the reader
+    /// reached them.
+    pub missing_bytes: u64,
     /// The entries, in order; not empty.
     pub entries: Vec<Entry>,
 }
@@ -33,7 +33,7 @@ pub struct LogStream {
     current: Option<Cursor>,
     /// The number of the file that comes next.
     next: u64,
-    gap: bool,
+    missing_bytes: u64,
     /// Entries older than this time, in nanoseconds, are omitted.
     since: u64,
     /// See [`LogQuery`].
@@ -99,7 +99,7 @@ impl LogStream {
         };
         let since = query.since.map_or(0, |at| at.0.saturating_mul(1_000_000));
         let container = query.container.clone();
-        Ok(Self { log, current, next, gap: false, since, container, follow })
+        Ok(Self { log, current, next, missing_bytes: 0, since, container, follow })
     }
 
     /// Returns the next chunk, or `None` at the end of the log. For a live reader the log ends when
@@ -117,8 +117,8 @@ impl LogStream {
             };
             while let Some(entries) = self.advance().await? {
                 if !entries.is_empty() {
-                    let gap = std::mem::take(&mut self.gap);
-                    return Ok(Some(LogChunk { gap, entries }));
+                    let missing_bytes = std::mem::take(&mut self.missing_bytes);
+                    return Ok(Some(LogChunk { missing_bytes, entries }));
                 }
             }
             match &mut self.follow {
@@ -135,7 +135,12 @@ impl LogStream {
             let opened =
                 files::open_from(&self.log, self.next).map_err(|error| read(&self.log, error))?;
             let Some(file) = opened else { return Ok(None) };
-            self.gap |= self.next > 0 && file.number > self.next;
+            let missed_files = file.number.saturating_sub(self.next.max(1));
+            if missed_files > 0 {
+                // All rotated files have about the same size.
+                let size = file.file.metadata().map_or(1, |metadata| metadata.len().max(1));
+                self.missing_bytes += missed_files.saturating_mul(size);
+            }
             self.next = file.number + 1;
             self.current = Some(Cursor { file, offset: 0, full: false });
             return Ok(Some(Vec::new()));
