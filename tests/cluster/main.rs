@@ -28,6 +28,7 @@ mod many;
 mod members;
 mod node_checks;
 mod nodes;
+mod operations;
 mod packages;
 mod pipeline_commands;
 mod pipelines;

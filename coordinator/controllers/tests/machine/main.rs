@@ -5,4 +5,5 @@ mod general;
 mod member;
 mod node;
 mod recurring;
+mod retention;
 mod runs;

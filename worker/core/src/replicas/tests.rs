@@ -180,6 +180,31 @@ fn a_newer_fence_waits_until_the_older_one_is_gone() {
 }
 
 #[test]
+fn a_restored_coordinator_learns_that_the_generation_of_its_backup_is_gone() {
+    let mut replicas = Replicas::new();
+    replicas.adopt(*spec(ID, fence(5)), Some(Observation::Running), Vec::new());
+    let lost = |generation| Action::Report(ID, fence(generation), exit(ExitStatus::Lost, false));
+    assert_eq!(
+        replicas.apply_orders(true, [(ID, fence(1), Order::Run(context(1)))]),
+        [lost(1), Action::Stop(ID, fence(5), Millis(30_000))]
+    );
+    assert_eq!(replicas.apply_orders(false, [prepare(2)]), [lost(2)]);
+}
+
+#[test]
+fn a_job_that_is_created_again_waits_until_its_earlier_replica_is_gone() {
+    let mut replicas = running();
+    let id = ReplicaId { job: JobId(2), ..ID };
+    assert_eq!(replicas.apply_orders(true, []), [Action::Stop(ID, fence(1), Millis(30_000))]);
+    assert_eq!(
+        replicas.apply_orders(false, [(id, fence(1), Order::Prepare(spec(id, fence(1))))]),
+        []
+    );
+    let actions = replicas.apply_observation(ID, fence(1), exit(ExitStatus::Signal(15), true));
+    assert_eq!(actions.last(), Some(&Action::Prepare(spec(id, fence(1)))));
+}
+
+#[test]
 fn an_ended_older_generation_makes_room_at_once() {
     let mut replicas = running();
     replicas.apply_observation(ID, fence(1), exit(ExitStatus::Signal(9), false));

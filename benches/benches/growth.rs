@@ -1,0 +1,157 @@
+//! Measures what a long history costs: the coordinator's memory after 10,000 trials, and its start, its memory and
+//! `muster get` with 100,000 finished jobs. An argument of `trials` or `jobs` runs only that part.
+
+use std::fs;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use muster_benches::{
+    Cluster, Samples, describe_machine, is_measurement, resident_bytes, rounds, timed,
+};
+use muster_client::{Client, Credentials, api};
+use muster_tests::{until, until_within};
+use serde_json::{Value, json};
+
+use agent::{COMMAND_PREFIX, JobRecord, Record};
+
+#[path = "queues/agent.rs"]
+mod agent;
+
+const JOBS_PER_REQUEST: usize = 100;
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+fn job_spec(command: Value) -> Value {
+    json!({"template": {"spec": {"restartPolicy": "Never", "containers": [{
+        "name": "main",
+        "image": "busybox",
+        "command": command,
+        "env": [{"name": "LEARNING_RATE", "value": "0.001"}, {"name": "DATA", "value": "/data/imagenet"}],
+    }]}}})
+}
+
+fn experiment(name: &str, trials: usize) -> Value {
+    let spec = job_spec(json!(["sh", "-c", "echo loss=${trialParameters.rate}"]));
+    json!({
+        "apiVersion": "kubeflow.org/v1beta1",
+        "kind": "Experiment",
+        "metadata": {"name": name},
+        "spec": {
+            "objective": {"type": "minimize", "objectiveMetricName": "loss"},
+            "algorithm": {"algorithmName": "random"},
+            "parallelTrialCount": 4,
+            "maxTrialCount": trials,
+            "parameters": [{"name": "rate", "parameterType": "double", "feasibleSpace": {"min": "0.01", "max": "0.05"}}],
+            "trialTemplate": {
+                "primaryContainerName": "main",
+                "trialParameters": [{"name": "rate", "reference": "rate"}],
+                "trialSpec": {"apiVersion": "batch/v1", "kind": "Job", "spec": spec},
+            },
+        },
+    })
+}
+
+fn coordinator_megabytes(cluster: &Cluster) -> u64 {
+    resident_bytes(cluster.pids()[0]) / 1_000_000
+}
+
+/// Runs experiments one after the other, each followed by a client.
+fn trials(experiments: usize, trials: usize) {
+    let mut cluster = Cluster::start(1, "cpu=64");
+    let file = cluster.path().join("experiment.json");
+    for number in 0..experiments {
+        fs::write(&file, experiment(&format!("search-{number}"), trials).to_string())
+            .expect("room for a file");
+        timed(&mut cluster.muster(&["run", "--quiet", &file.to_string_lossy()]));
+    }
+    let before = coordinator_megabytes(&cluster);
+    cluster.recover();
+    timed(&mut cluster.muster(&["get", "experiments"]));
+    let after = coordinator_megabytes(&cluster);
+    println!(
+        "{} trials: the coordinator has {before} MB, and {after} MB after a restart",
+        experiments * trials
+    );
+}
+
+/// Runs jobs on a simulated agent until all have finished.
+fn run_jobs(cluster: &Cluster, jobs: usize) {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.expect("a runtime");
+    // Clients need a runtime context to connect.
+    let _within = runtime.enter();
+    let job = |_| JobRecord { run_time: Duration::ZERO, admitted: None, has_finished: false };
+    let record =
+        Arc::new(Mutex::new(Record { jobs: (0..jobs).map(job).collect(), ..Record::default() }));
+    let (server, token) = (cluster.server(), cluster.secret());
+    let client =
+        Client::new(server, Credentials::plain(&token).expect("a token")).expect("an address");
+    runtime.spawn(agent::run(server.to_owned(), token, 0, 1_000, Arc::clone(&record)));
+    let manifest = |number: usize| {
+        let spec = job_spec(json!([
+            format!("{COMMAND_PREFIX}{number}"),
+            "train.py",
+            "--seed",
+            number.to_string()
+        ]));
+        let metadata = json!({"name": format!("job-{number}"), "labels": {"team": "vision"}});
+        format!(
+            "{}\n",
+            json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
+        )
+    };
+    for first in (0..jobs).step_by(JOBS_PER_REQUEST) {
+        let end = jobs.min(first + JOBS_PER_REQUEST);
+        let manifest = (first..end).map(manifest).collect::<String>().into_bytes();
+        let request = api::ApplyRequest { manifest, ..api::ApplyRequest::default() };
+        let reply = runtime.block_on(client.apply(request)).expect("the coordinator answers");
+        assert!(reply.refused.is_empty(), "{:?}", reply.refused);
+        until_within(TIMEOUT, "the jobs have finished", || {
+            (record.lock().expect("no thread panics").finished == end).then_some(())
+        });
+    }
+    // The coordinator archives jobs every 5 s.
+    let mut applied = 0;
+    until_within(TIMEOUT, "the coordinator is idle", || {
+        std::thread::park_timeout(Duration::from_secs(if is_measurement() { 6 } else { 0 }));
+        let now = runtime.block_on(client.status()).ok()?.applied;
+        (std::mem::replace(&mut applied, now) == now).then_some(())
+    });
+}
+
+fn finished_jobs(jobs: usize) {
+    let mut cluster = Cluster::start(0, "");
+    run_jobs(&cluster, jobs);
+    let before = coordinator_megabytes(&cluster);
+    let (mut starts, mut lists) = (Samples::default(), Samples::default());
+    for _ in 0..rounds(3) {
+        starts.add(cluster.recover());
+        until("it serves", || {
+            cluster.muster(&["get"]).output().ok().filter(|output| output.status.success())
+        });
+        for _ in 0..rounds(5) {
+            lists.add(timed(&mut cluster.muster(&["get"])).0);
+        }
+    }
+    let after = coordinator_megabytes(&cluster);
+    println!(
+        "{jobs} finished jobs: the coordinator has {before} MB, and {after} MB after a restart"
+    );
+    println!("  start after kill -9: {starts}");
+    println!("  muster get: {lists}");
+    let took = timed(&mut cluster.muster(&["delete", "--older-than", "0s"])).0;
+    println!("  deleting all: {:.1} s", took.as_secs_f64());
+}
+
+fn main() {
+    println!("{}", describe_machine());
+    let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
+    let is_selected = |part: &str| only.as_deref().is_none_or(|only| only == part);
+    if is_selected("trials") {
+        let (experiments, each) = if is_measurement() { (20, 500) } else { (2, 5) };
+        trials(experiments, each);
+    }
+    if is_selected("jobs") {
+        finished_jobs(if is_measurement() { 100_000 } else { 50 });
+    }
+}

@@ -1,0 +1,100 @@
+//! Archiving, and deletion by the RetentionPolicy.
+
+use muster_controllers::{Answer, Runs};
+use muster_kinds::pipeline::{RESULTS, RUNS};
+use muster_kinds::retention::Retention;
+use muster_model::{JobName, MemberId, Millis, Uid};
+use muster_state::{AnnounceMember, Apply, Body, CreateJob, Job};
+use serde_json::json;
+
+use crate::member::{Member, key};
+use crate::node::Node;
+use crate::runs::{echo, two_steps};
+
+const DAY: u64 = 86_400_000;
+
+/// Returns a cluster in which the run `a` has succeeded, and the job of its first step.
+fn with_finished_run() -> (Member, Node, Job) {
+    let mut member = Member::new(vec![Box::new(Runs::new("/artifacts".into()))]);
+    let announce =
+        AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
+    member.command(Body::AnnounceMember(announce)).into_result().unwrap();
+    let mut node = Node::register(&mut member);
+    member.apply(&key(RUNS, "default", "a"), &two_steps());
+    node.finish(&mut member, echo);
+    let step = member.state.tables().jobs.iter().next().unwrap().1.clone();
+    (member, node, step)
+}
+
+/// Submits a job without an owner that is otherwise like `template`.
+fn submit(member: &mut Member, template: &Job, name: &str, ttl: Option<Millis>) {
+    let mut create = CreateJob {
+        key: template.key.clone(),
+        uid: Uid(name.into()),
+        manifest: "{}".into(),
+        managed: String::new(),
+        gang: template.gang.clone(),
+        submit_dir: None,
+        external: false,
+        held: false,
+        warnings: Vec::new(),
+        owner: None,
+    };
+    create.key.name = JobName::new(name).unwrap();
+    create.gang.run_policy.ttl_after_finished = ttl;
+    member.command(Body::Apply(vec![Apply::Create(Box::new(create))])).into_result().unwrap();
+}
+
+fn wait_days(member: &mut Member, days: u64) {
+    member.clock_offset += days * DAY;
+    member.settle();
+}
+
+#[test]
+fn nothing_expires_without_a_policy_and_each_period_applies_to_its_own_kind() {
+    let (mut member, mut node, step) = with_finished_run();
+    submit(&mut member, &step, "ended", None);
+    submit(&mut member, &step, "own-ttl", Some(Millis(1000 * DAY)));
+    submit(&mut member, &step, "also-ended", None);
+    node.finish(&mut member, echo);
+    submit(&mut member, &step, "waiting", None);
+    let counts = |member: &Member| {
+        let objects = |resource| member.state.objects_of(resource).count();
+        (member.state.job_count(), objects(RUNS), objects(RESULTS))
+    };
+    wait_days(&mut member, 100);
+    assert_eq!(counts(&member), (6, 1, 2));
+
+    member
+        .apply(&Retention::key(), &json!({"jobs": "30d", "cachedResults": "110d", "runs": "120d"}));
+    member.settle();
+    assert_eq!(counts(&member), (4, 1, 2), "the steps stay with their run");
+    wait_days(&mut member, 11);
+    assert_eq!(counts(&member), (4, 1, 0));
+    wait_days(&mut member, 10);
+    let names: Vec<_> = member.state.tables().jobs.iter().map(|(_, job)| &job.uid.0).collect();
+    assert_eq!(names, ["own-ttl", "waiting"]);
+}
+
+#[test]
+fn the_oldest_jobs_are_archived_and_still_belong_to_their_run() {
+    let (mut member, mut node, step) = with_finished_run();
+    for number in 0..1_150 {
+        submit(&mut member, &step, &format!("job-{number}"), None);
+    }
+    node.finish(&mut member, echo);
+    wait_days(&mut member, 1);
+    assert_eq!((member.state.tables().archive.len(), member.state.job_count()), (100, 1_152));
+    assert!(member.state.is_archived(step.id));
+
+    // A new run finds the archived steps in the cache.
+    member.reply = Answer::FilesExist(true);
+    let ran = node.ran.len();
+    member.apply(&key(RUNS, "default", "b"), &two_steps());
+    node.finish(&mut member, echo);
+    assert_eq!(node.ran.len(), ran);
+
+    member.delete(&key(RUNS, "default", "a"));
+    member.settle();
+    assert_eq!((member.state.tables().archive.len(), member.state.job_count()), (98, 1_150));
+}
