@@ -13,6 +13,7 @@ mod progress;
 mod python;
 mod ranks;
 mod records;
+mod settings;
 mod shell;
 mod storage;
 

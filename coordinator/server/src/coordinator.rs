@@ -63,6 +63,8 @@ const CONTROLLERS_TASK: TaskKind =
     TaskKind { name: "controllers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const ARTIFACTS_TASK: TaskKind =
     TaskKind { name: "artifacts", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const UTILIZATION_TASK: TaskKind =
+    TaskKind { name: "utilization", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const FOLDERS_TASK: TaskKind =
     TaskKind { name: "folders", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const LEADER_TASK: TaskKind =
@@ -477,6 +479,7 @@ impl Coordinator {
         };
         let browsers = Arc::clone(&self.browsers);
         let web = WebService { context: context.clone(), browsers, streams };
+        tasks.spawn(UTILIZATION_TASK, run_with_driver(web.clone().record_utilization()));
         let rest = HttpApis { context, web };
         let peers = PeerService::new(peers, driver.clone(), rest.clone());
         metrics.track_certificate(https.identity().clone());

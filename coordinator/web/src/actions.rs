@@ -25,6 +25,9 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
     // The uid ensures that the action applies to the object the user saw, not to a later one of the
     // same name.
     let uid = query.get("uid").ok_or_else(|| ApiStatus::bad_request("the uid is missing"))?;
+    if action == "checkpoint" {
+        return request_checkpoint(context, &subject, uid).await;
+    }
     let (resource, name) = (subject.resource, subject.name.clone());
     let result = if action == "delete" {
         let deletion = Deletion {
@@ -48,6 +51,17 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
     result
         .map(|()| json!({}))
         .map_err(|error| write_error_status(resource.info(), &subject.name, error))
+}
+
+async fn request_checkpoint(context: &RestContext, subject: &Subject, uid: &str) -> Result {
+    audit::object("jobs", subject.namespace.as_str(), &subject.name);
+    let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
+    let job = subject.job(&state)?;
+    if job.uid.0 != uid {
+        return Err(subject.missing());
+    }
+    let request = context.driver.submit(None, Body::RequestCheckpoint(job.id)).await;
+    request.map(|_| json!({})).map_err(|error| driver_status(&error))
 }
 
 /// Adds the fields that an action sets to a merge patch.

@@ -40,8 +40,10 @@ const SESSION: Purpose = Purpose { name: "session", lifetime: Millis(24 * 60 * 6
 pub(crate) enum Call {
     Stream,
     Log,
+    Artifact,
     Manifest,
     Submit,
+    Start,
     Action,
 }
 
@@ -50,8 +52,10 @@ impl Call {
         match (method.as_str(), path) {
             ("GET", "/web/stream") => Ok(Self::Stream),
             ("GET", "/web/log") => Ok(Self::Log),
+            ("GET", "/web/artifact") => Ok(Self::Artifact),
             ("GET", "/web/manifest") => Ok(Self::Manifest),
             ("POST", "/web/submit") => Ok(Self::Submit),
+            ("POST", "/web/start") => Ok(Self::Start),
             ("POST", "/web/action") => Ok(Self::Action),
             _ => Err(forbidden("is not one that the web page makes")),
         }

@@ -1,20 +1,50 @@
-//! The experiment list and the page of an experiment.
+//! The experiment list, and the pages of an experiment and of a trial.
 
-use std::cmp::Reverse;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
 use muster_controllers::{ExperimentResults, Trial};
-use muster_kinds::experiment::TRIALS;
-use muster_model::ObjectKey;
-use muster_state::{Object, Owned, OwnedIndex};
+use muster_kinds::experiment::{TRIALS, metric_value};
+use muster_kinds::timestamp;
+use muster_model::{Millis, ObjectKey, Timestamp};
+use muster_state::{Job, Object, Owned, OwnedIndex};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
+use super::training::{MAX_OVERLAID, metric_curves};
 use super::view::{View, truncate_text};
+use super::{jobs, log};
 
 /// With more trials than this, the charts show an even sample plus each trial that set a new
 /// best result.
 const MAX_CHART_POINTS: usize = 500;
+/// How many trials have their curves drawn until the user chooses others.
+const DEFAULT_OVERLAID: usize = 5;
+
+/// What the table of trials shows in addition to a [`Trial`].
+#[derive(Default, Serialize)]
+struct TrialFacts {
+    /// The value of each metric, by the objective's strategy.
+    metrics: BTreeMap<String, String>,
+    started: Option<Timestamp>,
+    ended: Option<Timestamp>,
+}
+
+#[derive(Clone, Copy)]
+struct ListedTrial<'t> {
+    number: usize,
+    trial: &'t Trial,
+    facts: &'t TrialFacts,
+}
+
+/// The value of a cell. Numbers sort before text.
+#[derive(PartialEq, PartialOrd)]
+enum SortKey<'t> {
+    Number(f64),
+    Text(&'t str),
+}
 
 fn parse_object(object: &Object) -> Value {
     let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
@@ -34,17 +64,40 @@ fn last_condition(object: &Value) -> &Value {
         .unwrap_or(&Value::Null)
 }
 
-fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+fn time_of(object: &Value, field: &str) -> Option<Timestamp> {
+    object["status"][field].as_str().and_then(timestamp)
+}
+
+fn observed(objective: &Value, observation: &Value) -> BTreeMap<String, String> {
+    let metrics = observation["metrics"].as_array().into_iter().flatten();
+    let values = metrics.filter_map(|metric| {
+        let value = metric_value(objective, metric).filter(|value| *value != "unavailable")?;
+        Some((metric["name"].as_str()?.to_owned(), truncate_text(value)))
+    });
+    values.collect()
+}
+
+pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
     let experiment = parse_object(object);
-    let (spec, condition) = (&experiment["spec"], last_condition(&experiment));
+    let (spec, status) = (&experiment["spec"], &experiment["status"]);
+    let (objective, condition) = (&spec["objective"], last_condition(&experiment));
+    let metric = objective["objectiveMetricName"].as_str().unwrap_or_default();
+    let count = |field: &str| status[field].as_u64().unwrap_or(0);
     Some(json!({
         "kind": "Experiment",
         "namespace": key.namespace,
         "name": key.name,
         "uid": object.uid,
+        "user": object.owner,
         "created": object.created,
+        "started": time_of(&experiment, "startTime"),
+        "ended": time_of(&experiment, "completionTime"),
         "phase": condition["type"].as_str().unwrap_or("Created"),
-        "detail": condition["message"].as_str().map(truncate_text),
+        "detail": status["waitingFor"].as_str().or(condition["message"].as_str()).map(truncate_text),
+        "algorithm": spec["algorithm"]["algorithmName"],
+        "metric": metric,
+        "best": observed(objective, &status["currentOptimalTrial"]["observation"]).get(metric),
+        "finished": count("trials").saturating_sub(count("trialsPending") + count("trialsRunning")),
         "budget": spec["maxTrialCount"],
         "resumes": spec["resumePolicy"].as_str().is_some_and(|policy| policy != "Never"),
         "verbs": Subject::new("Experiment", &key.namespace, &key.name).ok()?.verbs(view.caller),
@@ -52,17 +105,15 @@ fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let matches = view.filter();
-    let mut experiments: Vec<_> = view
-        .objects("Experiment")
-        .filter(|(key, _)| matches(&[&key.name, &key.namespace]))
-        .collect();
-    experiments.sort_by_key(|(_, object)| Reverse(object.created));
+    let (mut experiments, matches) = (view.newest_first("Experiment"), view.filter());
+    experiments.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
     json!({"objects": view.rows(&experiments, |(key, object)| row(view, key, object))})
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
+    let experiment = parse_object(object);
+    let objective = &experiment["spec"]["objective"];
     let owned = view
         .state
         .owned_index(&object.uid)
@@ -70,8 +121,13 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
-    let trials = keys.filter_map(|key| view.state.tables().objects.get(key)).map(parse_object);
-    let results = ExperimentResults::read(&parse_object(object), trials.collect());
+    let (mut trials, mut facts) = (Vec::new(), BTreeMap::new());
+    for key in keys {
+        let Some(trial) = view.state.tables().objects.get(key).map(parse_object) else { continue };
+        facts.insert(key.name.as_str(), TrialFacts::read(objective, &trial));
+        trials.push(trial);
+    }
+    let results = ExperimentResults::read(&experiment, trials);
 
     let mut records = results.best_so_far();
     records.dedup_by_key(|(_, best)| *best);
@@ -82,47 +138,194 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let points = points
         .map(|point| json!({"number": point.number, "result": point.result, "values": point.trial.values}));
 
-    let matches = view.filter();
-    let mut listed: Vec<_> = (1..)
-        .zip(&results.trials)
-        .filter(|(_, trial)| matches(&[&trial.name, &trial.state]))
+    let numbered = (1..).zip(&results.trials);
+    let mut listed: Vec<ListedTrial<'_>> = numbered
+        .filter_map(|(number, trial)| {
+            Some(ListedTrial { number, trial, facts: facts.get(trial.name.as_str())? })
+        })
         .collect();
-    listed.reverse();
-    let trial_row = |number, trial| trial_row(view, subject, number, trial);
-    let failed = listed.iter().find(|(_, trial)| trial.state == "Failed");
+    let trial_row = |listed: &ListedTrial<'_>| trial_row(view, subject, listed);
+    let last_failed = listed.iter().rfind(|one| one.trial.state == "Failed").and_then(trial_row);
+    let best = records.last().and_then(|(best, _)| listed.iter().find(|one| one.number == *best));
+    let best = best.and_then(trial_row);
+    sort(&mut listed, "result", results.maximizes);
+    let curves = overlaid_curves(view, subject, &listed);
+
+    let matches = view.filter();
+    listed.retain(|one| matches(&[&one.trial.name, &one.trial.state]));
+    if let Some(column) = view.query.get("sort") {
+        sort(&mut listed, column, view.query.flag("descending"));
+    }
     Ok(json!({
         "experiment": row(view, &subject.key(), object),
         "objective": {"metric": results.metric, "maximizes": results.maximizes},
         "parameters": results.parameters,
+        "metrics": objective["additionalMetricNames"],
         "started": results.trials.len(),
         "failed": results.trials.iter().filter(|trial| trial.state == "Failed").count(),
-        "lastFailed": failed.and_then(|(number, trial)| trial_row(*number, trial)),
-        "best": records.last().and_then(|(number, _)| trial_row(*number, &results.trials[number - 1])),
+        "lastFailed": last_failed,
+        "best": best,
         "points": points.collect::<Vec<_>>(),
         "records": records,
         "importance": results.importance(),
-        "trials": view.rows(&listed, |(number, trial)| trial_row(*number, trial)),
+        "curves": curves,
+        "trials": view.rows(&listed, trial_row),
     }))
 }
 
-fn trial_row(view: View<'_>, experiment: &Subject, number: usize, trial: &Trial) -> Option<Value> {
-    let key = ObjectKey { resource: TRIALS.into(), name: trial.name.clone(), ..experiment.key() };
-    let object = view.state.tables().objects.get(&key)?;
-    let job = view.state.owned(&object.uid).find_map(|owned| match owned {
+impl TrialFacts {
+    fn read(objective: &Value, trial: &Value) -> Self {
+        Self {
+            metrics: observed(objective, &trial["status"]["observation"]),
+            started: time_of(trial, "startTime"),
+            ended: time_of(trial, "completionTime"),
+        }
+    }
+}
+
+impl<'t> SortKey<'t> {
+    fn parse(text: &'t str) -> Self {
+        let number = text.trim().parse::<f64>().ok().filter(|number| number.is_finite());
+        number.map_or(Self::Text(text), Self::Number)
+    }
+}
+
+impl<'t> ListedTrial<'t> {
+    fn sort_key(&self, column: &str) -> Option<SortKey<'t>> {
+        let Self { number, trial, facts } = *self;
+        let seconds = |span: Millis| SortKey::Number(span.0 as f64 / 1000.0);
+        match column.split_once(':').unwrap_or((column, "")) {
+            ("parameter", name) => trial.values.get(name).map(|value| SortKey::parse(value)),
+            ("metric", name) => facts.metrics.get(name).map(|value| SortKey::parse(value)),
+            ("result", _) => trial.result.map(SortKey::Number),
+            ("state", _) => Some(SortKey::Text(&trial.state)),
+            ("duration", _) => Some(seconds(facts.ended?.since(facts.started?))),
+            _ => Some(SortKey::Number(number as f64)),
+        }
+    }
+}
+
+/// Sorts by a column. Trials without a value come last in both directions.
+fn sort(trials: &mut [ListedTrial<'_>], column: &str, is_descending: bool) {
+    trials.sort_by(|first, second| {
+        let order = match (first.sort_key(column), second.sort_key(column)) {
+            (Some(a), Some(b)) if is_descending => b.partial_cmp(&a),
+            (Some(a), Some(b)) => a.partial_cmp(&b),
+            (a, b) => Some(b.is_some().cmp(&a.is_some())),
+        };
+        order.unwrap_or(Ordering::Equal).then(first.number.cmp(&second.number))
+    });
+}
+
+fn stored_trial<'v>(view: View<'v>, experiment: &Subject, name: &str) -> Option<&'v Object> {
+    let key = ObjectKey { resource: TRIALS.into(), name: name.to_owned(), ..experiment.key() };
+    view.state.tables().objects.get(&key)
+}
+
+/// Returns the curves of the trials that the user has chosen, or else of the best and the running ones.
+fn overlaid_curves(
+    view: View<'_>,
+    experiment: &Subject,
+    best_first: &[ListedTrial<'_>],
+) -> Vec<Value> {
+    let mut chosen: Vec<&ListedTrial<'_>> = Vec::new();
+    if view.query.get("with").is_some() {
+        let find = |number: &str| best_first.iter().find(|one| Ok(one.number) == number.parse());
+        chosen.extend(view.list("with").take(MAX_OVERLAID).filter_map(find));
+    } else {
+        let (best, rest) = best_first.split_at(DEFAULT_OVERLAID.min(best_first.len()));
+        chosen.extend(best.iter().chain(rest.iter().filter(|one| one.trial.state == "Running")));
+    }
+    let curves = chosen.into_iter().take(MAX_OVERLAID).filter_map(|one| {
+        let object = stored_trial(view, experiment, &one.trial.name)?;
+        let metrics = view.state.tables().metrics.get(&object.uid);
+        let curves = metrics.map(|metrics| metric_curves(metrics)).unwrap_or_default();
+        Some(json!({"number": one.number, "axis": "report", "curves": curves}))
+    });
+    curves.collect()
+}
+
+fn job_of<'v>(view: View<'v>, trial: &Object) -> Option<&'v Job> {
+    view.state.owned(&trial.uid).find_map(|owned| match owned {
         Owned::Job(id) => {
             view.state.job(id).filter(|job| Reader::Caller(view.caller).may_list(job))
         }
         Owned::Object(_) => None,
-    });
+    })
+}
+
+fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> Option<Value> {
+    let ListedTrial { number, trial, facts } = *listed;
+    let object = stored_trial(view, experiment, &trial.name)?;
     let has_failed = trial.state == "Failed";
+    let job = job_of(view, object).filter(|_| has_failed);
     Some(json!({
-        "number": number,
+        "kind": "Trial",
+        "namespace": experiment.namespace,
         "name": trial.name,
+        "number": number,
         "phase": trial.state,
         "detail": has_failed.then(|| last_condition(&parse_object(object))["message"].as_str().map(truncate_text)),
         "values": trial.values,
         "result": trial.result,
-        "job": job.map(|job| &job.key),
-        "log": job.filter(|_| has_failed).and_then(|job| super::log::most_relevant(view, job)),
+        "metrics": facts.metrics,
+        "started": facts.started,
+        "ended": facts.ended,
+        "log": job.and_then(|job| log::most_relevant(view, job)),
     }))
+}
+
+pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
+    let object = subject.object(view.state)?;
+    let trial = parse_object(object);
+    let (spec, condition) = (&trial["spec"], last_condition(&trial));
+    let facts = TrialFacts::read(&spec["objective"], &trial);
+    let metrics = view.state.tables().metrics.get(&object.uid);
+    let job = job_of(view, object);
+    Ok(json!({
+        "trial": {
+            "kind": "Trial",
+            "namespace": subject.namespace,
+            "name": subject.name,
+            "phase": condition["type"].as_str().unwrap_or("Created"),
+            "detail": condition["message"].as_str().map(truncate_text),
+            "metric": spec["objective"]["objectiveMetricName"],
+            "assignments": spec["parameterAssignments"],
+            "metrics": facts.metrics,
+            "started": facts.started,
+            "ended": facts.ended,
+            "verbs": subject.verbs(view.caller),
+        },
+        "owner": view.owner(Owned::Object(subject.key())).map(|owner| owner.reference()),
+        "curves": metrics.map(|metrics| metric_curves(metrics)),
+        "job": job.and_then(|job| jobs::row(view, job.id)),
+        "log": job.and_then(|job| log::most_relevant(view, job)),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_sort_by_value_and_trials_without_one_come_last() {
+        let keys = ["10", "nan", "9", "1e-3"].map(SortKey::parse);
+        assert!(keys[3] < keys[2] && keys[2] < keys[0] && keys[0] < keys[1]);
+
+        let trial = |number: &str, loss: Value| {
+            let metrics = json!([{"name": "loss", "latest": loss}]);
+            json!({"metadata": {"uid": number}, "status": {"observation": {"metrics": metrics}}})
+        };
+        let trials = vec![trial("1", json!("2")), trial("2", Value::Null), trial("3", json!("10"))];
+        let experiment = json!({"spec": {"objective": {"objectiveMetricName": "loss"}}});
+        let (results, facts) =
+            (ExperimentResults::read(&experiment, trials), TrialFacts::default());
+        let numbered = (1..).zip(&results.trials);
+        let mut listed: Vec<_> =
+            numbered.map(|(number, trial)| ListedTrial { number, trial, facts: &facts }).collect();
+        for (is_descending, expected) in [(true, [3, 1, 2]), (false, [1, 3, 2])] {
+            sort(&mut listed, "result", is_descending);
+            assert_eq!(listed.iter().map(|one| one.number).collect::<Vec<_>>(), expected);
+        }
+    }
 }

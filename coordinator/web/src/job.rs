@@ -1,13 +1,16 @@
-//! The page of a job: its ranks, its events and the failure that ended each generation.
+//! The page of a job: its ranks and what they use, its training, its events and the failure that ended
+//! each generation.
 
-use muster_model::{Event, EventId, GangPhase, Millis, ReplicaId, Severity, Timestamp};
+use muster_driver::Clock;
+use muster_model::{GangPhase, Millis, ReplicaId, Severity, Timestamp};
 use muster_state::{Job, Owned};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::jobs;
 use super::subject::{Result, Subject, is_allowed};
-use super::view::{View, truncate_text};
+use super::utilization::{MAX_CHARTED_RANKS, Meter};
+use super::view::{PAGE_ROWS, View, truncate_text};
+use super::{jobs, training};
 
 /// Ranks beyond this number are shown only if they have failed.
 const MAX_SHOWN_RANKS: u32 = 4096;
@@ -39,11 +42,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let job = subject.job(view.state)?;
     let gang = view.state.gang(job.id).ok_or_else(|| subject.missing())?;
     let may_list = |kind| is_allowed(view.caller, "list", kind, Some(&subject.namespace));
-    let events =
-        view.state.tables().events.range((job.id, EventId(0))..=(job.id, EventId(u64::MAX)));
-    let events: Vec<&Event> =
-        if may_list("Event") { events.map(|(_, event)| event).collect() } else { Vec::new() };
-    let event_rows = events.iter().map(|event| {
+    let events = view.state.events_of(job.id).filter(|_| may_list("Event"));
+    let event_rows = events.map(|event| {
         json!({
             "at": event.last,
             "warns": event.severity == Severity::Warning,
@@ -60,7 +60,12 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "events": event_rows.collect::<Vec<_>>(),
         "progress": progress.and_then(|progress| serde_json::from_str::<Value>(&progress.json).ok()),
         "ahead": (gang.phase == GangPhase::Waiting).then(|| jobs::meanwhile(view)),
-        "owner": owner(view, job),
+        "owner": view.owner(Owned::Job(job.id)).map(|owner| owner.reference()),
+        "programs": programs(job),
+        "training": training::summary(view.state, job),
+        "curves": training::curves(view, job),
+        "comparable": training::comparable(view, job),
+        "utilization": utilization(view, job).filter(|_| may_list("Pod")),
         "seesLogs": subject.require_logs(view.caller).is_ok(),
     }))
 }
@@ -117,14 +122,36 @@ fn failures(view: View<'_>, job: &Job) -> Vec<FailureRow> {
     rows
 }
 
-/// Returns the pipeline run or experiment that owns a job, if the user may see it.
-fn owner(view: View<'_>, job: &Job) -> Option<Value> {
-    let owner_of = |owned| view.state.object_by_uid(view.state.owners_of(&owned).first()?);
-    let mut key = owner_of(Owned::Job(job.id))?;
-    if key.resource == muster_kinds::experiment::TRIALS {
-        key = owner_of(Owned::Object(key.clone()))?;
+/// Returns the distinct images and commands of a job's roles.
+fn programs(job: &Job) -> Vec<Value> {
+    let programs = job.gang.roles.iter().map(|role| {
+        let main = role.pod.main_container();
+        json!({"image": main.image, "command": truncate_text(&jobs::command_line(main))})
+    });
+    let mut programs: Vec<Value> = programs.collect();
+    programs.dedup();
+    programs
+}
+
+/// Returns the history of each rank, or of their mean and the chosen rank if there are many, and
+/// the current readings of the ranks that do the least.
+fn utilization(view: View<'_>, job: &Job) -> Option<Value> {
+    let (records, now) = (view.utilization.records(), Clock.now());
+    let record = records.jobs.get(&job.id)?;
+    let line =
+        |name: &str, meter: &Meter| json!({"name": name, "history": meter.history(usize::MAX)});
+    let shows_all = job.gang.size() as usize <= MAX_CHARTED_RANKS;
+    let mut lines = Vec::new();
+    if !shows_all {
+        lines.push(line("mean of the ranks", &record.mean));
     }
-    let kind = muster_kinds::Resource::stored_as(&key.resource)?.info().kind;
-    let owner = Subject::new(kind, &key.namespace, &key.name).ok()?;
-    owner.require(view.caller, "get").ok().map(|()| owner.reference())
+    let ranks = record.ranks.iter().filter(|(rank, _)| rank.0 < job.gang.size());
+    let mut ranks: Vec<_> = ranks.map(|(rank, meter)| (job.gang.rank_name(*rank), meter)).collect();
+    let charted = ranks.iter().filter(|(name, _)| shows_all || name == view.text("rank"));
+    lines.extend(charted.map(|(name, meter)| line(name, meter)));
+    ranks.sort_by_key(|(_, meter)| meter.gpu_percent(now).unwrap_or(u32::MAX));
+    let current = ranks
+        .iter()
+        .filter_map(|(name, meter)| Some(json!({"name": name, "now": meter.current(now)?})));
+    Some(json!({"lines": lines, "ranks": current.take(PAGE_ROWS).collect::<Vec<_>>()}))
 }

@@ -5,15 +5,23 @@ use std::collections::BTreeMap;
 
 use muster_apiserver::queues::Overview;
 use muster_apiserver::{Reader, job_summary, objects_of, wait_text};
+use muster_driver::Clock;
 use muster_kinds::queues::QueueRow;
-use muster_model::{GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, Timestamp, Uid};
-use muster_state::{TimerKey, TimerKind};
+use muster_model::{
+    ContainerSpec, GangPhase, GangSpec, JobId, JobKey, JobPhase, Namespace, Timestamp, Uid,
+};
+use muster_state::{Owned, TimerKey, TimerKind};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::subject::{Subject, is_allowed, resource};
-use super::view::{View, milli_gpus, truncate_text};
-use super::{nodes, usage};
+use super::view::{PAGE_ROWS, View, milli_gpus, truncate_text};
+use super::{experiment, nodes, run, usage};
+
+/// The length to which lists shorten a command.
+const MAX_COMMAND_CHARS: usize = 120;
+/// How many jobs the cluster page examines to fill one list with jobs and their owners.
+const MAX_FOLDED_JOBS: usize = 1000;
 
 /// A row of a job table, with the same information as `muster get`.
 #[derive(Serialize)]
@@ -27,6 +35,12 @@ pub(super) struct JobRow<'s> {
     ranks: u32,
     restarts: u32,
     since: Timestamp,
+    started: Option<Timestamp>,
+    ended: Option<Timestamp>,
+    /// Absent for a step of a pipeline, whose command is generated.
+    command: Option<String>,
+    /// How busy its GPUs are, in percent.
+    busy: Option<u32>,
     deadline: Option<Timestamp>,
     user: String,
     queue: String,
@@ -61,6 +75,8 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     let ahead = pending.iter().flat_map(|pending| &pending.ahead).filter_map(|id| state.job(*id));
     let JobKey { kind, namespace, name } = &job.key;
     let deadline = state.tables().timers.get(&TimerKey { job: id, kind: TimerKind::Deadline });
+    let busy =
+        view.utilization.records().jobs.get(&id).and_then(|job| job.mean.gpu_percent(Clock.now()));
     Some(JobRow {
         key: &job.key,
         uid: &job.uid,
@@ -70,6 +86,12 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         ranks: job.gang.size(),
         restarts: summary.restarts,
         since: status.completed.unwrap_or(gang.since),
+        started: status.started.filter(|_| gang.opened.is_some() || status.completed.is_some()),
+        ended: status.completed,
+        command: job.gang.roles.first().filter(|_| !job.gang.has_outputs()).map(|role| {
+            command_line(role.pod.main_container()).chars().take(MAX_COMMAND_CHARS).collect()
+        }),
+        busy,
         deadline: deadline.map(|timer| timer.at),
         user: summary.user,
         queue: summary.queue,
@@ -79,6 +101,19 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         start: summary.estimated_start_ms,
         verbs: Subject::new(&kind.0, namespace.as_str(), name.as_str()).ok()?.verbs(caller),
     })
+}
+
+/// Returns a container's command, with the words quoted that a shell would split or expand.
+pub(super) fn command_line(container: &ContainerSpec) -> String {
+    let is_plain =
+        |character: char| character.is_alphanumeric() || "-_./=:,@%+".contains(character);
+    let words = container.command.iter().chain(&container.args).map(|word| {
+        match !word.is_empty() && word.chars().all(is_plain) {
+            true => word.clone(),
+            false => format!("'{}'", word.replace('\'', r"'\''")),
+        }
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the most GPUs that a job uses at once. A `Job` may run only some of its replicas at
@@ -91,21 +126,38 @@ fn gpus_at_once(gang: &GangSpec) -> f64 {
     per_role.sum::<f64>() / 1000.0
 }
 
-/// Collects job ids only. Rows are built later for the few jobs that are sent.
-fn lists(view: View<'_>) -> JobLists {
-    let (tables, matches) = (view.state.tables(), view.filter());
+/// Returns a predicate for the jobs that the user may list and that match the page's filter, or
+/// `None` if those are all jobs.
+fn selection<'v>(view: View<'v>) -> Option<impl FnMut(&'v JobKey, JobPhase) -> bool> {
     let sees_all = view.caller.require(muster_model::AccessRole::Viewer, None, "list").is_ok();
-    let shows_all = sees_all && view.text("filter").is_empty();
-    let mut may_list = BTreeMap::new();
+    if sees_all && view.text("filter").is_empty() {
+        return None;
+    }
+    let (mut may_list, matches) = (BTreeMap::new(), view.filter());
+    Some(move |key: &'v JobKey, phase: JobPhase| {
+        let JobKey { kind, namespace, name } = key;
+        *may_list
+            .entry((namespace, kind))
+            .or_insert_with(|| is_allowed(view.caller, "list", &kind.0, Some(namespace)))
+            && matches(&[name.as_str(), namespace.as_str(), &kind.0, phase.as_str()])
+    })
+}
+
+/// Returns the selected jobs of the archive, the newest first. They have ended before all others.
+fn archived(view: View<'_>) -> impl Iterator<Item = JobId> {
+    let mut selection = selection(view);
+    view.state.tables().archive.iter().rev().filter_map(move |(id, job)| {
+        selection.as_mut().is_none_or(|selects| selects(&job.key, job.phase)).then_some(*id)
+    })
+}
+
+/// Collects the ids of the jobs outside the archive. Rows are built later for the few jobs that are sent.
+fn lists(view: View<'_>) -> JobLists {
+    let (tables, mut selection) = (view.state.tables(), selection(view));
     let mut is_shown = |id, phase: JobPhase| {
-        shows_all
-            || view.state.job(id).is_some_and(|job| {
-                let JobKey { kind, namespace, name } = &job.key;
-                *may_list
-                    .entry((namespace, kind))
-                    .or_insert_with(|| is_allowed(view.caller, "list", &kind.0, Some(namespace)))
-                    && matches(&[name.as_str(), namespace.as_str(), &kind.0, phase.as_str()])
-            })
+        selection
+            .as_mut()
+            .is_none_or(|selects| view.state.job(id).is_some_and(|job| selects(&job.key, phase)))
     };
     let mut lists = JobLists::default();
     for (&id, status) in tables.statuses.iter().rev() {
@@ -131,15 +183,64 @@ fn lists(view: View<'_>) -> JobLists {
 
 pub(super) fn cluster(view: View<'_>) -> Value {
     let lists = lists(view);
+    let ended = lists.ended.iter().map(|(_, id)| *id);
+    let mut ended = folded(view, ended, |owner| !owner["ended"].is_null());
+    let archived = match selection(view) {
+        Some(_) => archived(view).count(),
+        None => view.state.tables().archive.len(),
+    };
+    ended["total"] = (lists.ended.len() + archived).into();
     json!({
         "totals": nodes::totals(view.state),
+        "busy": nodes::gpu_percent(view),
         "bars": nodes::bars(view),
         "allWaiting": lists.all_waiting,
         "waiting": view.rows(&lists.waiting, |id| row(view, *id)),
-        "running": view.rows(&lists.running, |id| row(view, *id)),
+        "running": folded(view, lists.running.iter().copied(), |_| true),
         "suspended": view.rows(&lists.suspended, |id| row(view, *id)),
-        "ended": view.rows(&lists.ended, |(_, id)| row(view, *id)),
+        "ended": ended,
     })
+}
+
+/// Lists jobs, with one row in place of all steps of a run or all trials of an experiment.
+/// `is_listed` selects among the rows of such owners.
+fn folded(
+    view: View<'_>,
+    jobs: impl ExactSizeIterator<Item = JobId>,
+    is_listed: fn(&Value) -> bool,
+) -> Value {
+    let total = jobs.len();
+    let mut rows: Vec<Value> = Vec::new();
+    // The index of each owner's row, if it has one, by the owner's uid.
+    let mut owners: BTreeMap<Uid, Option<usize>> = BTreeMap::new();
+    for id in jobs.take(MAX_FOLDED_JOBS) {
+        if rows.len() == PAGE_ROWS {
+            break;
+        }
+        let owner = view.owner(Owned::Job(id));
+        let owner = owner.as_ref().and_then(|owner| {
+            let render = match owner.kind() {
+                "Experiment" => experiment::row,
+                "PipelineRun" => run::row,
+                _ => return None,
+            };
+            Some((owner, owner.object(view.state).ok()?, render))
+        });
+        let Some((owner, object, render)) = owner else {
+            rows.extend(row(view, id).map(|row| json!(row)));
+            continue;
+        };
+        let index = owners.entry(object.uid.clone()).or_insert_with(|| {
+            rows.push(render(view, &owner.key(), object).filter(is_listed)?);
+            Some(rows.len() - 1)
+        });
+        if let (Some(index), Some(job)) = (*index, view.state.job(id)) {
+            let row = &mut rows[index];
+            row["jobs"] = (row["jobs"].as_u64().unwrap_or(0) + 1).into();
+            row["gpus"] = (row["gpus"].as_f64().unwrap_or(0.0) + gpus_at_once(&job.gang)).into();
+        }
+    }
+    json!({"total": total, "rows": rows})
 }
 
 pub(super) fn queue(view: View<'_>) -> Value {
@@ -165,7 +266,7 @@ pub(super) fn meanwhile(view: View<'_>) -> Value {
 
 pub(super) fn all(view: View<'_>) -> Value {
     let JobLists { waiting, running, suspended, ended, .. } = lists(view);
-    let ended = ended.into_iter().map(|(_, id)| id);
+    let ended = ended.into_iter().map(|(_, id)| id).chain(archived(view));
     let ids: Vec<JobId> = match view.text("only") {
         "running" => running,
         "suspended" => suspended,

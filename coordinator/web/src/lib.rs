@@ -4,13 +4,16 @@
 //! proxy at the gRPC port, which is the only port that a login records. The leader handles it.
 
 mod actions;
+mod artifact;
 mod browser;
+mod comparison;
 mod experiment;
 mod job;
 mod jobs;
 mod log;
 mod nodes;
 mod pages;
+mod pipelines;
 mod proxy;
 mod routes;
 mod run;
@@ -18,7 +21,9 @@ mod site;
 mod streams;
 mod subject;
 mod submit;
+mod training;
 mod usage;
+mod utilization;
 mod view;
 
 pub use browser::BrowserGuard;

@@ -1,19 +1,22 @@
-//! The nodes page, and the GPU usage of each node.
+//! The pages of nodes, with what jobs have reserved there and what they use.
 
 use std::collections::BTreeMap;
 
 use muster_apimachinery::ApiStatus;
 use muster_apiserver::{AccessRequest, Caller, Reader};
+use muster_driver::Clock;
 use muster_model::{JobId, JobKey, NodeId, ResourceName, RestartPolicy};
 use muster_state::{Node, NodePhase, State};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::subject::{Result, resource};
+use super::subject::{Result, not_found, resource};
 use super::view::{PAGE_ROWS, View, gpus, milli_gpus};
 
 /// With more GPU nodes than this, the cluster page shows one combined bar instead of one per node.
 const MAX_NODE_BARS: usize = 256;
+/// How many of a node's latest readings the list shows.
+const LISTED_READINGS: usize = 45;
 
 #[derive(Default, Serialize)]
 pub(super) struct Totals {
@@ -123,9 +126,23 @@ pub(super) fn bars(view: View<'_>) -> Vec<Value> {
     nodes.into_iter().map(|(id, node)| bar(view, *id, node)).collect()
 }
 
+/// Returns how busy the GPUs of all nodes are on average, if the user may list nodes.
+pub(super) fn gpu_percent(view: View<'_>) -> Option<u64> {
+    require(view.caller, "list", "").ok()?;
+    let (records, now) = (view.utilization.records(), Clock.now());
+    let meters = records.nodes.values().filter(|meter| meter.gpu_percent(now).is_some());
+    let percents = meters.flat_map(|meter| meter.gpus()).filter_map(|gpu| gpu.percent);
+    let (sum, count) =
+        percents.fold((0_u64, 0_u64), |(sum, count), one| (sum + u64::from(one), count + 1));
+    sum.checked_div(count)
+}
+
 fn bar(view: View<'_>, id: NodeId, node: &Node) -> Value {
+    let busy =
+        view.utilization.records().nodes.get(&id).and_then(|meter| meter.gpu_percent(Clock.now()));
     json!({
         "name": node.name,
+        "busy": busy,
         "phase": phase(node),
         "gpus": gpus(&node.capacity),
         "used": gpus(&view.state.reserved(id)),
@@ -142,8 +159,41 @@ pub(super) fn page(view: View<'_>) -> Result {
     nodes.sort_by_key(|(_, node)| {
         (node.phase.is_ready(), node.cordoned.is_none(), node.taints.is_empty(), &node.name)
     });
-    Ok(
-        json!({"totals": totals(view.state), "nodes": view.rows(&nodes, |(id, node)| Some(row(view, **id, node)))}),
+    let readings = view.rows(&nodes, |(id, _)| Some(readings(view, **id, LISTED_READINGS)));
+    Ok(json!({
+        "totals": totals(view.state),
+        "nodes": view.rows(&nodes, |(id, node)| Some(row(view, **id, node))),
+        "readings": readings,
+    }))
+}
+
+pub(super) fn node_page(view: View<'_>) -> Result {
+    let name = view.text("name");
+    require(view.caller, "get", name)?;
+    let found = view.state.node_id(name).and_then(|id| Some((id, view.state.node(id)?)));
+    let (id, node) = found.ok_or_else(|| not_found(format!("There is no node {name}.")))?;
+    let readings = readings(view, id, usize::MAX);
+    let row = row(view, id, node);
+    let (records, now) = (view.utilization.records(), Clock.now());
+    let ranks = view.state.replicas_on(id).filter_map(|replica| {
+        let job = view.state.job(replica.job)?;
+        let reading = records.jobs.get(&job.id)?.ranks.get(&replica.rank)?.current(now)?;
+        let name = job.gang.rank_name(replica.rank);
+        let is_visible = Reader::Caller(view.caller).may_list(job);
+        is_visible.then(|| json!({"job": job.key, "name": name, "now": reading}))
+    });
+    let meter = records.nodes.get(&id).filter(|meter| meter.current(now).is_some());
+    let gpus = meter.into_iter().flat_map(|meter| meter.gpus()).map(|gpu| {
+        json!({"index": gpu.index, "busy": gpu.percent, "memory": gpu.memory, "total": gpu.memory_total})
+    });
+    let (ranks, gpus): (Vec<Value>, Vec<Value>) = (ranks.take(PAGE_ROWS).collect(), gpus.collect());
+    Ok(json!({"node": row, "readings": readings, "ranks": ranks, "gpus": gpus}))
+}
+
+fn readings(view: View<'_>, id: NodeId, max_points: usize) -> Value {
+    view.utilization.records().nodes.get(&id).map_or(
+        Value::Null,
+        |meter| json!({"now": meter.current(Clock.now()), "history": meter.history(max_points)}),
     )
 }
 
@@ -164,6 +214,8 @@ fn row(view: View<'_>, id: NodeId, node: &Node) -> Value {
         "version": node.version,
         "cpu": amount(ResourceName::cpu()),
         "memory": amount(ResourceName::memory()),
+        "cores": node.capacity.get(&ResourceName::cpu()) as f64 / 1000.0,
+        "mebibytes": node.capacity.get(&ResourceName::memory()) >> 20,
         "taints": node.taints.iter().map(|mark| mark.taint.to_string()).collect::<Vec<_>>(),
         "labels": node.all_labels(),
         "mayCordon": may_cordon,

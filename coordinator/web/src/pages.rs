@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed, not_found};
 use super::view::{View, truncate_text};
-use super::{experiment, job, jobs, nodes, run, usage};
+use super::{experiment, job, jobs, nodes, pipelines, run, usage};
 
 impl View<'_> {
     /// Renders the page as an object of sections. A missing or forbidden page is rendered as a
@@ -19,6 +19,8 @@ impl View<'_> {
             "submitsTo": self.namespace_to_submit_to(),
             "seesExperiments": self.objects("Experiment").next().is_some(),
             "seesRuns": self.objects("PipelineRun").next().is_some(),
+            "seesPipelines": self.objects("Pipeline").next().is_some(),
+            "seesSchedules": self.objects("RecurringRun").next().is_some(),
         });
         view
     }
@@ -30,14 +32,19 @@ impl View<'_> {
             "jobs" => Ok(jobs::all(self)),
             "usage" => Ok(usage::page(self)),
             "nodes" => nodes::page(self),
+            "node" => nodes::node_page(self),
             "job" => job::page(self, &self.subject()?),
             "experiments" => Ok(experiment::list(self)),
             "experiment" => experiment::page(self, &self.subject()?),
             "runs" => Ok(run::list(self)),
-            "run" => match self.query.get("id") {
-                Some(id) => run::page(self, &run::by_id(self, id)?),
-                None => run::page(self, &self.subject()?),
-            },
+            "run" => run::page(self, &self.identified("PipelineRun", "run")?),
+            "trial" => experiment::trial_page(self, &self.subject()?),
+            "pipelines" => Ok(pipelines::pipelines(self)),
+            "pipeline" => pipelines::pipeline_page(self, &self.identified("Pipeline", "pipeline")?),
+            "schedules" => Ok(pipelines::schedules(self)),
+            "schedule" => {
+                pipelines::schedule_page(self, &self.identified("RecurringRun", "schedule")?)
+            }
             "submit" => Ok(json!({})),
             _ => Err(not_found("There is no such page. The link may be incomplete.")),
         }
@@ -47,6 +54,21 @@ impl View<'_> {
         let subject = Subject::from_query(self.query)?;
         subject.require(self.caller, "get")?;
         Ok(subject)
+    }
+
+    /// Returns the object that the query names by its uid, as links of Kubeflow Pipelines do, or
+    /// else by its name.
+    fn identified(self, kind: &str, noun: &str) -> Result<Subject> {
+        self.query.get("id").map_or_else(|| self.subject(), |id| self.by_id(kind, noun, id))
+    }
+
+    /// Finds an object by its uid. A forbidden one is reported as not found, because a `Forbidden`
+    /// error would reveal its name.
+    pub(super) fn by_id(self, kind: &str, noun: &str, id: &str) -> Result<Subject> {
+        let subject = self.find(kind, id).and_then(Subject::of_object);
+        subject.ok_or_else(|| {
+            not_found(format!("The {noun} {id} was deleted, or you may not see it."))
+        })
     }
 
     fn namespace_to_submit_to(self) -> Option<Namespace> {

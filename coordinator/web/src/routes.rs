@@ -11,13 +11,14 @@ use futures_util::future::BoxFuture;
 use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::{self, HttpResponse};
 use muster_apiserver::{Caller, ReceivedRequest, RestContext, audit, body, forward};
+use muster_driver::DriverError;
 use muster_trust::Peer;
 
 use super::browser::{BrowserGuard, Call};
 use super::proxy::MEMBERS_HEADER;
 use super::streams::{self, WebStreams};
 use super::subject::Result;
-use super::{actions, log, site, submit};
+use super::{actions, artifact, log, pipelines, site, submit};
 
 /// Returns whether a path belongs to the page, its files or its calls.
 #[must_use]
@@ -46,6 +47,14 @@ impl WebService {
     pub async fn serve(&self, peer: &Peer, request: Request) -> HttpResponse {
         let call = |request| self.receive(Caller::Owner, request);
         site::serve(&self.browsers, peer.address, request, call).await
+    }
+
+    /// Keeps the history of the use of GPUs, CPUs and memory that the pages show.
+    ///
+    /// # Errors
+    /// When the coordinator stops.
+    pub async fn record_utilization(self) -> std::result::Result<Infallible, DriverError> {
+        self.streams.utilization.record(&self.context).await
     }
 
     async fn receive(&self, caller: Caller, request: Request) -> Result<HttpResponse> {
@@ -78,6 +87,8 @@ impl WebService {
         let result = match Call::from_route(&method, path)? {
             Call::Stream => return streams::open(context, &self.streams, caller, query).await,
             Call::Log => return log::open(context, &caller, &query).await,
+            Call::Artifact => return artifact::open(context, &caller, &query).await,
+            Call::Start => pipelines::start(context, &caller, &query, &bytes).await,
             Call::Manifest => submit::manifest(context, &caller, &query).await,
             Call::Submit => submit::submit(context, &caller, &query, &bytes).await,
             Call::Action => actions::perform(context, &caller, &query).await,

@@ -1,102 +1,109 @@
 //! The list of pipeline runs and the page of a run.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
-use muster_controllers::{RunProgress, run_progress};
-use muster_kinds::pipeline::{RUNS, RunStatus};
+use muster_controllers::run_progress;
+use muster_kinds::pipeline::{RunSpec, RunStatus, VersionReference, state};
+use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Uid};
-use muster_pipelines::{Pipeline, TaskProgress, TaskState};
-use muster_state::Object;
+use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};
+use muster_state::{Job, Object, Owned};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::subject::{Result, Subject, not_found};
+use super::comparison::{self, PLOTTED_METADATA};
+use super::subject::{Result, Subject};
 use super::view::{PAGE_ROWS, View, truncate_text};
-use super::{jobs, log};
+use super::{artifact, jobs, log};
 
 /// Groups are no longer expanded once the graph has this many steps.
 const MAX_GRAPH_STEPS: usize = 5000;
-/// Maximum number of values per run in a comparison.
-const MAX_COMPARED_VALUES: usize = 500;
 
 /// A task in the pipeline spec. Inside a loop it represents all iterations.
 #[derive(Serialize)]
-struct Step {
+pub(super) struct Step {
     path: String,
     name: String,
     /// The names of the tasks in the same group that it depends on.
     after: Vec<String>,
 }
 
-/// The manifest of a run without its pipeline, which is large.
-#[derive(Default, Deserialize)]
-struct BriefManifest {
-    spec: BriefSpec,
-}
-
+/// The spec of a run, pipeline, version or schedule, without the large compiled pipeline.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct BriefSpec {
-    display_name: String,
+pub(super) struct BriefSpec {
+    pub(super) display_name: String,
+    pub(super) description: String,
+    pub(super) pipeline_name: String,
+    pub(super) pipeline_version: Option<VersionReference>,
+    pipeline_spec: Option<BriefPipeline>,
     experiment: String,
     retries: u32,
 }
 
-fn brief_spec(object: &Object) -> BriefSpec {
-    serde_json::from_str::<BriefManifest>(&object.json).unwrap_or_default().spec
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct BriefPipeline {
+    #[serde(alias = "pipeline_info")]
+    pipeline_info: Value,
 }
 
-fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    let (spec, status) = (brief_spec(object), RunStatus::read(object.status.as_deref()));
+impl BriefSpec {
+    pub(super) fn of(object: &Object) -> Self {
+        object.spec().unwrap_or_default()
+    }
+
+    /// The name that the compiled pipeline gives itself.
+    fn compiled_name(&self) -> &str {
+        let name = self.pipeline_spec.as_ref().and_then(|spec| spec.pipeline_info["name"].as_str());
+        name.unwrap_or_default()
+    }
+}
+
+pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    let (spec, status) = (BriefSpec::of(object), RunStatus::read(object.status.as_deref()));
+    let phase = status.state_after(spec.retries);
     Some(json!({
         "kind": "PipelineRun",
         "namespace": key.namespace,
         "name": key.name,
         "uid": object.uid,
+        "user": object.owner,
         "title": truncate_text(&spec.display_name),
+        "pipeline": truncate_text(spec.compiled_name()),
         "created": object.created,
-        "phase": status.state_after(spec.retries),
+        "started": timestamp(&status.start_time),
+        "ended": timestamp(&status.completion_time).filter(|_| state::is_final(phase)),
+        "phase": phase,
         "detail": summarize_error(&status.error),
+        "warning": truncate_text(&status.warning),
+        "metrics": status.metrics,
         "retries": spec.retries,
         "verbs": Subject::new("PipelineRun", &key.namespace, &key.name).ok()?.verbs(view.caller),
     }))
 }
 
-fn newest_first(view: View<'_>) -> Vec<(&ObjectKey, &Object)> {
-    let mut runs: Vec<_> = view.objects("PipelineRun").collect();
-    runs.sort_by_key(|(_, object)| Reverse(object.created));
-    runs
-}
-
 /// Lists all runs, or the runs of one Kubeflow Pipelines experiment.
 pub(super) fn list(view: View<'_>) -> Value {
-    let (mut runs, matches) = (newest_first(view), view.filter());
+    let (mut runs, matches) = (view.newest_first("PipelineRun"), view.filter());
     if let Some(id) = view.query.get("id") {
-        runs.retain(|(_, object)| brief_spec(object).experiment == id);
+        runs.retain(|(_, object)| BriefSpec::of(object).experiment == id);
     }
     if !view.text("filter").is_empty() {
         runs.retain(|(key, object)| {
-            matches(&[&key.name, &key.namespace, &brief_spec(object).display_name])
+            let spec = BriefSpec::of(object);
+            matches(&[&key.name, &key.namespace, &spec.display_name, spec.compiled_name()])
         });
     }
     json!({"objects": view.rows(&runs, |(key, object)| row(view, key, object))})
 }
 
-/// Finds a run by id. A forbidden run is reported as not found, because a `Forbidden` error would
-/// reveal its name.
-pub(super) fn by_id(view: View<'_>, id: &str) -> Result<Subject> {
-    let key = view.state.object_by_uid(&Uid(id.to_owned())).filter(|key| key.resource == RUNS);
-    let subject = key.and_then(|key| Subject::new("PipelineRun", &key.namespace, &key.name).ok());
-    let subject = subject.filter(|subject| subject.require(view.caller, "get").is_ok());
-    subject.ok_or_else(|| not_found(format!("The run {id} was deleted, or you may not see it.")))
-}
-
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let (key, object) = (subject.key(), subject.object(view.state)?);
     let run = run_progress(view.state, &key).ok_or_else(|| subject.missing())?;
-    let graph = graph(&Pipeline::read(&run.spec.pipeline_spec).map_err(|_| subject.missing())?);
+    let pipeline = Pipeline::read(&run.spec.pipeline_spec).map_err(|_| subject.missing())?;
+    let graph = graph(&pipeline);
     let mut by_step: BTreeMap<String, Vec<&TaskProgress>> = BTreeMap::new();
     for task in &run.progress.tasks {
         by_step.entry(without_iterations(&task.path)).or_default().push(task);
@@ -107,6 +114,10 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         tasks_of(&step.path).iter().for_each(|task| *counts.entry(task.state).or_default() += 1);
         counts
     });
+    let times = graph.iter().map(|step| match tasks_of(&step.path) {
+        [task] => times(view, task),
+        _ => Value::Null,
+    });
     // A group fails when one of its steps does, so prefer the step.
     let failed = run
         .progress
@@ -114,29 +125,70 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         .iter()
         .filter(|task| task.state == TaskState::Failed)
         .min_by_key(|task| task.step.is_none());
+    let steps = || run.progress.tasks.iter().filter(|task| task.step.is_some());
+    let last_producer = steps()
+        .rfind(|task| !task.outputs.artifacts.is_empty())
+        .filter(|_| object.phase == state::SUCCEEDED);
     let selected = view
         .query
         .get("step")
         .map(str::to_owned)
-        .or_else(|| Some(without_iterations(&failed?.path)));
+        .or_else(|| Some(without_iterations(&failed.or(last_producer)?.path)));
     let mut tasks = tasks_of(selected.as_deref().unwrap_or_default()).to_vec();
     tasks.sort_by_key(|task| task.state != TaskState::Failed);
-    let others = newest_first(view).into_iter().filter(|(other, _)| **other != key).take(PAGE_ROWS);
+    let shown = tasks.iter().find(|task| task.path == view.text("task")).or(tasks.first());
+    let artifacts = steps().flat_map(|task| {
+        outputs(task).map(move |output| {
+            let mut row = output.row();
+            row["step"] = without_iterations(&task.path).into();
+            row["task"] = task.path.clone().into();
+            row["label"] = task_label(task).into();
+            row
+        })
+    });
+    let others = view.newest_first("PipelineRun").into_iter().filter(|(other, _)| **other != key);
+    let others =
+        others.take(PAGE_ROWS).map(|(key, object)| json!({"name": key.name, "uid": object.uid}));
+    let task_rows = view.rows(&tasks, |task| Some(task_row(view, task)));
     Ok(json!({
         "run": row(view, &key, object),
-        "parameters": values(&json!({"parameters": run.spec.parameters})),
+        "uploaded": uploaded_pipeline(view, &run.spec),
+        "schedule": view.owner(Owned::Object(key.clone())).map(|owner| owner.reference()),
+        "parameters": parameters_of(&pipeline, &run.spec.parameters),
+        "results": display_values(&run.progress.outputs.parameters),
         "counts": counts.collect::<Vec<_>>(),
+        "times": times.collect::<Vec<_>>(),
         "graph": graph,
         "failedAt": failed.map(|task| truncate_text(&task.name)),
         "step": selected,
-        "tasks": view.rows(&tasks, |task| Some(task_row(view, task))),
-        "others": others.map(|(key, object)| json!({"name": key.name, "uid": object.uid})).collect::<Vec<_>>(),
-        "comparison": view.query.get("with").map(|id| comparison(view, &run, id)).transpose()?,
+        "tasks": task_rows,
+        "task": shown.map(|task| task_details(view, subject, task)),
+        "artifacts": artifacts.take(PAGE_ROWS).collect::<Vec<_>>(),
+        "others": others.collect::<Vec<_>>(),
+        "comparison": comparison::compare(view, subject, &run)?,
     }))
 }
 
+/// Returns the uploaded pipeline that a run or schedule refers to, if the user may see it.
+pub(super) fn uploaded_pipeline(view: View<'_>, spec: &RunSpec) -> Option<Value> {
+    let key = view.find("Pipeline", &spec.pipeline_version.as_ref()?.pipeline_id)?;
+    Some(Subject::of_object(key)?.reference())
+}
+
+/// Returns the parameters of a run, including those that have their default values.
+pub(super) fn used_parameters(spec: &RunSpec) -> Map<String, Value> {
+    match Pipeline::read(&spec.pipeline_spec) {
+        Ok(pipeline) => parameters_of(&pipeline, &spec.parameters),
+        Err(_) => display_values(&spec.parameters),
+    }
+}
+
+fn parameters_of(pipeline: &Pipeline, given: &Map<String, Value>) -> Map<String, Value> {
+    pipeline.parameters(given).map_or_else(|_| display_values(given), |all| display_values(&all))
+}
+
 /// Returns all tasks of a pipeline, including those in groups that have not started.
-fn graph(pipeline: &Pipeline) -> Vec<Step> {
+pub(super) fn graph(pipeline: &Pipeline) -> Vec<Step> {
     let (mut steps, mut groups) = (Vec::new(), vec![(String::new(), pipeline.root())]);
     while steps.len() < MAX_GRAPH_STEPS
         && let Some((prefix, group)) = groups.pop()
@@ -169,71 +221,99 @@ fn without_iterations(path: &str) -> String {
     parts.join("/")
 }
 
+/// Returns the name that the graph shows for a task, with its iterations if it is in a loop.
+pub(super) fn task_label(task: &TaskProgress) -> String {
+    let groups = task.path.split('/').rev().skip(1);
+    let indexes = groups.filter_map(|group| group.rsplit_once('.')?.1.parse::<u32>().ok());
+    let iterations: String =
+        indexes.fold(String::new(), |inner, index| format!("[{index}]{inner}"));
+    truncate_text(&task.name) + &iterations
+}
+
+fn job_of<'v>(view: View<'v>, task: &TaskProgress) -> Option<&'v Job> {
+    view.state.job(view.state.job_by_uid(&Uid(task.step.as_ref()?.0.clone()))?)
+}
+
+/// Returns when a task's job started and ended. A reused result has taken no time in this run.
+fn times(view: View<'_>, task: &TaskProgress) -> Value {
+    let job = job_of(view, task).filter(|_| task.state != TaskState::Cached);
+    let status = job.and_then(|job| view.state.status(job.id));
+    status
+        .map_or(Value::Null, |status| json!({"started": status.started, "ended": status.completed}))
+}
+
 fn task_row(view: View<'_>, task: &TaskProgress) -> Value {
-    let id = task.step.as_ref().and_then(|step| view.state.job_by_uid(&Uid(step.0.clone())));
-    let job = id
-        .and_then(|id| view.state.job(id))
-        .filter(|job| Reader::Caller(view.caller).may_list(job));
     json!({
         "path": task.path,
+        "label": task_label(task),
         "phase": task.state,
         "detail": task.error.as_deref().map(summarize_error),
-        "job": job.and_then(|job| jobs::row(view, job.id)),
-        "log": job.and_then(|job| log::most_relevant(view, job)),
-        "inputs": values(&task.inputs),
-        "outputs": values(&json!(task.outputs)),
+        "times": times(view, task),
     })
 }
 
-/// Flattens parameters, artifact URIs and artifact metadata, such as metrics, into short strings.
-fn values(data: &Value) -> Map<String, Value> {
-    fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-        object.as_object().into_iter().flatten()
-    }
-    let mut entries: Vec<_> =
-        fields(&data["parameters"]).map(|(name, value)| (name.clone(), value)).collect();
-    for (name, list) in fields(&data["artifacts"]) {
-        for (index, artifact) in list.as_array().into_iter().flatten().enumerate() {
-            let name = if index == 0 { name.clone() } else { format!("{name}[{index}]") };
-            entries.push((name.clone(), &artifact["uri"]));
-            entries.extend(
-                fields(&artifact["metadata"]).map(|(key, value)| (format!("{name}.{key}"), value)),
-            );
-        }
-    }
-    let text = |value: &Value| {
-        value.as_str().map_or_else(|| truncate_text(&value.to_string()), truncate_text)
-    };
-    entries.into_iter().take(PAGE_ROWS).map(|(name, value)| (name, text(value).into())).collect()
-}
-
-fn comparison(view: View<'_>, ours: &RunProgress, id: &str) -> Result {
-    let other = by_id(view, id)?;
-    let theirs = run_progress(view.state, &other.key()).ok_or_else(|| other.missing())?;
-    let (ours, theirs) = (compared_values(ours), compared_values(&theirs));
-    let mut seen = BTreeSet::new();
-    let names = ours.keys().chain(theirs.keys()).filter(|name| seen.insert(*name));
-    let rows =
-        names.map(|name| json!({"name": name, "ours": ours.get(name), "theirs": theirs.get(name)}));
-    Ok(json!({"other": other.reference(), "rows": rows.collect::<Vec<_>>()}))
-}
-
-fn compared_values(run: &RunProgress) -> Map<String, Value> {
-    let parameters = values(&json!({"parameters": run.spec.parameters}));
-    let parameters =
-        parameters.into_iter().map(|(name, value)| (format!("parameter {name}"), value));
-    let steps = run.progress.tasks.iter().filter(|task| task.step.is_some()).flat_map(|task| {
-        // Skip artifact URIs, which differ between any two runs.
-        let is_artifact_uri = |value: &Value| {
-            task.outputs.artifacts.values().flatten().any(|artifact| *value == artifact.uri)
-        };
-        let outputs = values(&json!(task.outputs))
-            .into_iter()
-            .filter(move |(_, value)| !is_artifact_uri(value));
-        let outputs = outputs.map(|(name, value)| (format!("{}: {name}", task.path), value));
-        [(task.path.clone(), format!("{:?}", task.state).into())].into_iter().chain(outputs)
+fn task_details(view: View<'_>, run: &Subject, task: &TaskProgress) -> Value {
+    let job = job_of(view, task).filter(|job| Reader::Caller(view.caller).may_list(job));
+    let may_read = artifact::require_access(view.caller, run).is_ok();
+    let artifacts = outputs(task).take(PAGE_ROWS).map(|output| {
+        let mut row = output.row();
+        let metadata = output.artifact.metadata.iter();
+        let plotted = metadata.filter(|(key, _)| PLOTTED_METADATA.contains(&key.as_str()));
+        row["plots"] = plotted.map(|(key, value)| (key.clone(), value.clone())).collect();
+        row["hasContent"] = (may_read && artifact::has_content(task, output.artifact)).into();
+        row
     });
-    parameters.chain(steps).take(MAX_COMPARED_VALUES).collect()
+    let mut inputs = display_values(task.inputs["parameters"].as_object().into_iter().flatten());
+    for (name, list) in task.inputs["artifacts"].as_object().into_iter().flatten().take(PAGE_ROWS) {
+        let uris = list.as_array().into_iter().flatten().filter_map(|input| input["uri"].as_str());
+        inputs.insert(name.clone(), truncate_text(&uris.collect::<Vec<_>>().join(", ")).into());
+    }
+    let mut details = task_row(view, task);
+    details["job"] = json!(job.and_then(|job| jobs::row(view, job.id)));
+    details["log"] = json!(job.and_then(|job| log::most_relevant(view, job)));
+    details["inputs"] = inputs.into();
+    details["outputs"] = display_values(&task.outputs.parameters).into();
+    details["artifacts"] = artifacts.collect();
+    details
+}
+
+/// An artifact, with its place among the outputs of its task.
+struct Output<'t> {
+    name: &'t str,
+    index: usize,
+    artifact: &'t Artifact,
+}
+
+fn outputs(task: &TaskProgress) -> impl Iterator<Item = Output<'_>> {
+    task.outputs.artifacts.iter().flat_map(|(name, list)| {
+        list.iter().enumerate().map(move |(index, artifact)| Output { name, index, artifact })
+    })
+}
+
+impl Output<'_> {
+    fn row(&self) -> Value {
+        let Artifact { r#type, uri, metadata, .. } = self.artifact;
+        let title = r#type["schemaTitle"].as_str().unwrap_or("Artifact");
+        let listed = metadata.iter().filter(|(key, _)| !PLOTTED_METADATA.contains(&key.as_str()));
+        json!({
+            "output": self.name,
+            "index": self.index,
+            "type": truncate_text(title.trim_start_matches("system.")),
+            "uri": truncate_text(uri),
+            "metadata": display_values(listed),
+        })
+    }
+}
+
+pub(super) fn display_value(value: &Value) -> Value {
+    value.as_str().map_or_else(|| truncate_text(&value.to_string()), truncate_text).into()
+}
+
+fn display_values<'d>(
+    values: impl IntoIterator<Item = (&'d String, &'d Value)>,
+) -> Map<String, Value> {
+    let values = values.into_iter().take(PAGE_ROWS);
+    values.map(|(name, value)| (truncate_text(name), display_value(value))).collect()
 }
 
 /// Shortens a step's error to its first and last lines: how it ended, and its last output. The rest

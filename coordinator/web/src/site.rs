@@ -22,28 +22,47 @@ const FILES: &[(&str, &str)] = embedded![
     "app.css",
     "app.js",
     "actions.js",
+    "artifacts.js",
     "charts.js",
+    "classification.js",
     "cluster.js",
     "connection.js",
+    "comparison.js",
+    "curves.js",
     "experiment.js",
+    "figures.css",
     "format.js",
+    "frame.html",
     "graph.js",
     "job.js",
     "lists.js",
     "log.js",
+    "markdown.js",
     "nodes.js",
+    "pipelines.js",
+    "plot.js",
     "route.js",
     "run.js",
     "submit.js",
+    "training.js",
     "usage.js",
+    "utilization.js",
     "vendor/lit-html.js",
     "vendor/lit-html.LICENSE",
 ];
 
 /// The content security policy: only the page's own files may run, and only lit-html may turn text
 /// into elements.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
+    frame-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types lit-html";
+
+/// The document in which the page shows an HTML artifact.
+const FRAME_PATH: &str = "/assets/frame.html";
+/// `sandbox` gives that document an origin of its own, without the session, however it is opened. Its
+/// scripts may run, but load nothing and submit nothing.
+const FRAME_POLICY: &str = "sandbox allow-scripts; default-src 'none'; script-src 'unsafe-inline' 'unsafe-eval'; \
+    style-src 'unsafe-inline'; img-src data: blob:; font-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
 
 const SECURITY_HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", CONTENT_SECURITY_POLICY),
@@ -63,6 +82,7 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     call: impl FnOnce(Request) -> F,
 ) -> HttpResponse {
     let (head, body) = request.into_parts();
+    let is_frame = head.uri.path() == FRAME_PATH;
     let response = match guard.admit(from, &head).await {
         Ok(Admitted::File) => file(head.uri.path()),
         Ok(Admitted::Session(session)) => {
@@ -76,6 +96,11 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     let mut response = response.unwrap_or_else(|status| response::error(&status));
     for (name, value) in SECURITY_HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    if is_frame {
+        let headers = response.headers_mut();
+        headers.insert("content-security-policy", HeaderValue::from_static(FRAME_POLICY));
+        headers.insert("x-frame-options", HeaderValue::from_static("SAMEORIGIN"));
     }
     response
 }
@@ -103,7 +128,7 @@ mod tests {
     #[test]
     fn the_files_are_small_and_use_nothing_that_the_policy_forbids() {
         let size: usize = FILES.iter().map(|(_, text)| text.len()).sum();
-        assert!(size <= 100_000, "{size} bytes");
+        assert!(size <= 170_000, "{size} bytes");
         for (name, text) in FILES.iter().filter(|(name, _)| !name.starts_with("vendor/")) {
             for forbidden in ["innerHTML", " style=", "<style", "eval("] {
                 assert!(!text.contains(forbidden), "{name} has {forbidden}");

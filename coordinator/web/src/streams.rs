@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::subject::Result;
+use super::utilization::Utilization;
 use super::view::{MAX_STREAM_DURATION, View};
 
 const RENDER_TASK: TaskKind =
@@ -42,6 +43,7 @@ type Sections = Arc<BTreeMap<String, String>>;
 pub struct WebStreams {
     waits: Arc<PendingReasons>,
     details: Arc<PreparationProgress>,
+    pub(super) utilization: Utilization,
     open: Mutex<Vec<Weak<Subscription>>>,
     /// Held while a view is rendered, and then for twice as long again.
     rendering: Arc<tokio::sync::Mutex<()>>,
@@ -76,6 +78,7 @@ impl WebStreams {
         Self {
             waits,
             details,
+            utilization: Utilization::default(),
             open: Mutex::default(),
             rendering: Arc::default(),
             slow_rendering: Arc::default(),
@@ -136,16 +139,26 @@ async fn keep_rendered(
     let mut permission_changes = context.guard.changes();
     let initial_permissions = permissions();
     let rendering = match key.query.get("page") {
-        Some("experiment" | "run" | "runs" | "usage") => &streams.slow_rendering,
+        Some(
+            "experiment" | "run" | "runs" | "usage" | "pipeline" | "pipelines" | "schedule"
+            | "schedules",
+        ) => &streams.slow_rendering,
         _ => &streams.rendering,
     };
+    let mut readings = streams.utilization.changes();
+    let shows_readings = matches!(
+        key.query.get("page"),
+        Some("cluster" | "jobs" | "job" | "nodes" | "node" | "services" | "service")
+    );
     while permissions() == initial_permissions {
         let render_guard = Arc::clone(rendering).lock_owned().await;
         let (started, state) = (Instant::now(), Arc::clone(&states.borrow_and_update()));
         let (pages, ViewKey { caller, query }) = (Arc::clone(streams), key.clone());
         let rendered = tokio::task::spawn_blocking(move || {
             let leader = LeaderView { waits: &pages.waits, details: &pages.details };
-            let view = View { state: &state, leader, caller: &caller, query: &query }.render();
+            let utilization = &pages.utilization;
+            let view = View { state: &state, leader, utilization, caller: &caller, query: &query }
+                .render();
             let sections = view.as_object().into_iter().flatten();
             let sections: Sections =
                 Arc::new(sections.map(|(name, value)| (name.clone(), value.to_string())).collect());
@@ -163,6 +176,7 @@ async fn keep_rendered(
             changed = states.changed() => changed.ok()?,
             changed = permission_changes.changed() => changed.ok()?,
             _ = watcher.take() => {}
+            _ = readings.changed(), if shows_readings => {}
         }
     }
     Some(())

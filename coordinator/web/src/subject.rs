@@ -1,4 +1,4 @@
-//! The job, experiment or run that a call is about.
+//! The job or object that a call is about.
 
 use muster_apimachinery::{ApiStatus, Query, StatusReason};
 use muster_apiserver::{AccessRequest, Caller, object_key, require};
@@ -23,7 +23,8 @@ pub(super) fn resource(kind: &str) -> Option<Resource> {
 /// Returns whether a resource has a page. Calls are limited to these, so that no page can read
 /// Secrets or change roles.
 pub(super) fn has_page(resource: Resource) -> bool {
-    resource.is_job() || matches!(resource.info().kind, "Experiment" | "Trial" | "PipelineRun")
+    const KINDS: [&str; 5] = ["Experiment", "Trial", "PipelineRun", "Pipeline", "RecurringRun"];
+    resource.is_job() || KINDS.contains(&resource.info().kind)
 }
 
 /// Returns whether the caller may use `verb` on all objects of a kind in a namespace, or
@@ -58,6 +59,11 @@ impl Subject {
                 .map_err(|_| not_found(format!("There is no namespace {namespace:?}.")))?,
             name: name.to_owned(),
         })
+    }
+
+    /// Returns `None` if the object's kind has no page.
+    pub(super) fn of_object(key: &ObjectKey) -> Option<Self> {
+        Self::new(Resource::stored_as(&key.resource)?.info().kind, &key.namespace, &key.name).ok()
     }
 
     pub(super) fn kind(&self) -> &'static str {

@@ -1,14 +1,16 @@
 //! The inputs for rendering a page for a user, and helpers for lists.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
-use muster_model::{Namespace, ObjectKey, Resources, RoleSpec};
-use muster_state::{Object, State};
+use muster_model::{Namespace, ObjectKey, Resources, RoleSpec, Uid};
+use muster_state::{Object, Owned, State};
 use serde::Serialize;
 
-use super::subject::{is_allowed, resource};
+use super::subject::{Subject, is_allowed, resource};
+use super::utilization::Utilization;
 
 /// Number of list rows that are sent at a time.
 pub(super) const PAGE_ROWS: usize = 50;
@@ -21,6 +23,7 @@ const MAX_TEXT_CHARS: usize = 1000;
 pub(super) struct View<'v> {
     pub(super) state: &'v State,
     pub(super) leader: LeaderView<'v>,
+    pub(super) utilization: &'v Utilization,
     pub(super) caller: &'v Caller,
     pub(super) query: &'v Query,
 }
@@ -36,6 +39,11 @@ pub(super) struct Rows<R> {
 impl<'v> View<'v> {
     pub(super) fn text(self, name: &str) -> &'v str {
         self.query.get(name).unwrap_or_default()
+    }
+
+    /// Returns the items of a comma-separated parameter.
+    pub(super) fn list(self, name: &str) -> impl Iterator<Item = &'v str> {
+        self.text(name).split(',').filter(|item| !item.is_empty())
     }
 
     /// Returns a predicate that is true if each word of the page's filter occurs in one of the
@@ -70,6 +78,31 @@ impl<'v> View<'v> {
         objects.filter(move |(key, _)| {
             is_allowed(self.caller, "list", kind, Namespace::new(&*key.namespace).ok().as_ref())
         })
+    }
+
+    pub(super) fn newest_first(self, kind: &'static str) -> Vec<(&'v ObjectKey, &'v Object)> {
+        let mut objects: Vec<_> = self.objects(kind).collect();
+        objects.sort_by_key(|(_, object)| Reverse(object.created));
+        objects
+    }
+
+    /// Returns the key of the object of a kind with this uid, if the user may read it.
+    pub(super) fn find(self, kind: &str, uid: &str) -> Option<&'v ObjectKey> {
+        let key = self.state.object_by_uid(&Uid(uid.to_owned()))?;
+        let namespace = Namespace::new(&*key.namespace).ok()?;
+        let is_of_kind = resource(kind)?.info().qualified() == key.resource;
+        (is_of_kind && is_allowed(self.caller, "get", kind, Some(&namespace))).then_some(key)
+    }
+
+    /// Returns the object that a job or object is part of, if the user may see it. For the job of a
+    /// trial, that is the experiment.
+    pub(super) fn owner(self, owned: Owned) -> Option<Subject> {
+        let owner_of = |owned| self.state.object_by_uid(self.state.owners_of(&owned).first()?);
+        let mut key = owner_of(owned)?;
+        if key.resource == muster_kinds::experiment::TRIALS {
+            key = owner_of(Owned::Object(key.clone()))?;
+        }
+        Subject::of_object(key).filter(|owner| owner.require(self.caller, "get").is_ok())
     }
 }
 

@@ -11,6 +11,13 @@ export function showError(title, error) {
   redraw();
 }
 
+/** Saves data as a file. Its type is one that the browser never shows on this origin. */
+export function saveBlob(data, download) {
+  const href = URL.createObjectURL(new Blob([data], { type: 'application/octet-stream' }));
+  Object.assign(document.createElement('a'), { href, download }).click();
+  URL.revokeObjectURL(href);
+}
+
 export async function perform(action, object, options) {
   const { kind = '', namespace = '', name, uid = '' } = object;
   try {

@@ -3,11 +3,12 @@ import { html, render } from './vendor/lit-html.js';
 import { dialog } from './actions.js';
 import { cluster, queue } from './cluster.js';
 import { connection, follow, logIn, redraw } from './connection.js';
-import { experiment } from './experiment.js';
+import { experiment, trial } from './experiment.js';
 import { age, heading, sentence } from './format.js';
 import { job } from './job.js';
 import { experiments, jobs, runs } from './lists.js';
-import { nodes } from './nodes.js';
+import { node, nodes } from './nodes.js';
+import { pipeline, pipelines, schedule, schedules } from './pipelines.js';
 import { route } from './route.js';
 import { run } from './run.js';
 import { submit } from './submit.js';
@@ -20,10 +21,16 @@ const PAGES = {
   jobs,
   job,
   nodes,
+  node,
   experiments,
   experiment,
+  trial,
   runs,
   run,
+  pipelines,
+  pipeline,
+  schedules,
+  schedule,
   submit,
 };
 const STATUS = {
@@ -60,6 +67,8 @@ function navigation() {
     Nodes: user.seesNodes,
     Experiments: user.seesExperiments,
     Runs: user.seesRuns,
+    Pipelines: user.seesPipelines,
+    Schedules: user.seesSchedules,
     Submit: user.submitsTo,
   };
   return Object.entries(offered).map(([name, isOffered]) => {

@@ -20,8 +20,10 @@ function scale(values) {
   const [least, most] = [Math.min(...values), Math.max(...values)];
   const isLogarithmic = least > 0 && most / least > 100;
   const map = isLogarithmic ? Math.log : Number;
+  const middle = isLogarithmic ? Math.sqrt(least * most) : (least + most) / 2;
+  const areIntegers = values.every((value) => Number.isInteger(Number(value)));
   return {
-    ticks: [least, isLogarithmic ? Math.sqrt(least * most) : (least + most) / 2, most],
+    ticks: [...new Set([least, areIntegers ? Math.round(middle) : middle, most])],
     y: (value) => height((map(value) - map(least)) / (map(most) - map(least))),
   };
 }

@@ -14,22 +14,35 @@ import {
   timeLeft,
 } from './format.js';
 import { jobTable, pager, table } from './lists.js';
+import { legend } from './plot.js';
 import { pageOf } from './route.js';
 
 const FIRST_IN_QUEUE = 5;
+/** None of the hues is red, which stands for failures. */
+const HUES = [255, 160, 90, 305, 205, 125, 280, 185];
 const hues = new Map();
 
-/** Steps of the golden angle keep the colours of any number of namespaces apart. */
-function hue(namespace) {
-  if (!hues.has(namespace)) hues.set(namespace, (255 + hues.size * 137.5) % 360);
-  return hues.get(namespace);
+function tint(namespace) {
+  if (!hues.has(namespace)) hues.set(namespace, HUES[hues.size % HUES.length]);
+  const hue = hues.get(namespace);
+  return `light-dark(oklch(0.89 0.065 ${hue}), oklch(0.4 0.08 ${hue}))`;
+}
+
+/** Names the colours of the namespaces that hold GPUs in these bars. */
+export function barLegend(bars) {
+  const shares = bars.flatMap((bar) => bar.shares).filter((share) => share.gpus);
+  const namespaces = [...new Set(shares.flatMap((share) => share.job?.namespace ?? []))].sort();
+  const entries = namespaces.map((name) => ({ name, colour: tint(name) }));
+  if (shares.some((share) => !share.job))
+    entries.push({ name: 'other teams', colour: 'var(--line)' });
+  return entries.length ? legend(entries) : null;
 }
 
 function share({ job, gpus }, others = 'other teams') {
   const text = html`<span>${job?.name ?? others}</span>${gpus > 1 ? html`<i>${gpus}</i>` : null}`;
   if (!job) return html`<div .style=${`flex: ${gpus}`}>${text}</div>`;
   const title = `${job.namespace}/${job.name}: ${count(gpus, 'GPU')}`;
-  const style = `flex: ${gpus}; --hue: ${hue(job.namespace)}`;
+  const style = `flex: ${gpus}; background: ${tint(job.namespace)}`;
   return html`<a href=${pageOf(job)} title=${title} .style=${style}>${text}</a>`;
 }
 
@@ -47,9 +60,11 @@ export function gpuBar({ gpus, used, shares }) {
 
 function node(bar) {
   const free = bar.gpus > bar.used ? `${bar.gpus - bar.used} free` : 'full';
+  const busy = Number.isFinite(bar.busy) ? `${bar.busy} % busy, ` : '';
   return html`<div class="node">
-    <b>${bar.name ?? 'All nodes'}</b>
-    <small>${bar.phase && bar.phase !== 'Ready' ? phase(bar.phase) : free}</small>${gpuBar(bar)}
+    <b>${bar.name ? html`<a href="#/nodes/${bar.name}">${bar.name}</a>` : 'All nodes'}</b>
+    <small>${bar.phase && bar.phase !== 'Ready' ? phase(bar.phase) : busy + free}</small
+    >${gpuBar(bar)}
   </div>`;
 }
 
@@ -122,9 +137,10 @@ export function nodeHealth({ nodes, unreachable, cordoned }) {
   return nodes ? `${count(nodes, 'node is', 'nodes are')} ready` : 'No node has joined yet';
 }
 
-export function cluster({ totals, bars, allWaiting, waiting, running, suspended, ended, user }) {
+export function cluster(view) {
+  const { totals, busy, bars, allWaiting, waiting, running, suspended, ended, user } = view;
   const use = totals.gpus
-    ? `${totals.used} of ${count(totals.gpus, 'GPU')} in use`
+    ? `${totals.used} of ${count(totals.gpus, 'GPU')} reserved`
     : count(running.total, 'job runs', 'jobs run');
   const waits = allWaiting ? count(allWaiting, 'job waits', 'jobs wait') : 'nobody waits';
   const health = html`<span class=${totals.unreachable ? 'phase Unreachable' : ''}
@@ -132,12 +148,14 @@ export function cluster({ totals, bars, allWaiting, waiting, running, suspended,
   >`;
   const isEmpty = [waiting, running, suspended, ended].every((list) => !list.total);
   return [
-    heading(`${use}, ${waits}`, user.seesNodes ? html`<a href="#/nodes">${health}</a>` : health),
-    section(
-      'Who has the GPUs',
-      totals.gpus,
-      () => html`<div class="nodes ${bars.length > 24 ? 'dense' : ''}">${bars.map(node)}</div>`,
-    ),
+    heading(`${use}, ${waits}`, [
+      user.seesNodes ? html`<a href="#/nodes">${health}</a>` : health,
+      busy === null ? null : ` The GPUs are ${busy} % busy on average.`,
+    ]),
+    section('Who has the GPUs', totals.gpus, () => [
+      html`<div class="nodes ${bars.length > 24 ? 'dense' : ''}">${bars.map(node)}</div>`,
+      barLegend(bars),
+    ]),
     section('What waits, and why', waiting.total, () => [
       waitingList(waiting.rows.slice(0, FIRST_IN_QUEUE), totals),
       more(waiting.total, FIRST_IN_QUEUE, '#/queue'),

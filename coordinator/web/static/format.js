@@ -13,6 +13,24 @@ export function duration(ms) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
+/** Formats the time from `started` to `ended`, or until now, in two units. */
+export function took(times) {
+  if (!times?.started) return null;
+  const ms = Math.max(0, (times.ended ?? now()) - times.started);
+  const [seconds, minutes, hours] = [1e3, 6e4, 36e5].map((unit) => Math.floor(ms / unit));
+  if (!minutes) return seconds ? `${seconds} s` : '< 1 s';
+  if (!hours) return `${minutes} min ${seconds % 60} s`;
+  return hours < 48
+    ? `${hours} h ${minutes % 60} min`
+    : `${Math.floor(hours / 24)} days ${hours % 24} h`;
+}
+
+export function bytes(size) {
+  const power = Math.min(4, Math.floor(Math.log2(size || 1) / 10));
+  const amount = size / 1024 ** power;
+  return `${amount.toFixed(power && amount < 10 ? 1 : 0)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+}
+
 export const age = (time) => duration(now() - time);
 
 export const timeLeft = (time) => duration(time - now());

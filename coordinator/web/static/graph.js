@@ -1,4 +1,11 @@
-// Lays out the steps of a run: columns by depth, and each step in a row near its predecessors.
+// Draws the steps of a pipeline: columns by depth, and each step in a row near its predecessors.
+import { html } from './vendor/lit-html.js';
+import { redraw } from './connection.js';
+
+const BOX = { width: 160, height: 50 };
+const CELL = { width: 204, height: 66 };
+
+let layout;
 
 /**
  * Steps in a group follow the group's own box, and the group's successors follow its last steps.
@@ -30,7 +37,7 @@ function connect(steps) {
 /**
  * Columns of steps, each step with its `index` in `steps`, `column`, `row` and `previous` steps.
  */
-export function layOut(steps) {
+function layOut(steps) {
   const ready = connect(steps).filter((node) => !node.missing);
   const columns = [];
   for (const node of ready) {
@@ -47,4 +54,79 @@ export function layOut(steps) {
     column.sort((a, b) => a.row - b.row).forEach((node, row) => (node.row = row));
   }
   return columns;
+}
+
+function edge(from, to) {
+  const y = (node) => node.row * CELL.height + BOX.height / 2;
+  const [left, right] = [from.column * CELL.width + BOX.width, to.column * CELL.width];
+  const gap = CELL.width - BOX.width;
+  const curve = (x, y1, y2) => `C${x + gap / 2} ${y1} ${x + gap / 2} ${y2} ${x + gap} ${y2}`;
+  if (to.column === from.column + 1) return `M${left} ${y(from)}${curve(left, y(from), y(to))}`;
+  // A longer edge runs between two rows, so that it does not seem to end at the boxes it passes.
+  const between = y(from) + CELL.height / 2;
+  return `M${left} ${y(from)}${curve(left, y(from), between)}H${right - gap}${curve(right - gap, between, y(to))}`;
+}
+
+function box(node, selected, description) {
+  const place = `left: ${node.column * CELL.width}px; top: ${node.row * CELL.height}px; width: ${BOX.width}px; height: ${BOX.height}px`;
+  const look = `step ${node.children.length ? 'group' : ''}`;
+  if (!description) {
+    return html`<div class="${look} planned" .style=${place} title=${node.name}>
+      <b>${node.name}</b>
+    </div>`;
+  }
+  return html`<a
+    class="${look} ${description.look}"
+    .style=${place}
+    title=${node.name}
+    href=${description.href}
+    aria-current=${node.path === selected}
+  >
+    <b>${node.name}</b> ${description.text}</a
+  >`;
+}
+
+function scrollToStep(path) {
+  const node = layout.columns.flat().find((node) => node.path === path);
+  const graph = document.querySelector('.graph');
+  if (node) graph.scrollTo((node.column - 0.5) * CELL.width, (node.row - 2) * CELL.height);
+}
+
+/**
+ * Draws the boxes in and near the visible part. For a run, `describe` returns the `look`, `href` and
+ * `text` of a step.
+ */
+export function graphView(steps, selected, describe) {
+  if (layout?.steps !== steps) {
+    const isNew = !document.querySelector('.graph');
+    layout = { steps, columns: layOut(steps) };
+    if (isNew) queueMicrotask(() => scrollToStep(selected));
+  }
+  const { columns } = layout;
+  const { scrollLeft = 0, scrollTop = 0 } = document.querySelector('.graph') ?? {};
+  const [column, row] = [scrollLeft / CELL.width, scrollTop / CELL.height];
+  const isNear = (node) =>
+    Math.abs(node.column - column - 3) < 6 && (node.row === 0 || Math.abs(node.row - row - 4) < 8);
+  const nodes = columns.flat();
+  const edges = nodes.flatMap((to) =>
+    to.previous.filter((from) => isNear(from) || isNear(to)).map((from) => edge(from, to)),
+  );
+  const height = Math.max(0, ...columns.map((column) => column.length)) * CELL.height;
+  return html`<div
+    class="graph scrolls"
+    tabindex=${describe ? -1 : 0}
+    role="group"
+    aria-label="Steps"
+    @scroll=${redraw}
+  >
+    <svg
+      class="chart"
+      aria-hidden="true"
+      width=${Math.max(0, (columns.length - 1) * CELL.width + BOX.width)}
+      height=${height}
+    >
+      <path class="axis" d=${edges.join('')} />
+    </svg>
+    ${nodes.map((node) => (isNear(node) ? box(node, selected, describe?.(node)) : null))}
+  </div>`;
 }

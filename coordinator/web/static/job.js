@@ -14,9 +14,13 @@ import {
   section,
   sentence,
   timeLeft,
+  took,
 } from './format.js';
 import { table } from './lists.js';
 import { logView } from './log.js';
+import { withOptions } from './route.js';
+import { checkpointSection, curveSection, trainingFigures } from './training.js';
+import { readingColumns, utilizationCharts } from './utilization.js';
 
 /** The log that the user has selected. Without a generation, the current one is shown. */
 let chosen;
@@ -78,12 +82,44 @@ function figures({ job, failures, progress, owner }) {
           ? `up to ${duration(lost)}`
           : `${duration(lost)} lately`
         : null,
-      'Last change': `${age(job.since)} ago`,
+      Duration: took(job),
+      [job.ended ? 'Ended' : 'Waiting for']: job.ended
+        ? `${age(job.ended)} ago`
+        : job.phase === 'Queued' && age(job.since),
       'Ends within': job.deadline && timeLeft(job.deadline),
       Progress: percent >= 0 && `${percent} %${left ? `, ${duration(left * 1000)} left` : ''}`,
     }),
     facts(Object.fromEntries(measured.map((one) => [one?.name, String(rounded(one?.value))]))),
   ];
+}
+
+const program = ({ image, command }) =>
+  facts(
+    { Command: command && html`<code class="command">${command}</code>`, Image: image },
+    'pairs',
+  );
+
+function utilizationSection({ utilization, job }) {
+  const { lines, ranks } = utilization ?? {};
+  const isCharted = (name) => lines.some((line) => line.name === name);
+  const name = ({ name }) =>
+    isCharted(name) ? name : html`<a href=${withOptions({ rank: name })}>${name}</a>`;
+  const now = ranks?.length === 1 && lines.length === 1 ? ranks[0].now : undefined;
+  return section(
+    'Measured use',
+    lines?.some((line) => line.history.points.length > 1),
+    () => [
+      utilizationCharts(lines.map((line) => ({ ...line, now }))),
+      ranks.length > 1
+        ? html`<details>
+            <summary>
+              ${ranks.length < job.ranks ? `${ranks.length} ranks now` : 'Each rank now'}${ranks[0].now[3] === null ? '' : ', the least busy GPUs first'}
+            </summary>
+            ${table([{ title: 'Rank', cell: name }, ...readingColumns(ranks)], ranks)}
+          </details>`
+        : null,
+    ],
+  );
 }
 
 function shownLog({ job, failures, generation, ranks }) {
@@ -187,6 +223,7 @@ export function job(view) {
   const log = shownLog(view);
   const lead = job.phase === 'Succeeded' ? '' : job.detail || failures.at(-1)?.cause;
   const wait = ahead && [whyItWaits(job, ahead.totals), outlook(job)];
+  const isTroubled = ['Failed', 'Restarting'].includes(job.phase);
 
   return [
     heading(`${job.name} ${answer(view)}`, wait ?? sentence(lead), [
@@ -195,9 +232,16 @@ export function job(view) {
       jobButtons(job),
     ]),
     figures(view),
+    trainingFigures(view),
     ahead && jobSection('What runs meanwhile', ahead.running, 'running'),
+    // The last words of a failed rank matter more than the curves.
+    isTroubled ? null : curveSection(view),
     logSection(view, log),
     section(count(job.ranks, 'rank'), ranks.length, () => rankGrid(view, log.rank)),
+    isTroubled ? curveSection(view) : null,
+    checkpointSection(view),
+    utilizationSection(view),
+    section('What it runs', true, () => view.programs.map(program)),
     section('Generations that failed', failures.length, () => generations(view)),
     section(
       'What happened',

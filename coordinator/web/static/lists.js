@@ -1,17 +1,38 @@
 // Tables, with filtering and pagination done by the coordinator.
 import { html } from './vendor/lit-html.js';
-import { hasEnded } from './actions.js';
-import { age, count, heading, link, phase, sentence, timeLeft } from './format.js';
-import { route, withOptions } from './route.js';
+import {
+  age,
+  count,
+  heading,
+  link,
+  meter,
+  phase,
+  rounded,
+  sentence,
+  timeLeft,
+  took,
+} from './format.js';
+import { listed, route, withOptions } from './route.js';
 
 const ROWS = 50;
 
+/** The heading of a column that sorts the rows when clicked, and reverses them when clicked again. */
+function sortingHead({ title, look, sort }, order) {
+  const isSorted = sort === order.sort;
+  const direction = order.descending ? 'descending' : 'ascending';
+  const to = withOptions({ sort, descending: isSorted && !order.descending, from: 0 });
+  return html`<th class=${look} aria-sort=${isSorted ? direction : 'none'}>
+    <a href=${to}>${title}</a>
+  </th>`;
+}
+
 /**
  * Renders a table. A column has a `title` and a `cell`; narrow screens hide it if its `look` is
- * "wide".
+ * "wide". With `sort`, the coordinator can sort by it, and `order` says how the rows are sorted now.
  */
-export function table(columns, rows) {
-  const head = ({ title, look }) => html`<th class=${look}>${title}</th>`;
+export function table(columns, rows, order) {
+  const head = (column) =>
+    column.sort ? sortingHead(column, order) : html`<th class=${column.look}>${column.title}</th>`;
   const cells = (row) => columns.map(({ cell, look }) => html`<td class=${look}>${cell(row)}</td>`);
   if (!rows.length) return null;
   return html`<table>
@@ -42,6 +63,28 @@ export function filterBox(label) {
   />`;
 }
 
+/** Chooses up to `limit` of the `candidates` for a comparison. The option `with` holds their uids. */
+export function comparePicker(label, candidates, limit) {
+  const chosen = listed('with');
+  const choose = (uids) => location.replace(withOptions({ with: uids.join(',') }));
+  const add = ({ target }) => {
+    choose([...chosen, target.value]);
+    target.value = '';
+  };
+  const remove = (uid) => {
+    const name = candidates.find((one) => one.uid === uid)?.name ?? uid.slice(0, 8);
+    const click = () => choose(chosen.filter((other) => other !== uid));
+    return html`<button aria-label="Remove ${name}" @click=${click}>${name} ×</button>`;
+  };
+  const offered =
+    chosen.length < limit ? candidates.filter(({ uid }) => !chosen.includes(uid)) : [];
+  const select = html`<select aria-label=${label} @change=${add}>
+    <option value="">${label}…</option>
+    ${offered.map(({ uid, name }) => html`<option value=${uid}>${name}</option>`)}
+  </select>`;
+  return [offered.length ? select : null, chosen.map(remove)];
+}
+
 export function pager({ total, from, rows }) {
   if (rows.length >= total) return null;
   const to = from + rows.length;
@@ -53,21 +96,56 @@ export function pager({ total, from, rows }) {
 }
 
 function jobState(job) {
-  const time = age(job.since) + (hasEnded(job) ? ' ago' : '');
-  const end = job.deadline ? `, ends within ${timeLeft(job.deadline)}` : '';
-  const detail = job.phase === 'Succeeded' ? null : sentence(job.detail);
-  return html`${phase(job.phase)} <small>${time}${end}</small
+  const time = job.ended
+    ? `${age(job.ended)} ago`
+    : job.since && !job.started
+      ? age(job.since)
+      : '';
+  const end = job.deadline ? `ends within ${timeLeft(job.deadline)}` : '';
+  const busy = Number.isFinite(job.busy) && !job.ended ? `GPUs ${job.busy} % busy` : '';
+  const detail = /^succeeded$/i.test(job.phase) ? null : sentence(job.detail);
+  return html`${phase(job.phase)} <small>${[time, busy, end].filter(Boolean).join(', ')}</small
     ><small class="detail">${detail}</small>`;
 }
 
+/** A row with `jobs` stands for that many steps of a run, or trials of an experiment. */
+function jobName(job) {
+  const jobs = job.ended
+    ? ''
+    : `, ${count(job.jobs, job.kind === 'Experiment' ? 'trial' : 'step')} running`;
+  const owner = `${job.kind === 'Experiment' ? 'experiment' : 'pipeline run'}${jobs}`;
+  return html`${link(job, job.title || job.name)}
+    <small class="detail clipped" title=${job.command ?? ''}
+      >${job.jobs ? owner : job.command}</small
+    >`;
+}
+
+export const NAME_COLUMN = { title: 'Name', cell: (one) => link(one, one.title || one.name) };
+export const NAMESPACE_COLUMN = {
+  title: 'Namespace',
+  cell: (one) => one.namespace,
+  look: 'short wide',
+};
+const USER_COLUMN = { title: 'User', cell: (one) => one.user || '–', look: 'short wide' };
+const DURATION_COLUMN = {
+  title: 'Duration',
+  cell: (one) => took(one) ?? '–',
+  look: 'number amount wide',
+};
+
 const JOB_COLUMNS = [
-  { title: 'Job', cell: link },
-  { title: 'Namespace', cell: (job) => job.namespace, look: 'short wide' },
-  { title: 'User', cell: (job) => job.user || '–', look: 'short wide' },
-  { title: 'GPUs', cell: (job) => job.gpus || '–', look: 'number' },
-  { title: 'Ranks', cell: (job) => job.ranks, look: 'number wide' },
+  { title: 'Job', cell: jobName },
+  NAMESPACE_COLUMN,
+  USER_COLUMN,
+  {
+    title: 'GPUs',
+    cell: (job) => (job.jobs && job.ended ? '–' : rounded(job.gpus) || '–'),
+    look: 'number',
+  },
+  { title: 'Ranks', cell: (job) => job.ranks ?? '–', look: 'number wide' },
   { title: 'Restarts', cell: (job) => job.restarts || '–', look: 'number wide' },
-  { title: 'State', cell: jobState, look: 'long' },
+  DURATION_COLUMN,
+  { title: 'State', cell: jobState, look: 'state' },
 ];
 
 export const jobTable = (rows) => table(JOB_COLUMNS, rows);
@@ -89,26 +167,47 @@ export function jobs({ jobs }) {
   ];
 }
 
-const OBJECT_COLUMNS = [
-  { title: 'Name', cell: (one) => link(one, one.title || one.name) },
-  { title: 'Namespace', cell: (one) => one.namespace, look: 'short wide' },
-  { title: 'Age', cell: (one) => age(one.created), look: 'number' },
-  {
-    title: 'State',
-    cell: (one) => html`${phase(one.phase)}<small class="detail">${one.detail}</small>`,
-    look: 'long',
-  },
+const STATE_COLUMN = {
+  title: 'State',
+  cell: (one) =>
+    html`${phase(one.phase)} <small>${one.ended && `${age(one.ended)} ago`}</small
+      ><small class="detail">${/^succeeded$/i.test(one.phase) ? null : one.detail}</small>`,
+  look: 'state',
+};
+
+export const objectList = (what, columns, objects) => [
+  listHeading(objects.total, what),
+  filterBox('Name or namespace'),
+  table(columns, objects.rows),
+  pager(objects),
 ];
 
-function objectList(what, objects) {
-  return [
-    listHeading(objects.total, what),
-    filterBox('Name or namespace'),
-    table(OBJECT_COLUMNS, objects.rows),
-    pager(objects),
-  ];
-}
+const progress = ({ finished, budget }) =>
+  budget ? meter(finished, budget, `${finished} of ${budget}`) : finished;
 
-export const experiments = (view) => objectList('experiment', view.objects);
+const EXPERIMENT_COLUMNS = [
+  NAME_COLUMN,
+  NAMESPACE_COLUMN,
+  {
+    title: 'Best result',
+    cell: ({ best, metric }) => (best ? html`${rounded(best)} <small>${metric}</small>` : '–'),
+  },
+  { title: 'Trials', cell: progress, look: 'wide' },
+  DURATION_COLUMN,
+  STATE_COLUMN,
+];
 
-export const runs = (view) => objectList('pipeline run', view.objects);
+export const experiments = (view) => objectList('experiment', EXPERIMENT_COLUMNS, view.objects);
+
+const RUN_COLUMNS = [
+  NAME_COLUMN,
+  { title: 'Pipeline', cell: (run) => run.pipeline || '–', look: 'wide' },
+  NAMESPACE_COLUMN,
+  USER_COLUMN,
+  DURATION_COLUMN,
+  STATE_COLUMN,
+];
+
+export const runTable = (rows) => table(RUN_COLUMNS, rows);
+
+export const runs = (view) => objectList('pipeline run', RUN_COLUMNS, view.objects);

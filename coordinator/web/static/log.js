@@ -1,6 +1,6 @@
 // Shows the tail of a log as a terminal would. Its size is bounded whatever a program prints.
 import { html } from './vendor/lit-html.js';
-import { showError } from './actions.js';
+import { saveBlob, showError } from './actions.js';
 import { call, connection, pieces, printable, redraw } from './connection.js';
 
 const MAX_LINES = 300;
@@ -57,10 +57,7 @@ async function read(log, query) {
 async function save(query) {
   try {
     const answer = await call('log', { ...query, whole: true });
-    const href = URL.createObjectURL(await answer.blob());
-    const download = `${query.name}-${query.rank}-${query.generation}.log`;
-    Object.assign(document.createElement('a'), { href, download }).click();
-    URL.revokeObjectURL(href);
+    saveBlob(await answer.blob(), `${query.name}-${query.rank}-${query.generation}.log`);
   } catch {
     showError(
       'The log was not saved',

@@ -2,22 +2,33 @@
 
 const PAGES = [
   [/^\/?$/, 'cluster'],
-  [/^\/(?<page>queue|usage|jobs|nodes|experiments|runs|submit)$/],
-  // kfp.Client prints these three routes. Its experiments are groups of runs.
+  [/^\/(?<page>queue|usage|jobs|nodes|experiments|runs|pipelines|schedules|submit)$/],
+  [/^\/nodes\/(?<name>[^/]+)$/, 'node'],
+  // kfp.Client prints these routes. Its experiments are groups of runs.
   [/^\/runs\/details\/(?<id>[^/]+)$/, 'run'],
   [/^\/experiments\/details\/(?<id>[^/]+)$/, 'runs'],
-  [/^\/pipelines\/details\//, 'runs'],
-  [/^\/(?<kind>Experiment)\/(?<namespace>[^/]+)\/(?<name>[^/]+)$/, 'experiment'],
-  [/^\/(?<kind>PipelineRun)\/(?<namespace>[^/]+)\/(?<name>[^/]+)$/, 'run'],
+  [/^\/pipelines\/details\/(?<id>[^/]+)$/, 'pipeline'],
+  [/^\/pipelines\/details\/(?<id>[^/]+)\/version\/(?<version>[^/]+)$/, 'pipeline'],
+  [/^\/recurringrun\/details\/(?<id>[^/]+)$/, 'schedule'],
   [/^\/(?<kind>[^/]+)\/(?<namespace>[^/]+)\/(?<name>[^/]+)$/, 'job'],
 ];
+
+/** The pages of the kinds that are not jobs. */
+const KINDS = new Map([
+  ['Experiment', 'experiment'],
+  ['Trial', 'trial'],
+  ['PipelineRun', 'run'],
+  ['Pipeline', 'pipeline'],
+  ['RecurringRun', 'schedule'],
+]);
 
 /** Returns the tab's path, the options after it, and the query for its stream. */
 export function route() {
   const [path, search] = location.hash.slice(1, 2000).split('?');
   const options = Object.fromEntries(new URLSearchParams(search));
   const [pattern, page] = PAGES.find(([pattern]) => pattern.test(path)) ?? [/^/, 'unknown'];
-  return { path, options, query: { ...options, page, ...pattern.exec(path).groups } };
+  const { groups } = pattern.exec(path);
+  return { path, options, query: { ...options, page: KINDS.get(groups?.kind) ?? page, ...groups } };
 }
 
 /** Returns a link to this page with changed options. */
@@ -26,6 +37,9 @@ export function withOptions(changes) {
   const kept = Object.entries({ ...options, ...changes }).filter(([, value]) => value);
   return `#${path}?${new URLSearchParams(kept)}`;
 }
+
+/** Returns the items of an option that holds a list. */
+export const listed = (option) => route().options[option]?.split(',').filter(Boolean) ?? [];
 
 export const pageOf = ({ kind, namespace, name }) => `#/${kind}/${namespace}/${name}`;
 

@@ -1,116 +1,101 @@
-// The page of a pipeline run: its progress, and the step that failed.
+// The page of a pipeline run: its progress, the step that failed, and its artifacts.
 import { html } from './vendor/lit-html.js';
 import { againButton, button, deleteButton } from './actions.js';
-import { redraw } from './connection.js';
-import { age, facts, heading, link, phase, phaseName, section, sentence } from './format.js';
-import { layOut } from './graph.js';
-import { pager, table } from './lists.js';
+import { artifactItem, artifactName } from './artifacts.js';
+import { comparison } from './comparison.js';
+import {
+  age,
+  facts,
+  heading,
+  link,
+  phase,
+  phaseName,
+  rounded,
+  section,
+  sentence,
+  took,
+} from './format.js';
+import { graphView } from './graph.js';
+import { comparePicker, pager, table } from './lists.js';
 import { logView } from './log.js';
-import { route, withOptions } from './route.js';
+import { withOptions } from './route.js';
 
-const BOX = { width: 160, height: 50 };
-const CELL = { width: 204, height: 66 };
 /** A step in a loop shows the first of these states that any iteration has. */
 const STATES = ['FAILED', 'RUNNING', 'PENDING', 'CANCELED', 'SUCCEEDED', 'CACHED', 'SKIPPED'];
+const MAX_OTHER_RUNS = 4;
 
-let layout;
-
-function edge(from, to) {
-  const y = (node) => node.row * CELL.height + BOX.height / 2;
-  const [left, right] = [from.column * CELL.width + BOX.width, to.column * CELL.width];
-  const gap = CELL.width - BOX.width;
-  const curve = (x, y1, y2) => `C${x + gap / 2} ${y1} ${x + gap / 2} ${y2} ${x + gap} ${y2}`;
-  if (to.column === from.column + 1) return `M${left} ${y(from)}${curve(left, y(from), y(to))}`;
-  // A longer edge runs between two rows, so that it does not seem to end at the boxes it passes.
-  const between = y(from) + CELL.height / 2;
-  return `M${left} ${y(from)}${curve(left, y(from), between)}H${right - gap}${curve(right - gap, between, y(to))}`;
-}
-
-function box(view, node) {
-  const counts = view.counts[node.index];
+function describeStep(view, { index, path }) {
+  const counts = view.counts[index];
   const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
   const state =
     STATES.find((state) => counts[state]) ?? (isActive(view.run) ? 'PENDING' : 'SKIPPED');
-  const place = `left: ${node.column * CELL.width}px; top: ${node.row * CELL.height}px; width: ${BOX.width}px; height: ${BOX.height}px`;
-  return html`<a
-    class="step ${phaseName(state)} ${node.children.length ? 'group' : ''}"
-    .style=${place}
-    title=${node.path}
-    href=${withOptions({ step: node.path, from: 0 })}
-    aria-current=${node.path === view.step}
-  >
-    <b>${node.name}</b> ${all > 1 ? `${counts[state]} of ${all} ` : ''}${state.toLowerCase()}</a
+  const time = took(view.times[index]);
+  return {
+    look: phaseName(state),
+    href: withOptions({ step: path, task: '', from: 0 }),
+    text: `${all > 1 ? `${counts[state]} of ${all} ` : ''}${state.toLowerCase()}${time ? `, ${time}` : ''}`,
+  };
+}
+
+function iterations({ tasks, task }) {
+  const name = ({ path, label }) =>
+    path === task.path
+      ? html`<b>${label}</b>`
+      : html`<a href=${withOptions({ task: path })}>${label}</a>`;
+  const columns = [
+    { title: 'Iteration', cell: name },
+    { title: 'Duration', cell: (one) => took(one.times) ?? '–', look: 'number amount' },
+    {
+      title: 'State',
+      cell: (one) => html`${phase(one.phase)}<small class="detail">${one.detail}</small>`,
+      look: 'long',
+    },
+  ];
+  return html`<div class="scrolls iterations">${table(columns, tasks.rows)}</div>
+    ${pager(tasks)}`;
+}
+
+function taskDetails({ run, task }) {
+  const { phase: state, detail, job, log, times, inputs, outputs, artifacts } = task;
+  const values = (title, all) =>
+    Object.keys(all).length ? [html`<h3>${title}</h3>`, facts(all, 'pairs')] : null;
+  // A step that has succeeded is opened for its results, and any other for its log.
+  const hasResults = ['SUCCEEDED', 'CACHED'].includes(state);
+  return html`${facts({ State: phase(state), Duration: took(times), Job: job && link(job) }, 'inline')}
+    <p class="lead">${sentence(detail ?? (state === 'RUNNING' ? job?.detail : ''))}</p>
+    ${log && !hasResults ? logView(log, job.phase) : null}
+    ${values('Inputs', inputs)}${values('Outputs', outputs)}
+    ${
+      artifacts.length
+        ? html`<h3>Artifacts</h3>
+            <ul class="artifacts">
+              ${artifacts.map((artifact, position) => artifactItem(run, task, artifact, position))}
+            </ul>`
+        : null
+    }
+    ${log && hasResults ? [html`<h3>Log</h3>`, logView(log, job.phase)] : null}`;
+}
+
+function artifactLink(artifact) {
+  const { step, task } = artifact;
+  const reveal = () => document.querySelector('.graph').scrollIntoView();
+  return html`<a href=${withOptions({ step, task, from: 0 })} @click=${reveal}
+    >${artifactName(artifact)}</a
   >`;
 }
 
-function scrollToStep(path) {
-  const node = layout.columns.flat().find((node) => node.path === path);
-  if (node)
-    document
-      .querySelector('.graph')
-      .scrollTo((node.column - 0.5) * CELL.width, (node.row - 2) * CELL.height);
-}
+const summary = ({ metadata }) =>
+  Object.entries(metadata)
+    .slice(0, 6)
+    .map(([name, value]) => `${name} ${String(rounded(value)).slice(0, 30)}`)
+    .join(', ') || '–';
 
-/** Only the boxes in and near the visible part are drawn. */
-function graph(view) {
-  if (layout?.steps !== view.graph) {
-    const isNew = !document.querySelector('.graph');
-    layout = { steps: view.graph, columns: layOut(view.graph) };
-    if (isNew) queueMicrotask(() => scrollToStep(view.step));
-  }
-  const { columns } = layout;
-  const { scrollLeft = 0, scrollTop = 0 } = document.querySelector('.graph') ?? {};
-  const [column, row] = [scrollLeft / CELL.width, scrollTop / CELL.height];
-  const isNear = (node) =>
-    Math.abs(node.column - column - 3) < 6 && (node.row === 0 || Math.abs(node.row - row - 4) < 8);
-  const nodes = columns.flat();
-  const edges = nodes.flatMap((to) =>
-    to.previous.filter((from) => isNear(from) || isNear(to)).map((from) => edge(from, to)),
-  );
-  const height = Math.max(0, ...columns.map((column) => column.length)) * CELL.height;
-  return html`<div class="graph scrolls" @scroll=${redraw}>
-    <svg
-      class="chart"
-      aria-hidden="true"
-      width=${Math.max(0, (columns.length - 1) * CELL.width + BOX.width)}
-      height=${height}
-    >
-      <path class="axis" d=${edges.join('')} />
-    </svg>
-    ${nodes.map((node) => (isNear(node) ? box(view, node) : null))}
-  </div>`;
-}
-
-function task({ path, phase: state, detail, job, log, inputs, outputs }, index) {
-  const values = (title, all) =>
-    Object.keys(all).length ? [html`<h3>${title}</h3>`, facts(all, 'pairs')] : null;
-  return html`<li>
-    <div>
-      <b>${job ? link(job, path) : path}</b> ${phase(state)}
-      <p>${sentence(detail ?? (state === 'RUNNING' ? job?.detail : ''))}</p>
-      ${log && index === 0 ? logView(log, job.phase) : null}
-      ${values('Inputs', inputs)}${values('Outputs and artifacts', outputs)}
-    </div>
-  </li>`;
-}
-
-function compare({ run, others, comparison }) {
-  const choose = (event) => location.replace(withOptions({ with: event.target.value }));
-  const option = ({ uid, name }) =>
-    html`<option value=${uid} .selected=${uid === route().options.with}>${name}</option>`;
-  const side = (which) => (row) =>
-    row.ours === row.theirs ? row[which] : html`<mark>${row[which] ?? '–'}</mark>`;
-  const columns = comparison && [
-    { title: 'Value', cell: (row) => row.name },
-    { title: run.name, cell: side('ours') },
-    { title: link(comparison.other), cell: side('theirs') },
-  ];
-  return html`<select aria-label="The run to compare with" @change=${choose}>
-      <option value="">Choose a run</option>
-      ${others.map(option)}
-    </select>
-    ${comparison && table(columns, comparison.rows)}`;
-}
+const ARTIFACT_COLUMNS = [
+  { title: 'Artifact', cell: artifactLink },
+  { title: 'Step', cell: (one) => one.label },
+  { title: 'Type', cell: (one) => one.type, look: 'wide' },
+  { title: 'Metadata', cell: summary, look: 'long' },
+];
 
 const isActive = (run) => ['PENDING', 'RUNNING'].includes(run.phase);
 
@@ -129,7 +114,8 @@ function buttons(run) {
 }
 
 export function run(view) {
-  const { run, tasks, failedAt } = view;
+  const { run, tasks, task, artifacts, others, failedAt } = view;
+  const values = (title, all) => section(title, Object.keys(all).length, () => facts(all, 'pairs'));
   const done = view.counts.filter(
     (counts) => Object.keys(counts).length && !counts.PENDING && !counts.RUNNING,
   );
@@ -145,24 +131,35 @@ export function run(view) {
       buttons(run),
     ),
     facts({
+      Pipeline: view.uploaded ? link(view.uploaded, run.pipeline) : run.pipeline,
+      Schedule: view.schedule && link(view.schedule),
       Namespace: run.namespace,
+      User: run.user,
       Created: `${age(run.created)} ago`,
+      Duration: took(run),
       Retries: run.retries || null,
     }),
-    section('Steps', view.graph.length, () => graph(view)),
-    section(`Step ${view.step}`, view.step, () =>
-      tasks.total
-        ? [
-            html`<ul class="rows">
-              ${tasks.rows.map(task)}
-            </ul>`,
-            pager(tasks),
-          ]
-        : 'It has not begun.',
+    others.length || view.comparison
+      ? html`<div class="actions settings">
+          ${comparePicker('Compare with another run', others, MAX_OTHER_RUNS)}
+        </div>`
+      : null,
+    section('Side by side', view.comparison, () => comparison(view.comparison)),
+    values('Parameters', view.parameters),
+    values('Outputs', view.results),
+    section('Steps', view.graph.length, () =>
+      graphView(view.graph, view.step, (node) => describeStep(view, node)),
     ),
-    section('Parameters', Object.keys(view.parameters).length, () =>
-      facts(view.parameters, 'pairs'),
+    section(
+      `Step ${task?.label ?? view.graph.find((one) => one.path === view.step)?.name}`,
+      view.step,
+      () =>
+        task ? [tasks.total > 1 ? iterations(view) : null, taskDetails(view)] : 'It has not begun.',
     ),
-    section('Side by side', view.others.length, () => compare(view)),
+    section(
+      'All artifacts',
+      artifacts.some((one) => one.task !== task?.path),
+      () => table(ARTIFACT_COLUMNS, artifacts),
+    ),
   ];
 }

@@ -3,18 +3,18 @@ import { html } from './vendor/lit-html.js';
 import { stackedBars } from './charts.js';
 import { duration, heading, meter, section } from './format.js';
 import { table } from './lists.js';
+import { colour as seriesColour, swatch } from './plot.js';
 import { route, withOptions } from './route.js';
 
 const RANGES = { day: '24 hours', week: '7 days', month: '30 days', year: '12 months' };
 const FIELDS = { user: 'User', team: 'Team', queue: 'Queue', type: 'GPU type' };
-/** The groups beyond these share a grey. */
-const HUES = [255, 60, 160, 330, 200, 25, 110];
+/** Further groups share a grey. */
+const COLOURED_GROUPS = 7;
 
 const amount = (hours) =>
   hours.toLocaleString('en', { maximumFractionDigits: hours < 1 ? 3 : hours < 100 ? 1 : 0 });
 
-const colour = (index) =>
-  index < HUES.length ? `oklch(${index % 2 ? 0.76 : 0.62} 0.13 ${HUES[index]})` : 'var(--edge)';
+const colour = (index) => (index < COLOURED_GROUPS ? seriesColour(index) : 'var(--edge)');
 
 function choice(option, labels, chosen) {
   const button = ([value, label]) =>
@@ -34,7 +34,7 @@ function periodName(start, range) {
 }
 
 function chart({ unit, periods, sums, groups }, range) {
-  const named = groups.slice(0, HUES.length);
+  const named = groups.slice(0, COLOURED_GROUPS);
   const rest = sums.map((sum, at) => named.reduce((left, one) => left - one.values[at], sum));
   const all = groups.length > named.length ? [...named, { name: 'others', values: rest }] : named;
   return stackedBars(
@@ -54,9 +54,7 @@ export function usage(view) {
   const range = Object.hasOwn(RANGES, options.range) ? options.range : 'month';
   const by = Object.hasOwn(FIELDS, options.by) ? options.by : 'user';
   const total = sums.reduce((sum, hours) => sum + hours, 0);
-  const name = (one) =>
-    html`<i class="swatch" .style=${`background: ${colour(groups.indexOf(one))}`}></i>${one.name ||
-      'none'}`;
+  const name = (one) => [swatch(colour(groups.indexOf(one))), one.name || 'none'];
   const columns = [
     { title: FIELDS[by], cell: name },
     { title: `${unit} hours`, cell: (one) => amount(one.hours), look: 'number amount' },
@@ -75,8 +73,10 @@ export function usage(view) {
     ),
     html`<div class="inline">${choice('range', RANGES, range)}${choice('by', FIELDS, by)}</div>`,
     section('Over time', total, () => chart(view, range)),
-    section(groupCount > groups.length ? `The largest ${groups.length}` : 'In all', groupCount, () =>
-      table(columns, groups),
+    section(
+      groupCount > groups.length ? `The largest ${groups.length}` : 'In all',
+      groupCount,
+      () => table(columns, groups),
     ),
   ];
 }

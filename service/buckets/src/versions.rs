@@ -74,8 +74,13 @@ impl Location {
         offset: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
         let range = (offset > 0).then_some(GetRange::Offset(offset));
+        let needs_tag = tag.is_some();
         let options = GetOptions { if_match: tag, range, ..GetOptions::default() };
         let found = self.store.get_opts(&Key::parse(key)?, options).await?;
+        // Such a response has ignored the condition, and may not come from an object store at all.
+        if needs_tag && found.meta.e_tag.is_none() {
+            return Err(Error::Missing);
+        }
         Ok(found.into_stream().map_err(Error::from).boxed())
     }
 }

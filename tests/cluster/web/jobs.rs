@@ -37,7 +37,7 @@ fn a_job_is_submitted_blamed_suspended_drained_and_deleted_by_clicks() {
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
     let tab = log_in(&browser, &instance);
-    tab.wait_for_text("h1", "0 of 4 GPUs in use, nobody waits");
+    tab.wait_for_text("h1", "0 of 4 GPUs reserved, nobody waits");
     tab.click("nav a", "Submit");
     tab.fill("textarea", INVALID_MANIFEST);
     tab.click("button", "Submit");

@@ -51,7 +51,7 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
         ("/usage", "GPU hours in the last 30 days"),
         ("/nodes", "1 node is ready"),
         ("/submit", "Would it run?"),
-        ("/", "2 of 4 GPUs in use, 1 job waits"),
+        ("/", "2 of 4 GPUs reserved, 1 job waits"),
     ] {
         tab.go(route);
         tab.wait_for_text("main", text);

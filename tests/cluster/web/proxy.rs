@@ -83,7 +83,7 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
     }
     let proxy = Proxy::start(&instance, "viewer:team");
     let tab = browser.open(&proxy.link);
-    tab.wait_for_text("h1", "3 of 4 GPUs in use, 2 jobs wait");
+    tab.wait_for_text("h1", "3 of 4 GPUs reserved, 2 jobs wait");
     for (route, text) in [
         ("/", "other teams"),
         ("/queue", "2 jobs wait, 1 of other teams"),

@@ -116,7 +116,7 @@ fn the_page_stays_quick_with_ten_thousand_jobs() {
         tab.run("headings = {}");
         instance.muster(&["suspend", &format!("gang-{n}")]).ok();
         let committed = UNIX_EPOCH.elapsed().expect("a clock").as_secs_f64() * 1000.0;
-        number(&tab, &format!("headings['0 of 4 GPUs in use, {} jobs wait']", 19 - n)) - committed
+        number(&tab, &format!("headings['0 of 4 GPUs reserved, {} jobs wait']", 19 - n)) - committed
     });
     check("from a commit to the page, ms", delay, 100.0);
     large_pages(&instance, &tab);

@@ -4,15 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use muster_buckets::Location;
 use muster_controllers::Runs;
-use muster_model::ObjectKey;
 use muster_pipelines::in_bucket;
 use muster_proto::v1::{answer, question};
 use muster_sessions::AgentCalls;
 use muster_state::State;
-use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -33,7 +30,8 @@ pub(crate) async fn all_exist(
     let _permit = LOOKUP_PERMITS.acquire().await;
     for uri in uris {
         let exists = if in_bucket(uri) {
-            let Ok(location) = Location::new(uri, |name| storage_setting(state, namespace, name))
+            let Ok(location) =
+                Location::new(uri, |name| Runs::storage_setting(state, namespace, name))
             else {
                 return false;
             };
@@ -51,14 +49,4 @@ pub(crate) async fn all_exist(
         }
     }
     true
-}
-
-fn storage_setting(state: &State, namespace: &str, name: &str) -> Option<String> {
-    let key = ObjectKey {
-        resource: "secrets".into(),
-        namespace: namespace.into(),
-        name: Runs::STORAGE.into(),
-    };
-    let secret: Value = serde_json::from_str(&state.tables().objects.get(&key)?.json).ok()?;
-    String::from_utf8(BASE64_STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok()
 }

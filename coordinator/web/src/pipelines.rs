@@ -1,0 +1,265 @@
+//! Uploaded pipelines and schedules: their lists, their pages, and the form that starts a run.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use muster_apimachinery::{ApiStatus, Query};
+use muster_apiserver::response::driver_status;
+use muster_apiserver::{Caller, RestContext};
+use muster_controllers::pipeline_version;
+use muster_kinds::pipeline::{RUNS, RecurringSpec, RecurringStatus, VERSIONS, VersionSpec};
+use muster_kinds::timestamp;
+use muster_model::{ObjectKey, Timestamp, Uid};
+use muster_pipelines::{Pipeline, read_value};
+use muster_state::{Object, OwnedIndex, State};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::run::{self, BriefSpec};
+use super::subject::{Result, Subject, is_allowed, not_found};
+use super::submit;
+use super::view::{PAGE_ROWS, View, truncate_text};
+
+/// How many of the newest runs are searched for those of a pipeline.
+const MAX_SEARCHED_RUNS: usize = 1000;
+
+/// The form that starts a run or creates a schedule.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RunForm {
+    title: String,
+    /// The text of each field that the user has changed.
+    parameters: BTreeMap<String, String>,
+    /// Empty for a single run.
+    cron: String,
+}
+
+/// Returns the versions of a pipeline, the newest first.
+fn versions<'s>(state: &'s State, pipeline: &ObjectKey) -> Vec<(&'s ObjectKey, &'s Object)> {
+    let mut versions: Vec<_> = state.objects_in(VERSIONS, &pipeline.namespace).collect();
+    versions.retain(|(_, version)| BriefSpec::of(version).pipeline_name == pipeline.name);
+    versions.sort_by_key(|(_, version)| Reverse(version.created));
+    versions
+}
+
+/// Returns the version with this uid, or else the newest.
+fn chosen_version<'s>(
+    versions: &[(&'s ObjectKey, &'s Object)],
+    query: &Query,
+) -> Option<&'s Object> {
+    let is_chosen = |version: &&Object| query.get("version").is_none_or(|uid| version.uid.0 == uid);
+    versions.iter().map(|(_, version)| *version).find(is_chosen)
+}
+
+fn described(key: &ObjectKey, object: &Object) -> Value {
+    let spec = BriefSpec::of(object);
+    json!({
+        "namespace": key.namespace,
+        "name": key.name,
+        "uid": object.uid,
+        "user": object.owner,
+        "created": object.created,
+        "title": truncate_text(&spec.display_name),
+        "description": truncate_text(&spec.description),
+    })
+}
+
+fn pipeline_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    let mut row = described(key, object);
+    row["kind"] = "Pipeline".into();
+    row["verbs"] = json!(Subject::of_object(key)?.verbs(view.caller));
+    Some(row)
+}
+
+/// Lists the uploaded pipelines or the schedules, the newest first.
+fn list(
+    view: View<'_>,
+    kind: &'static str,
+    row: fn(View<'_>, &ObjectKey, &Object) -> Option<Value>,
+) -> Value {
+    let (mut objects, matches) = (view.newest_first(kind), view.filter());
+    if !view.text("filter").is_empty() {
+        objects.retain(|(key, object)| {
+            matches(&[&key.name, &key.namespace, &BriefSpec::of(object).display_name])
+        });
+    }
+    json!({"objects": view.rows(&objects, |(key, object)| row(view, key, object))})
+}
+
+pub(super) fn pipelines(view: View<'_>) -> Value {
+    list(view, "Pipeline", pipeline_row)
+}
+
+pub(super) fn schedules(view: View<'_>) -> Value {
+    list(view, "RecurringRun", schedule_row)
+}
+
+pub(super) fn pipeline_page(view: View<'_>, subject: &Subject) -> Result {
+    let (key, object) = (subject.key(), subject.object(view.state)?);
+    let may = |verb, kind| is_allowed(view.caller, verb, kind, Some(&subject.namespace));
+    let mut versions = versions(view.state, &key);
+    versions.retain(|_| may("list", "PipelineVersion"));
+    let version = chosen_version(&versions, view.query);
+    let spec = version.and_then(|version| version.spec::<VersionSpec>());
+    let pipeline = spec.and_then(|spec| Pipeline::read(&spec.pipeline_spec).ok());
+    let mut runs = view.newest_first("PipelineRun");
+    runs.retain(|(run, _)| run.namespace == key.namespace);
+    runs.truncate(MAX_SEARCHED_RUNS);
+    runs.retain(|(_, run)| {
+        BriefSpec::of(run).pipeline_version.is_some_and(|from| from.pipeline_id == object.uid.0)
+    });
+    let listed = versions.iter().take(PAGE_ROWS).map(|(key, version)| described(key, version));
+    Ok(json!({
+        "pipeline": pipeline_row(view, &key, object),
+        "versions": listed.collect::<Vec<_>>(),
+        "version": version.map(|version| &version.uid),
+        "graph": pipeline.as_ref().map(run::graph),
+        "inputs": pipeline.as_ref().map(inputs),
+        "mayRun": may("create", "PipelineRun"),
+        "maySchedule": may("create", "RecurringRun"),
+        "runs": view.rows(&runs, |(key, run)| run::row(view, key, run)),
+    }))
+}
+
+fn inputs(pipeline: &Pipeline) -> Vec<Value> {
+    let inputs = pipeline.inputs().iter().map(|(name, spec)| {
+        json!({
+            "name": name,
+            "type": format!("{:?}", spec.kind()),
+            "default": spec.default_value,
+            "isRequired": !spec.is_optional && spec.default_value.is_none(),
+            "description": truncate_text(&spec.description),
+            "choices": spec.literals,
+        })
+    });
+    inputs.collect()
+}
+
+/// Starts a run of an uploaded pipeline, or creates a schedule for it. Responds as [`submit::submit`] does.
+pub(super) async fn start(
+    context: &RestContext,
+    caller: &Caller,
+    query: &Query,
+    body: &[u8],
+) -> Result {
+    let subject = Subject::from_query(query)?;
+    subject.require(caller, "get")?;
+    let form: RunForm =
+        serde_json::from_slice(body).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
+    let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
+    let object = subject.object(&state)?;
+    let may_read = is_allowed(caller, "list", "PipelineVersion", Some(&subject.namespace));
+    let version = chosen_version(&versions(&state, &subject.key()), query)
+        .filter(|_| may_read && subject.kind() == "Pipeline");
+    let missing = || not_found("This version of the pipeline was deleted.");
+    let version = version.ok_or_else(missing)?;
+    let VersionSpec { pipeline_spec, platform_spec, .. } = version.spec().ok_or_else(missing)?;
+    let pipeline = Pipeline::read(&pipeline_spec).map_err(|_| missing())?;
+    // Text of the wrong type is passed on, so that validation reports it with all other errors.
+    let parameters = form.parameters.into_iter().map(|(name, text)| {
+        let value =
+            pipeline.inputs().get(&name).and_then(|spec| read_value(&text, spec.kind()).ok());
+        (name, value.unwrap_or(Value::String(text)))
+    });
+    let mut spec = json!({
+        "displayName": form.title,
+        "pipelineVersion": {"pipelineId": object.uid, "pipelineVersionId": version.uid},
+        "pipelineSpec": pipeline_spec,
+        "parameters": parameters.collect::<Map<String, Value>>(),
+    });
+    if !platform_spec.is_null() {
+        spec["platformSpec"] = platform_spec;
+    }
+    let is_schedule = !form.cron.is_empty();
+    if is_schedule {
+        spec["cron"] = form.cron.into();
+        spec["noCatchup"] = true.into();
+    }
+    let prefix = format!("{:.32}", subject.name);
+    let manifest = json!({
+        "apiVersion": "muster.dev/v1",
+        "kind": if is_schedule { "RecurringRun" } else { "PipelineRun" },
+        "metadata": {"generateName": format!("{}-", prefix.trim_end_matches(['.', '-']))},
+        "spec": spec,
+    });
+    submit::submit(context, caller, query, manifest.to_string().as_bytes()).await
+}
+
+/// Returns the runs that a schedule has started and that the user may list, the newest first.
+fn runs_of<'v>(view: View<'v>, schedule: &Subject, uid: &Uid) -> Vec<(&'v ObjectKey, &'v Object)> {
+    let may_list = is_allowed(view.caller, "list", "PipelineRun", Some(&schedule.namespace));
+    let owned = view.state.owned_index(uid).filter(|_| may_list);
+    let keys = owned.into_iter().flat_map(OwnedIndex::objects);
+    let keys =
+        keys.filter(|key| key.resource == RUNS && key.namespace == schedule.namespace.as_str());
+    let mut runs: Vec<_> =
+        keys.filter_map(|key| Some((key, view.state.tables().objects.get(key)?))).collect();
+    runs.sort_by_key(|(_, run)| Reverse(run.created));
+    runs
+}
+
+/// Returns the first scheduled time that has no run yet. It is in the past while earlier runs delay it.
+fn next_time(
+    spec: &RecurringSpec,
+    status: &RecurringStatus,
+    created: Timestamp,
+) -> Option<Timestamp> {
+    let after =
+        timestamp(&status.last_scheduled).or(timestamp(&spec.start_time)).unwrap_or(created);
+    let next = spec.schedule().ok()?.next(i64::try_from(after.0 / 1000).ok()?)?;
+    let next = Timestamp(u64::try_from(next).ok()?.checked_mul(1000)?);
+    timestamp(&spec.end_time).is_none_or(|end| next <= end).then_some(next)
+}
+
+fn schedule_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    let (subject, spec) = (Subject::of_object(key)?, object.spec::<RecurringSpec>()?);
+    let status = RecurringStatus::read(object.status.as_deref());
+    let next = next_time(&spec, &status, object.created);
+    let phase = match next {
+        _ if spec.disabled => "Suspended",
+        Some(_) => "Active",
+        None => "Ended",
+    };
+    let runs = runs_of(view, &subject, &object.uid);
+    Some(json!({
+        "kind": "RecurringRun",
+        "namespace": key.namespace,
+        "name": key.name,
+        "uid": object.uid,
+        "user": object.owner,
+        "title": truncate_text(&spec.run.display_name),
+        "phase": phase,
+        "detail": truncate_text(&status.error),
+        "cron": spec.cron,
+        "interval": spec.interval_seconds,
+        "next": next.filter(|_| !spec.disabled),
+        "until": timestamp(&spec.end_time),
+        "concurrency": spec.max_concurrency.max(1),
+        "catchesUp": !spec.no_catchup,
+        "started": status.runs,
+        "lastRun": runs.first().and_then(|(key, run)| run::row(view, key, run)),
+        "verbs": subject.verbs(view.caller),
+    }))
+}
+
+pub(super) fn schedule_page(view: View<'_>, subject: &Subject) -> Result {
+    let object = subject.object(view.state)?;
+    let mut spec = object.spec::<RecurringSpec>().ok_or_else(|| subject.missing())?.run;
+    let uploaded = run::uploaded_pipeline(view, &spec);
+    if spec.pipeline_spec.is_null()
+        && let Some(reference) = spec.pipeline_version.as_ref().filter(|_| uploaded.is_some())
+        && let Some(version) = pipeline_version(view.state, reference)
+        // The reference may name a version of another namespace.
+        && view.find("PipelineVersion", &version.id.0).is_some()
+    {
+        spec.pipeline_spec = version.spec.pipeline_spec;
+    }
+    let runs = runs_of(view, subject, &object.uid);
+    Ok(json!({
+        "schedule": schedule_row(view, &subject.key(), object),
+        "uploaded": uploaded,
+        "parameters": run::used_parameters(&spec),
+        "graph": Pipeline::read(&spec.pipeline_spec).ok().as_ref().map(run::graph),
+        "runs": view.rows(&runs, |(key, run)| run::row(view, key, run)),
+    }))
+}

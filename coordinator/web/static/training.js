@@ -1,0 +1,75 @@
+// The parts of a job's page that show its training: curves and checkpoints.
+import { html } from './vendor/lit-html.js';
+import { perform } from './actions.js';
+import { overlaidCurves } from './curves.js';
+import { age, bytes, facts, rounded, section, sentence } from './format.js';
+import { comparePicker, table } from './lists.js';
+
+const MAX_OVERLAID = 8;
+const PLACES = { written: 'written', copied: 'on two nodes', uploaded: 'uploaded' };
+
+export function trainingFigures({ training, curves, job }) {
+  if (!training) return null;
+  const own = curves.find((one) => one.uid === job.uid)?.curves ?? {};
+  const latest = Object.entries(own).map(([name, points]) => [name, points.at(-1)[1]]);
+  const values = Object.entries({ ...Object.fromEntries(latest), ...training.values });
+  // A pair of lists, because a program may give a value any name.
+  return html`<div class="figures">
+    ${facts({ Step: training.step, Goodput: training.goodput !== null && `${training.goodput} %` })}
+    ${facts(Object.fromEntries(values.map(([name, value]) => [name, String(rounded(value))])))}
+  </div>`;
+}
+
+export function curveSection({ curves, comparable }) {
+  const controls = comparePicker('Compare with another job', comparable, MAX_OVERLAID - 1);
+  const hasPoints = curves.some((one) => Object.keys(one.curves).length);
+  return section('Curves', hasPoints, () => overlaidCurves(curves, { first: 'loss', controls }));
+}
+
+function checkpointState({ durability, isLatest, pins, damage, uploadError }) {
+  const notes = [
+    PLACES[durability],
+    isLatest && 'latest',
+    ...pins.map((pin) => `pinned as ${pin}`),
+  ];
+  const problem = damage ? `Damaged: ${damage}` : uploadError && `Not uploaded: ${uploadError}`;
+  return html`${notes.filter(Boolean).join(', ')}
+    <small class="detail phase Failed">${problem}</small>`;
+}
+
+const CHECKPOINT_COLUMNS = [
+  { title: 'Checkpoint', cell: (one) => one.name },
+  { title: 'Size', cell: (one) => bytes(one.bytes), look: 'number amount wide' },
+  { title: 'Saved', cell: (one) => `${age(one.at)} ago`, look: 'number amount' },
+  { title: 'State', cell: checkpointState, look: 'long' },
+];
+
+function saveStatus({ isSaving, answer }) {
+  if (isSaving) return 'Saving at the next step…';
+  if (answer?.saved) return `The last request saved ${answer.saved}.`;
+  const failure = sentence(`The last request failed: ${answer?.error}`);
+  return answer && html`<span class="phase Failed">${failure}</span>`;
+}
+
+export function checkpointSection({ training, job }) {
+  const maySave = job.phase === 'Running' && job.verbs.includes('patch');
+  const save = () => training.isSaving || perform('checkpoint', job);
+  const place = () =>
+    html`<p class="lead">
+      In <code>${training.folder}</code>${
+        training.upload && html`, uploaded to <code>${training.upload}</code>`
+      }
+    </p>`;
+  return section('Checkpoints', training && (training.checkpoints.length || maySave), () => [
+    training.checkpoints.length ? place() : html`<p class="lead">None has been saved yet.</p>`,
+    table(CHECKPOINT_COLUMNS, training.checkpoints),
+    html`<p class="actions">
+      ${
+        maySave
+          ? html`<button aria-disabled=${training.isSaving} @click=${save}>Save now</button>`
+          : null
+      }
+      <small role="status">${saveStatus(training)}</small>
+    </p>`,
+  ]);
+}
