@@ -41,6 +41,8 @@ pub(crate) const API_VERSION: &str = "muster.dev/v1";
 const MAX_STEPS_PER_COMMAND: usize = 200;
 /// The maximum number of metrics in a run's status.
 const MAX_STATUS_METRICS: usize = 20;
+/// The maximum number of warnings in a run's status.
+const MAX_WARNINGS: usize = 10;
 /// How often a run past its deadline checks whether its stopped steps have exited.
 const STOP_POLL_INTERVAL: Millis = Millis(200);
 
@@ -92,15 +94,15 @@ impl Runs {
         }
     }
 
-    /// Returns the warning for a run with this root, or an empty string.
-    fn root_warning(&self, view: &View<'_>, root: &str) -> String {
+    /// Returns the warning for a run with this root, if it needs one.
+    fn root_warning(&self, view: &View<'_>, root: &str) -> Option<String> {
         if !self.is_root_private || root != self.root || view.state.tables().members.len() < 2 {
-            return String::new();
+            return None;
         }
-        format!(
-            "its artifacts go to {root}, the data directory of the member that leads now. They are not replicated and \
+        Some(format!(
+            "the run's artifacts go to {root}, the data directory of the member that leads now. They are not replicated and \
              are in no backup; start the coordinators with --pipeline-root, naming a bucket or a shared folder"
-        )
+        ))
     }
 
     /// Returns the root of a run that names none. Jobs with accounts of their own cannot open a private one.
@@ -144,7 +146,7 @@ impl Controller for Runs {
             let root = roots.into_iter().find(|root| !root.is_empty());
             status.pipeline_root =
                 root.cloned().unwrap_or_else(|| self.default_root(view).to_owned());
-            status.warning = self.root_warning(view, &status.pipeline_root);
+            status.warnings.extend(self.root_warning(view, &status.pipeline_root));
         }
         // The deadline starts again when a run is retried.
         let running = status.history.last().filter(|last| last.state == state::RUNNING);
@@ -274,6 +276,12 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
                 }
             }
             step.delete.extend(claims::to_delete(view, &started));
+            for warning in &job.warnings {
+                let warning = format!("{}: {warning}", started.task);
+                if status.warnings.len() < MAX_WARNINGS && !status.warnings.contains(&warning) {
+                    status.warnings.push(warning);
+                }
+            }
             step.create.push(job);
         }
     }

@@ -208,8 +208,8 @@ pub struct RunStatus {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
     /// What its owner should know about it.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub warning: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Whether its deadline has passed.
     #[serde(skip_serializing_if = "is_false")]
     pub overdue: bool,

@@ -11,6 +11,7 @@ pub(crate) mod coverage;
 mod job_fields;
 mod lifecycle;
 mod openapi;
+pub(crate) mod pipeline;
 mod scheduling;
 pub(crate) mod training;
 

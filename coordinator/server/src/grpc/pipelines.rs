@@ -113,7 +113,7 @@ fn progress(
         error: status.error,
         tasks: progress.tasks.iter().map(|task| task_to_wire(state, leader, &run, task)).collect(),
         outputs: json!(progress.outputs).to_string().into_bytes(),
-        warnings: [status.warning].into_iter().filter(|text| !text.is_empty()).collect(),
+        warnings: status.warnings,
     })
 }
 

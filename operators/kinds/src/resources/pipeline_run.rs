@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::pipeline::RunStatus;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, Int32, Int64, Map, Object as Obj, Text};
+use crate::schema::pipeline::check_fields;
 use crate::schema::{Object, used};
 
 /// The group and version of the pipeline resources that upstream does not define.
@@ -154,6 +155,7 @@ pub(super) fn check_not_negative(field: &Node<'_>, findings: &mut Findings) {
 /// Checks the compiled pipeline in the `pipelineSpec` and the `platformSpec` of a node.
 pub(super) fn check_pipeline(parent: &Node<'_>, findings: &mut Findings) -> Option<Pipeline> {
     check_pipeline_steps(&parent.field("platformSpec"), findings);
+    check_fields(parent, findings);
     let spec = &parent.field("pipelineSpec");
     let Some(value) = spec.value().filter(|value| !value.is_null()) else {
         findings.required(spec.path(), "set it to the pipeline that the KFP SDK compiles");
