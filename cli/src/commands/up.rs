@@ -117,14 +117,18 @@ fn already_running(endpoint: &Endpoint, args: &Up) -> Result<ExitCode, Failure> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the arguments after `up`, without those that only choose foreground or background.
+/// Returns the arguments after `up`, without the data directory and those that only choose
+/// foreground or background.
 fn up_arguments() -> Vec<String> {
-    let after_up = std::env::args().skip_while(|argument| argument != "up").skip(1);
-    let mut arguments: Vec<String> =
-        after_up.filter(|argument| argument != "--detach" && argument != "-d").collect();
-    if arguments.first().is_some_and(|first| first == "--background") {
-        // `daemon::background` added this flag and the data directory.
-        arguments.drain(..3);
+    let mut after_up = std::env::args().skip_while(|argument| argument != "up").skip(1);
+    let mut arguments = Vec::new();
+    while let Some(argument) = after_up.next() {
+        match &*argument {
+            "--detach" | "-d" | "--background" => {}
+            "--data-dir" => drop(after_up.next()),
+            _ if argument.starts_with("--data-dir=") => {}
+            _ => arguments.push(argument),
+        }
     }
     arguments
 }
