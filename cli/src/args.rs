@@ -30,7 +30,8 @@ pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand, NamedPin};
 pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCommand};
 pub(crate) use objects::{Cascade, Delete, Get, Period, Retention};
 pub(crate) use pipeline::{
-    Mlflow, PipelineArtifacts, PipelineCommand, PipelineLogs, PipelineRun, RunPipeline,
+    ComparePipelineRuns, Mlflow, PipelineArtifacts, PipelineCommand, PipelineFile, PipelineLogs,
+    PipelineRun, RunPipeline, SchedulePipeline,
 };
 pub(crate) use queue::{CreateQueue, Queue, QueueCommand, ReplayTrace};
 pub(crate) use registries::Registries;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use muster_client::{Client, api};
 use serde_json::{Value, json};
 
-use super::{experiment, training};
+use super::{experiment, pipeline, training};
 use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -45,6 +45,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             print_job(&object, summary, &explained.replicas);
             training.map_or(Ok(()), training::show)?;
         }
+        None if object["kind"] == "PipelineRun" => {
+            pipeline::describe(&client, global, &object).await?;
+        }
         None if object["kind"] == "Experiment" => {
             print_conditions(&object);
             experiment::show(&experiment::Results::fetch(&client, &object).await?);
@@ -71,7 +74,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_field(name: &str, value: &str) {
+pub(super) fn print_field(name: &str, value: &str) {
     line(format!("{name:<13}{value}"));
 }
 
@@ -149,6 +152,10 @@ fn print_remaining_fields(object: &Value) -> Result<(), Failure> {
     let fields = object.as_object().into_iter().flatten();
     let fields = fields.filter(|(name, _)| !common.contains(&&***name));
     shown.extend(fields.map(|(name, value)| (name.clone(), value.clone())));
+    if let Some(spec) = shown.get_mut("spec").and_then(|spec| spec.get_mut("pipelineSpec")) {
+        let name = spec["pipelineInfo"]["name"].as_str().unwrap_or_default();
+        *spec = format!("{name} (-o yaml shows it)").into();
+    }
     if object["kind"] == "Secret" {
         // Never print the values of a Secret.
         for value in shown.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {

@@ -51,24 +51,42 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
         tail: args.tail,
         generation,
     };
-    let mut reader = LogReader {
-        formatter: LogFormatter::new(args.timestamps, None),
-        has_output: false,
-        printed: PrintedLines::default(),
-    };
+    let formatter = LogFormatter::new(args.timestamps, None);
+    if print(&client, request, formatter).await? == Printed::Nothing {
+        print_message("no output");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// How much of a log was printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Printed {
+    /// It is empty.
+    Nothing,
+    All,
+    /// The user interrupted the command, or standard output was closed.
+    Interrupted,
+}
+
+/// Prints the logs of a job. When it follows them, it reconnects until the job ends.
+pub(super) async fn print(
+    client: &Client,
+    mut request: api::LogsRequest,
+    formatter: LogFormatter,
+) -> Result<Printed, Failure> {
+    let mut reader = LogReader { formatter, has_output: false, printed: PrintedLines::default() };
     let mut last_error = String::new();
-    let mut request = request;
     loop {
-        match reader.read(&client, &request).await {
-            Ok(End::Reader) => break,
+        match reader.read(client, &request).await {
+            Ok(End::Reader) => return Ok(Printed::Interrupted),
             // A coordinator that shuts down also ends its streams.
-            Ok(End::Logs) if !args.follow || is_over(&client, &request).await? => break,
+            Ok(End::Logs) if !request.follow || is_over(client, &request).await? => break,
             Ok(End::Logs) => {
                 request.tail = None;
                 reader.printed.rewind();
                 tokio::time::sleep(RECONNECT_PAUSE).await;
             }
-            Err(error) if args.follow && error.is_transient() => {
+            Err(error) if request.follow && error.is_transient() => {
                 let text = format!("{error}; the ranks keep running, retrying");
                 if text != last_error {
                     print_message(&text);
@@ -82,10 +100,7 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
             Err(error) => return Err(error.into()),
         }
     }
-    if !reader.has_output {
-        print_message("no output");
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok(if reader.has_output { Printed::All } else { Printed::Nothing })
 }
 
 /// The pause before reconnecting.

@@ -1,10 +1,15 @@
 //! `muster pipeline`
 
 mod artifacts;
+mod compile;
 mod follow;
 mod graph;
+mod list;
+mod logs;
 mod mlflow;
+mod schedule;
 mod start;
+mod summary;
 
 use std::process::ExitCode;
 
@@ -12,15 +17,16 @@ use muster_client::{Client, api};
 use muster_model::ErrorCode;
 use serde_json::Value;
 
-use super::submit::{ApplyOptions, refused, submit};
-use super::{get, logs};
-use crate::args::{Get, Global, Logs, PipelineCommand, PipelineLogs, PipelineRun};
+use super::edit::edit_in_any_phase;
+use super::get;
+use crate::args::{Get, Global, PipelineCommand, PipelineRun};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::files::Manifest;
-use crate::output::{line, print_message};
+use crate::output::line;
+use crate::target::Target;
 
 pub(super) use start::{is_pipeline, run_file};
+pub(super) use summary::describe;
 
 /// The API's name for pipeline runs.
 const KIND: &str = "pipelineruns.muster.dev";
@@ -28,15 +34,21 @@ const KIND: &str = "pipelineruns.muster.dev";
 pub(super) async fn run(global: &Global, command: PipelineCommand) -> Result<ExitCode, Failure> {
     match command {
         PipelineCommand::Run(args) => start::run(global, &args).await,
-        PipelineCommand::Runs(args) => {
-            let what = [KIND.to_owned()].into_iter().chain(args.what).collect();
+        PipelineCommand::Runs(args) => list::run(global, args).await,
+        PipelineCommand::Compare(args) => summary::compare(global, &args).await,
+        PipelineCommand::Schedule(args) => schedule::run(global, &args).await,
+        PipelineCommand::Schedules(args) => {
+            let what = [muster_kinds::pipeline::RECURRING.to_owned()]
+                .into_iter()
+                .chain(args.what)
+                .collect();
             get::run(global, &Get { what, ..args }).await
         }
         PipelineCommand::Follow(args) => {
             let client = connect(global)?;
             follow::follow(&client, global, &args.run, args.output.output).await
         }
-        PipelineCommand::Logs(args) => print_logs(global, &args).await,
+        PipelineCommand::Logs(args) => logs::run(global, &args).await,
         PipelineCommand::Retry(args) => retry(global, &args).await,
         PipelineCommand::Stop(args) => stop(global, &args).await,
         PipelineCommand::Artifacts(args) => artifacts::list(global, &args).await,
@@ -55,36 +67,11 @@ async fn progress(
     Ok(progress.next().await?.unwrap_or_default())
 }
 
-async fn print_logs(global: &Global, args: &PipelineLogs) -> Result<ExitCode, Failure> {
-    let client = connect(global)?;
-    let mut tasks = progress(&client, global, &args.run).await?.tasks;
-    let is_selected = |task: &api::PipelineTask| {
-        let has_name = |wanted: &String| {
-            let last = task.path.rsplit('/').next().unwrap_or_default();
-            [&*task.path, &*task.name, last].contains(&&**wanted)
-        };
-        args.tasks.is_empty() || args.tasks.iter().any(has_name)
-    };
-    tasks.retain(|task| !task.job.is_empty() && is_selected(task));
-    if tasks.is_empty() {
-        print_message("no matching step has started");
-    }
-    for task in &tasks {
-        if tasks.len() > 1 {
-            line(format!("==> {} <==", task.path));
-        }
-        let job_args = Logs {
-            job: Some(task.job.clone()),
-            replicas: Vec::new(),
-            follow: false,
-            tail: None,
-            timestamps: false,
-            generation: None,
-            previous: false,
-        };
-        logs::run(global, &job_args).await?;
-    }
-    Ok(ExitCode::SUCCESS)
+/// Fetches the object of a run.
+async fn fetch_run(client: &Client, global: &Global, run: &str) -> Result<Value, Failure> {
+    let (namespace, name) = (global.namespace.clone(), run.to_owned());
+    let object = client.get(api::GetRequest { kind: KIND.into(), namespace, name }).await?;
+    Ok(serde_json::from_slice(&object.json).unwrap_or_default())
 }
 
 /// Changes the specification of a run.
@@ -94,23 +81,12 @@ async fn update_spec(
     run: &str,
     change: impl Fn(&mut Value),
 ) -> Result<(), Failure> {
-    let request = api::GetRequest {
-        kind: KIND.into(),
-        namespace: global.namespace.clone(),
-        name: run.to_owned(),
+    let target = Target { kind: KIND.into(), name: run.to_owned() };
+    let change = |object: &mut Value, _: &str| {
+        change(&mut object["spec"]);
+        Ok(true)
     };
-    let object = client.get(request).await?;
-    let mut object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-    change(&mut object["spec"]);
-    let manifest = Manifest {
-        name: run.to_owned(),
-        bytes: object.to_string().into_bytes(),
-        directory: std::env::current_dir()?,
-        folder: None,
-    };
-    let options = ApplyOptions { update_only: true, ..ApplyOptions::default() };
-    let reply = submit(client, &manifest, &global.namespace, options).await?;
-    if reply.refused.is_empty() { Ok(()) } else { Err(refused(&manifest, &reply.refused)) }
+    edit_in_any_phase(client, &global.namespace, &target, change).await.map(drop)
 }
 
 async fn retry(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure> {

@@ -32,6 +32,14 @@ impl LiveView {
         bar.tick();
         true
     }
+
+    /// Prints a message above the lines.
+    pub(crate) fn print_message(&self, text: &str) {
+        match &self.bar {
+            Some(bar) => bar.suspend(|| super::print_message(text)),
+            None => super::print_message(text),
+        }
+    }
 }
 
 impl Drop for LiveView {

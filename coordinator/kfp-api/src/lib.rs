@@ -16,4 +16,5 @@ mod stored;
 mod tasks;
 mod uploads;
 
+pub use package::{Error as ArchiveError, unpack};
 pub use routes::{is_api_path, respond, serve};

@@ -18,7 +18,7 @@ const ZIP_ENTRY_SIGNATURE: &[u8] = b"PK\x01\x02";
 
 /// Why the pipeline cannot be extracted from an archive.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub enum Error {
     #[error("the zip file cannot be read: {0}")]
     Zip(#[from] ZipError),
     #[error("the tar.gz file cannot be read: {0}")]
@@ -42,17 +42,21 @@ enum Error {
 
 /// Reads a package from a zip file, a tar.gz file or plain YAML.
 pub(super) fn read(bytes: &[u8]) -> Result<Package, ApiStatus> {
-    let extracted = match bytes {
-        [b'P', b'K', 3, 4, ..] => from_zip(bytes),
-        [0x1f, 0x8b, ..] => from_tar(bytes),
-        _ => read_bounded(bytes).map_err(Error::from),
-    };
-    let text = extracted
-        .and_then(
-            |text| if text.len() > MAX_BYTES { Err(Error::PipelineTooLarge) } else { Ok(text) },
-        )
-        .map_err(|error| ApiStatus::bad_request(error.to_string()))?;
+    let text = unpack(bytes).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
     Package::read(&text).map_err(|error| ApiStatus::bad_request(error.to_string()))
+}
+
+/// Returns the text of the pipeline in a zip file, a tar.gz file or plain YAML.
+///
+/// # Errors
+/// If an archive is damaged, exceeds a limit, or does not hold exactly one pipeline.
+pub fn unpack(bytes: &[u8]) -> Result<Vec<u8>, Error> {
+    let text = match bytes {
+        [b'P', b'K', 3, 4, ..] => from_zip(bytes)?,
+        [0x1f, 0x8b, ..] => from_tar(bytes)?,
+        _ => read_bounded(bytes)?,
+    };
+    if text.len() > MAX_BYTES { Err(Error::PipelineTooLarge) } else { Ok(text) }
 }
 
 /// Combines a pipeline spec with its platform spec, if it has one.

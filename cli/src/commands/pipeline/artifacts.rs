@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use muster_client::api;
 use muster_pipelines::{Artifact, ArtifactHistory, Lineage, TaskArtifacts};
 use serde_json::{Value, json};
 
@@ -12,12 +13,15 @@ use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 async fn fetch_lineage(global: &Global, run: &str) -> Result<Lineage, Failure> {
-    let progress = progress(&connect(global)?, global, run).await?;
+    Ok(lineage_of(&progress(&connect(global)?, global, run).await?))
+}
+
+pub(super) fn lineage_of(progress: &api::PipelineRunProgress) -> Lineage {
     let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
     let tasks = progress.tasks.iter();
-    Ok(Lineage::new(tasks.map(|task| {
+    Lineage::new(tasks.map(|task| {
         TaskArtifacts::from_json(&task.path, &parse(&task.inputs), &parse(&task.outputs))
-    })))
+    }))
 }
 
 /// `STEP.OUTPUT`, if a step of this run produced the artifact.

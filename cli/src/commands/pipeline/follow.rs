@@ -4,13 +4,53 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use muster_client::{Client, api};
+use muster_client::{Client, PipelineRunStream, api};
 use serde_json::{Value, json};
 
 use super::graph;
 use crate::args::{Format, Global};
 use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
 use crate::output::{LiveView, line, print_message, print_value};
+
+/// The changes of a run's progress, across restarts of the coordinator.
+pub(super) struct Updates<'u> {
+    client: &'u Client,
+    namespace: &'u str,
+    run: &'u str,
+    stream: PipelineRunStream,
+    has_ended: bool,
+}
+
+impl<'u> Updates<'u> {
+    pub(super) async fn open(
+        client: &'u Client,
+        global: &'u Global,
+        run: &'u str,
+    ) -> Result<Self, Failure> {
+        let namespace = &global.namespace;
+        let stream = client.follow_pipeline_run(namespace, run, false).await?;
+        Ok(Self { client, namespace, run, stream, has_ended: false })
+    }
+
+    /// Returns the next progress, or `None` after that of a run that has ended.
+    pub(super) async fn next(&mut self) -> Result<Option<api::PipelineRunProgress>, Failure> {
+        while !self.has_ended {
+            match self.stream.next().await {
+                Ok(Some(progress)) => {
+                    self.has_ended = is_over(&progress);
+                    return Ok(Some(progress));
+                }
+                Err(error) if !error.is_transient() => return Err(error.into()),
+                // The coordinator has a new leader or is restarting.
+                _ => {
+                    self.stream =
+                        self.client.follow_pipeline_run(self.namespace, self.run, false).await?;
+                }
+            }
+        }
+        Ok(None)
+    }
+}
 
 /// Shows the progress of a run, and its outputs when it ends.
 pub(super) async fn follow(
@@ -22,26 +62,21 @@ pub(super) async fn follow(
     let view = LiveView::new();
     let mut printed_states: BTreeMap<String, String> = BTreeMap::new();
     let mut last = api::PipelineRunProgress::default();
-    let mut progress = client.follow_pipeline_run(&global.namespace, run, false).await?;
+    let mut updates = Updates::open(client, global, run).await?;
     loop {
         let next = tokio::select! {
-            next = progress.next() => next,
+            next = updates.next() => next?,
             _ = tokio::signal::ctrl_c() => {
                 drop(view);
                 print_message(format!("{run} is still running; muster pipeline follow {run} shows it, muster pipeline stop {run} stops it"));
                 return Ok(ExitCode::from(EXIT_INTERRUPTED));
             }
         };
-        match next {
-            Ok(Some(next)) => last = next,
-            Ok(None) if is_over(&last) => break,
-            Err(error) if !error.is_transient() => return Err(error.into()),
-            // The coordinator has a new leader or is restarting.
-            _ => {
-                progress = client.follow_pipeline_run(&global.namespace, run, false).await?;
-                continue;
-            }
+        let Some(next) = next else { break };
+        for warning in next.warnings.iter().filter(|warning| !last.warnings.contains(warning)) {
+            view.print_message(&format!("warning: {warning}"));
         }
+        last = next;
         if !view.show(|height| graph::lines(run, &last, height)) {
             graph::changes(&last, &mut printed_states).iter().for_each(print_message);
         }

@@ -1,17 +1,18 @@
 //! `muster pipeline run`
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use muster_client::Client;
 use muster_kinds::parse_documents;
-use muster_kinds::pipeline::Package;
+use muster_kinds::pipeline::{Package, RunSpec};
 use muster_model::ErrorCode;
-use muster_pipelines::{Pipeline, read_value};
+use muster_pipelines::{Pipeline, Problem, read_value};
 use serde_json::{Map, Value, json};
 
+use super::compile::compile;
 use super::follow;
-use crate::args::{Format, Global, RunPipeline};
+use crate::args::{Format, Global, PipelineFile, RunPipeline};
 use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::connect_or_start;
 use crate::exit::Failure;
@@ -25,20 +26,37 @@ pub(in crate::commands) fn is_pipeline(manifest: &Manifest) -> bool {
 }
 
 pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode, Failure> {
-    let manifest = read(&args.file)?;
-    let owned_global = global.clone();
-    let connected = tokio::task::spawn_blocking(move || connect_or_start(&owned_global)).await;
-    let client = connected
-        .map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))??;
-    start(&client, global, args, &manifest).await
+    let manifest = read(global, &args.pipeline).await?;
+    let prepared = prepare(&manifest, &args.pipeline)?;
+    start(&connect(global).await?, global, args, &manifest, prepared).await
 }
 
-fn read(file: &Path) -> Result<Manifest, Failure> {
-    let mut manifests = files::read_all(&[file.to_owned()])?;
-    match manifests.len() {
-        1 => Ok(manifests.remove(0)),
-        _ => Err(Failure::usage(format!("{} is not a pipeline file", file.display()))),
+/// Connects to the coordinator, and starts one on this machine if there is none.
+pub(super) async fn connect(global: &Global) -> Result<Client, Failure> {
+    let global = global.clone();
+    let connected = tokio::task::spawn_blocking(move || connect_or_start(&global)).await;
+    connected.map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))?
+}
+
+/// Returns the compiled pipeline, after compiling or unpacking its file if necessary.
+pub(super) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifest, Failure> {
+    let name = args.file.display().to_string();
+    if args.file.extension().is_some_and(|extension| extension == "py") {
+        let (global, file, function) = (global.clone(), args.file.clone(), args.function.clone());
+        let work = move || compile(&global, &file, function.as_deref());
+        let bytes = tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)??;
+        return Ok(Manifest { name, bytes, directory: PathBuf::new(), folder: None });
     }
+    if args.function.is_some() {
+        return Err(Failure::usage(format!("--function applies to Python files, not to {name}")));
+    }
+    let Ok([manifest]) = <[Manifest; 1]>::try_from(files::read_all(&[args.file.clone()])?) else {
+        return Err(Failure::usage(format!("{name} is not a pipeline file")));
+    };
+    let bytes = muster_kfp_api::unpack(&manifest.bytes).map_err(|error| {
+        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{name}: {error}"))
+    })?;
+    Ok(Manifest { bytes, ..manifest })
 }
 
 /// Runs a pipeline that was passed to `muster run`.
@@ -49,16 +67,67 @@ pub(in crate::commands) async fn run_file(
     detach: bool,
     output: crate::args::Output,
 ) -> Result<ExitCode, Failure> {
-    let args = RunPipeline {
-        file: manifest.name.clone().into(),
-        parameters: Vec::new(),
-        name: None,
-        root: None,
-        no_cache: false,
-        detach,
-        output,
+    let args = RunPipeline { pipeline: PipelineFile::default(), name: None, detach, output };
+    start(client, global, &args, manifest, prepare(manifest, &args.pipeline)?).await
+}
+
+/// What runs and schedules of a pipeline have in common.
+pub(super) struct Prepared {
+    /// The name of the pipeline, as the name of an object.
+    pub(super) name: String,
+    pub(super) spec: Value,
+}
+
+pub(super) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepared, Failure> {
+    let invalid = |reason: String| {
+        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {reason}", manifest.name))
     };
-    start(client, global, &args, manifest).await
+    let Package { pipeline: mut pipeline_spec, platform } =
+        Package::read(&manifest.bytes).map_err(|error| invalid(error.to_string()))?;
+    let pipeline =
+        Pipeline::read(&pipeline_spec).map_err(|problems| invalid(problems.to_string()))?;
+    if args.no_cache {
+        disable_caching(&mut pipeline_spec);
+    }
+    let pipeline_root = match &args.root {
+        None => String::new(),
+        Some(root) if root.contains("://") => root.clone(),
+        Some(root) => std::path::absolute(root)?.to_string_lossy().into_owned(),
+    };
+    let spec = RunSpec {
+        pipeline_spec,
+        platform_spec: platform,
+        parameters: parameters(&pipeline, &args.parameters)?,
+        pipeline_root,
+        keep_going: args.keep_going,
+        max_cache_age_seconds: args.max_cache_age.map(|age| age.as_secs()),
+        ..RunSpec::default()
+    };
+    Ok(Prepared { name: object_name(&pipeline.spec().pipeline_info.name), spec: json!(spec) })
+}
+
+/// Applies the object that was made from a pipeline's file, and returns its name.
+pub(super) async fn apply(
+    client: &Client,
+    global: &Global,
+    file: &Manifest,
+    object: &Value,
+    options: ApplyOptions,
+) -> Result<String, Failure> {
+    let manifest = Manifest {
+        name: file.name.clone(),
+        bytes: object.to_string().into_bytes(),
+        // Steps run in their own directories, so no submit directory is needed.
+        directory: PathBuf::new(),
+        folder: None,
+    };
+    let reply = submit(client, &manifest, &global.namespace, options).await?;
+    if !reply.refused.is_empty() {
+        return Err(refused(&manifest, &reply.refused));
+    }
+    reply.applied.iter().for_each(show_warnings);
+    let reference = reply.applied.into_iter().find_map(|applied| applied.r#ref);
+    Ok(reference.map(|reference| reference.name).unwrap_or_default())
 }
 
 async fn start(
@@ -66,51 +135,20 @@ async fn start(
     global: &Global,
     args: &RunPipeline,
     manifest: &Manifest,
+    Prepared { name, spec }: Prepared,
 ) -> Result<ExitCode, Failure> {
-    let invalid = |reason: String| {
-        Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {reason}", manifest.name))
+    let metadata = match &args.name {
+        Some(name) => json!({"name": name}),
+        None => json!({"generateName": format!("{name}-")}),
     };
-    let Package { pipeline: mut spec, platform } =
-        Package::read(&manifest.bytes).map_err(|error| invalid(error.to_string()))?;
-    let pipeline = Pipeline::read(&spec).map_err(|problems| invalid(problems.to_string()))?;
-    let parameters = parameters(&pipeline, &args.parameters)?;
-    if args.no_cache {
-        disable_caching(&mut spec);
-    }
-    let pipeline_name = &pipeline.spec().pipeline_info.name;
-    let mut object = json!({
+    let object = json!({
         "apiVersion": "muster.dev/v1",
         "kind": "PipelineRun",
-        "metadata": {"generateName": prefix(pipeline_name)},
-        "spec": {"pipelineSpec": spec, "parameters": parameters},
+        "metadata": metadata,
+        "spec": spec,
     });
-    if let Some(name) = &args.name {
-        object["metadata"] = json!({"name": name});
-    }
-    if !platform.is_null() {
-        object["spec"]["platformSpec"] = platform;
-    }
-    if let Some(root) = &args.root {
-        object["spec"]["pipelineRoot"] = match root.contains("://") {
-            true => json!(root),
-            false => json!(std::path::absolute(root)?.to_string_lossy()),
-        };
-    }
-    let manifest = Manifest {
-        name: manifest.name.clone(),
-        bytes: object.to_string().into_bytes(),
-        // Steps run in their own directories, so no submit directory is needed.
-        directory: PathBuf::new(),
-        folder: None,
-    };
     let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
-    let reply = submit(client, &manifest, &global.namespace, options).await?;
-    if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &reply.refused));
-    }
-    reply.applied.iter().for_each(show_warnings);
-    let run = reply.applied.into_iter().find_map(|applied| applied.r#ref);
-    let run = run.map(|run| run.name).unwrap_or_default();
+    let run = apply(client, global, manifest, &object, options).await?;
     if args.detach {
         match args.output.output {
             Format::Json | Format::Yaml => {
@@ -123,11 +161,10 @@ async fn start(
     follow::follow(client, global, &run, args.output.output).await
 }
 
-/// Returns the prefix for the generated names of a pipeline's runs.
-fn prefix(pipeline_name: &str) -> String {
+fn object_name(pipeline_name: &str) -> String {
     let sanitize = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let name: String = pipeline_name.chars().map(sanitize).take(40).collect();
-    format!("{}-", name.trim_matches('-'))
+    name.trim_matches('-').to_owned()
 }
 
 /// Parses NAME=VALUE arguments with the types of the pipeline's inputs. Reports all mistakes at
@@ -153,6 +190,17 @@ fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value
             Err(reason) => problems.push(format!("-p {name}: {reason}")),
         }
     }
+    if problems.is_empty()
+        && let Err(found) = pipeline.parameters(&parameters)
+    {
+        let describe = |problem: &Problem| {
+            format!("-p {} {}", problem.field.trim_start_matches("parameters."), problem.message)
+        };
+        return Err(Failure::refused(
+            ErrorCode::INVALID_MANIFEST,
+            found.0.iter().map(describe).collect::<Vec<_>>().join("\n"),
+        ));
+    }
     if problems.is_empty() { Ok(parameters) } else { Err(Failure::usage(problems.join("\n"))) }
 }
 
@@ -161,8 +209,8 @@ fn disable_caching(spec: &mut Value) {
     match spec {
         Value::Object(fields) => {
             for name in ["cachingOptions", "caching_options"] {
-                if fields.contains_key(name) {
-                    fields.insert(name.into(), json!({}));
+                if let Some(Value::Object(options)) = fields.get_mut(name) {
+                    options.retain(|name, _| name != "enableCache" && name != "enable_cache");
                 }
             }
             fields.values_mut().for_each(disable_caching);

@@ -1,0 +1,83 @@
+//! `muster pipeline runs`
+
+use std::process::ExitCode;
+
+use muster_client::{Client, api};
+use muster_kinds::pipeline::state;
+use serde_json::Value;
+
+use super::{KIND, get};
+use crate::args::{Format, Get, Global};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::{TableOptions, print_message, print_rows, table_of};
+
+/// For how many of the runs in progress the table says what they do. Each takes a request.
+const MAX_EXPLAINED_RUNS: usize = 50;
+
+pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure> {
+    let format = args.output.output;
+    let is_table = matches!(format, Format::Table | Format::Wide);
+    if !is_table || args.watch || !args.what.is_empty() || !args.job.is_empty() {
+        let what = [KIND.to_owned()].into_iter().chain(args.what).collect();
+        return get::run(global, &Get { what, ..args }).await;
+    }
+    let client = connect(global)?;
+    let request = api::ListRequest {
+        kind: KIND.into(),
+        namespace: if args.all_namespaces { String::new() } else { global.namespace.clone() },
+        selector: args.selector,
+        ..api::ListRequest::default()
+    };
+    let mut runs: Vec<(Listed, api::Object)> = (client.list(request).await?.items.into_iter())
+        .map(|run| (serde_json::from_slice(&run.json).unwrap_or_default(), run))
+        .collect();
+    if runs.is_empty() {
+        print_message("no pipeline runs; `muster pipeline run FILE` starts one");
+        return Ok(ExitCode::SUCCESS);
+    }
+    runs.sort_by(|(a, _), (b, _)| a.text("creationTimestamp").cmp(b.text("creationTimestamp")));
+    let (listed, runs): (Vec<Listed>, Vec<api::Object>) = runs.into_iter().unzip();
+    let options = TableOptions { namespaces: args.all_namespaces, ..TableOptions::of(format) };
+    let mut table = table_of(&runs, options);
+    let rows = table.rows.iter_mut().zip(&listed);
+    let active = rows.filter(|(_, run)| run.status["state"] == state::RUNNING);
+    let mut has_details = false;
+    for (row, run) in active.take(MAX_EXPLAINED_RUNS) {
+        row.push(activity(&client, run).await.unwrap_or_default());
+        has_details = true;
+    }
+    table.header.extend(has_details.then_some("detail"));
+    print_rows(&table);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A run without its spec, which may be large.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Listed {
+    metadata: Value,
+    status: Value,
+}
+
+impl Listed {
+    fn text(&self, field: &str) -> &str {
+        self.metadata[field].as_str().unwrap_or_default()
+    }
+}
+
+/// Says why a run waits, or else which of its steps are running.
+async fn activity(client: &Client, run: &Listed) -> Option<String> {
+    let stream = client.follow_pipeline_run(run.text("namespace"), run.text("name"), true).await;
+    let progress = stream.ok()?.next().await.ok()??;
+    let running = || progress.tasks.iter().filter(|task| task.state == state::RUNNING);
+    if let Some(task) = running().find(|task| !task.error.is_empty()) {
+        return Some(format!("{} waits: {}", task.path, task.error.lines().next()?));
+    }
+    let mut steps = running().filter(|task| !task.job.is_empty());
+    Some(match (steps.next(), steps.count()) {
+        (None, _) => progress.error.clone(),
+        (Some(first), 0) => first.path.clone(),
+        (Some(first), others) => format!("{} and {others} more", first.path),
+    })
+}
