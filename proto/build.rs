@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "muster/v1/folder.proto",
             "muster/v1/blobs.proto",
             "muster/v1/gateway.proto",
+            "muster/v1/tunnel.proto",
             "katib/v1beta1/api.proto",
             "torchft/lighthouse.proto",
         ],

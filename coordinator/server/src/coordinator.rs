@@ -27,7 +27,7 @@ use muster_proto::v1::peers_server::PeersServer;
 use muster_proto::v1::trust_server::TrustServer;
 use muster_proto::v1::witness_server::WitnessServer;
 use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
-use muster_sessions::{AgentCalls, Hub, PeerDialer, PreparationProgress, WitnessService};
+use muster_sessions::{AgentCalls, Hub, PeerDialer, PreparationProgress, Tunnels, WitnessService};
 use muster_trust::{Credentials, Identity, Listener, ListenerLimits, Subject};
 use muster_web::{BrowserGuard, WebService, WebStreams};
 use thiserror::Error;
@@ -49,6 +49,7 @@ use crate::peers::{self, DiskStatus, InboundStreams, Joined, PeerContext, PeerSe
 use crate::routes::HttpApis;
 use crate::sessions::{AgentService, SessionContext};
 use crate::trust::{Error as TrustError, Trust, TrustApi};
+use crate::tunnels::TunnelAcceptor;
 use crate::{controllers, folders, idle, token};
 
 const RAFT_TASK: TaskKind =
@@ -158,6 +159,7 @@ struct Apis {
     https: Identity,
     folders: FolderStore,
     arrivals: Arrivals,
+    tunnels: Tunnels,
 }
 
 /// A coordinator that has been started.
@@ -401,6 +403,7 @@ impl Coordinator {
         let leader = Arc::new(leader);
         tasks.spawn(LEADER_TASK, run_with_driver(Arc::clone(&leader).run()));
         let calls = Arc::new(AgentCalls::new(Arc::clone(&hub), tasks.token().clone()));
+        let tunnels = Tunnels::default();
         let feed = Feed::new(
             driver.clone(),
             Arc::clone(&hub),
@@ -493,7 +496,8 @@ impl Coordinator {
             pending_reasons,
         };
         let https = https.identity().clone();
-        let apis = Apis { native: api, sessions, peers, http, rest, https, folders, arrivals };
+        let apis =
+            Apis { native: api, sessions, peers, http, rest, https, folders, arrivals, tunnels };
         self.serve(apis, &started, tasks, driver_stopped);
         Ok(started)
     }
@@ -506,11 +510,17 @@ impl Coordinator {
         tasks: &Tasks,
         driver_stopped: CancellationToken,
     ) {
-        let Apis { native, sessions, peers, http, rest, https, folders, arrivals } = apis;
+        let Apis { native, sessions, peers, http, rest, https, folders, arrivals, tunnels } = apis;
         let guard = Arc::clone(&rest.context.guard);
         let trust = TrustApi::new(started.driver.clone(), started.trust.clone());
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
         let driver = started.driver.clone();
+        let acceptor = TunnelAcceptor {
+            tunnels,
+            guard: Arc::clone(&guard),
+            driver: driver.clone(),
+            tasks: tasks.clone(),
+        };
         let limit = muster_proto::MAX_MESSAGE_BYTES;
         let members =
             MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.disk_status());
@@ -562,6 +572,7 @@ impl Coordinator {
             };
             let (incoming, accept_loop) = listener.open();
             metrics.track_listener("grpc", incoming.counts());
+            let incoming = acceptor.divert(incoming);
             tokio::select! {
                 served = server.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()) => served,
                 never = accept_loop => match never {},

@@ -23,6 +23,7 @@ mod routes;
 mod sessions;
 mod token;
 mod trust;
+mod tunnels;
 
 pub use backup::{Damage, Error as RestoreError, Restored, restore};
 pub use caches::disk_usage;

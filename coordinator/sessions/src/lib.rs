@@ -9,6 +9,7 @@ mod dial;
 mod hub;
 mod location;
 mod preparation;
+mod tunnels;
 mod witness;
 
 pub use calls::{
@@ -19,4 +20,5 @@ pub use dial::{PeerClient, PeerDialer};
 pub use hub::{HttpWatchGuard, Hub, Inbox, Replaced, SessionChanges, WatchChanges, Watcher};
 pub use location::{NotRunning, ReplicaLocation, locate_running};
 pub use preparation::PreparationProgress;
+pub use tunnels::{Tunnel, TunnelError, Tunnels, UpstreamConnection};
 pub use witness::WitnessService;

@@ -53,6 +53,12 @@ impl Credentials {
         &self.dialler
     }
 
+    /// The token to present, or an empty string.
+    pub(crate) fn token(&self) -> &str {
+        let header = self.bearer.as_ref().and_then(|header| header.to_str().ok());
+        header.and_then(|header| header.strip_prefix("Bearer ")).unwrap_or_default()
+    }
+
     /// The scheme of server addresses.
     #[must_use]
     pub fn scheme(&self) -> &'static str {

@@ -112,14 +112,21 @@ impl Dialler {
     pub fn channel(&self, endpoint: &Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(Connector(self.tls.clone()))
     }
+
+    /// Connects to HOST:PORT.
+    pub(crate) async fn connect(&self, address: &str) -> io::Result<Pin<Box<dyn Io>>> {
+        let uri = self.endpoint(address).map_err(io::Error::other)?.uri().clone();
+        let connecting = Connector(self.tls.clone()).call(uri);
+        Ok(connecting.await?.into_inner())
+    }
 }
 
 /// Connects to the authority of a URI.
 #[derive(Debug, Clone)]
 struct Connector(Option<Tls>);
 
-/// A connection with or without TLS.
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A byte stream of any kind.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 impl Service<Uri> for Connector {

@@ -25,6 +25,7 @@ mod socket;
 mod subject;
 mod tls;
 mod token;
+pub mod tunnel;
 
 pub use authority::{Authority, CA_FILE, Error as AuthorityError};
 pub use certificate::{CaCertificate, Error as CertificateError, Fingerprint};

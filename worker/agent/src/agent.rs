@@ -27,6 +27,7 @@ mod link;
 mod logs;
 mod port;
 mod sent_folders;
+mod tunnels;
 mod usage;
 mod watcher;
 mod witness;

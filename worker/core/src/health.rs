@@ -6,11 +6,18 @@
 
 use muster_model::{Millis, Probe, ProbeKind, Probes};
 
+/// Eager probes delay a start by at most this part of its duration, within the two limits.
+const EAGER_DELAY_DIVISOR: u64 = 32;
+const MIN_EAGER_PERIOD: Millis = Millis(10);
+const MAX_EAGER_PERIOD: Millis = Millis(1_000);
+
 /// The probe state of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
     probes: Probes,
     started: Millis,
+    /// Whether probes run more often than their periods say, because the container has not been ready yet.
+    is_eager: bool,
     startup: ProbeState,
     readiness: ProbeState,
     liveness: ProbeState,
@@ -51,7 +58,26 @@ impl Health {
             liveness: ProbeState { passes: true, ..ProbeState::default() },
             probes,
             started: now,
+            is_eager: false,
         }
+    }
+
+    /// Like [`Self::new`], for a container that requests may be waiting for. Until it is first ready, it is probed
+    /// often, and has as much time as otherwise.
+    #[must_use]
+    pub fn eager(probes: Probes, now: Millis) -> Self {
+        Self { is_eager: true, ..Self::new(probes, now) }
+    }
+
+    /// The time from the probe that started at `last` to the next one.
+    fn period(&self, kind: ProbeKind, probe: &Probe, last: Millis) -> u64 {
+        if !self.is_eager || kind == ProbeKind::Liveness {
+            return probe.period.0;
+        }
+        let elapsed = last.0.saturating_sub(self.started.0);
+        (elapsed / EAGER_DELAY_DIVISOR)
+            .clamp(MIN_EAGER_PERIOD.0, MAX_EAGER_PERIOD.0)
+            .min(probe.period.0)
     }
 
     /// Whether the container is ready to receive traffic.
@@ -87,7 +113,7 @@ impl Health {
             let next = state
                 .last_started
                 .map_or(Millis(self.started.0 + probe.initial_delay.0), |last_started| {
-                    Millis(last_started.0 + probe.period.0)
+                    Millis(last_started.0 + self.period(*kind, probe, last_started))
                 });
             (!state.is_running).then_some((*kind, next))
         })
@@ -114,11 +140,16 @@ impl Health {
         let Some(probe) = self.probes.get(kind) else { return Outcome::Unchanged };
         let threshold = if success { probe.success_threshold } else { probe.failure_threshold };
         let before = self.is_ready();
+        let periods = probe.period.0 * u64::from(probe.failure_threshold.saturating_sub(1));
+        let last_chance = Millis(self.started.0 + probe.initial_delay.0 + periods);
+        let has_time = self.is_eager
+            && kind == ProbeKind::Startup
+            && self.startup.last_started.is_some_and(|started| started < last_chance);
         let state = self.state_mut(kind);
         state.is_running = false;
         state.streak = if state.last_result == success { state.streak + 1 } else { 1 };
         state.last_result = success;
-        if state.streak < threshold {
+        if state.streak < threshold || has_time && !success {
             return Outcome::Unchanged;
         }
         state.passes = success;
@@ -126,6 +157,7 @@ impl Health {
         if !success && kind != ProbeKind::Readiness {
             return Outcome::Kill(streak);
         }
+        self.is_eager &= !self.is_ready();
         if self.is_ready() == before { Outcome::Unchanged } else { Outcome::ReadinessChanged }
     }
 }
@@ -204,6 +236,30 @@ mod tests {
         assert_eq!(health.record(ProbeKind::Liveness, false), Outcome::Unchanged);
         assert_eq!(health.due(Millis(60)), [ProbeKind::Liveness]);
         assert_eq!(health.record(ProbeKind::Liveness, false), Outcome::Kill(2));
+    }
+
+    #[test]
+    fn eager_probes_come_sooner_but_leave_as_much_time() {
+        let slow =
+            |probe: Option<Probe>| probe.map(|probe| Probe { period: Millis(10_000), ..probe });
+        let probes = Probes { startup: slow(probe(0, 1, 3)), ..Probes::default() };
+        let mut health = Health::eager(probes, Millis(0));
+        let killed_at = loop {
+            let now = health.next_due().unwrap();
+            health.due(now);
+            if health.record(ProbeKind::Startup, false) != Outcome::Unchanged {
+                break now;
+            }
+        };
+        assert!((20_000..21_000).contains(&killed_at.0), "{killed_at}");
+
+        let probes = Probes { readiness: slow(probe(0, 1, 3)), ..Probes::default() };
+        let mut health = Health::eager(probes, Millis(0));
+        for (now, success, next) in [(0, false, 10), (10, true, 10_010)] {
+            health.due(Millis(now));
+            health.record(ProbeKind::Readiness, success);
+            assert_eq!(health.next_due(), Some(Millis(next)));
+        }
     }
 
     #[test]

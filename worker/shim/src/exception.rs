@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 /// How much of the end of the stream is kept.
 const TAIL_BYTES: usize = 32 << 10;
+const MAX_MESSAGE_BYTES: usize = 2048;
+const MAX_MESSAGE_LINES: usize = 20;
 const MAX_EXCEPTION_CHARS: usize = 300;
 /// A program that prints more lines than this after a traceback has handled the exception.
 const MAX_TRAILING_LINES: usize = 20;
@@ -19,6 +21,15 @@ impl Tail {
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.0.extend(bytes);
         self.0.drain(..self.0.len().saturating_sub(TAIL_BYTES));
+    }
+
+    /// Returns the last lines, as a termination message has them.
+    pub(crate) fn last_lines(&mut self) -> Option<String> {
+        let bytes = self.0.make_contiguous().trim_ascii_end();
+        let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(MAX_MESSAGE_BYTES)..]);
+        let lines: Vec<&str> = text.lines().collect();
+        let lines = &lines[lines.len().saturating_sub(MAX_MESSAGE_LINES)..];
+        (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
     /// Returns the line with the class and message of the last exception.

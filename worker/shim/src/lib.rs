@@ -27,6 +27,7 @@ mod mounts;
 mod network;
 mod output;
 mod ports;
+pub mod private_ports;
 mod probe;
 mod program;
 mod progress;

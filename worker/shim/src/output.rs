@@ -33,6 +33,8 @@ pub(super) struct Output {
     chunk: Box<[u8]>,
     /// The exception of the first process of the main container that exited with one.
     pub(super) exception: Option<String>,
+    /// The end of what all processes have written, if that is wanted.
+    pub(super) last_output: Option<Tail>,
 }
 
 #[derive(Debug)]
@@ -47,7 +49,7 @@ struct Source {
 
 impl Output {
     pub(super) fn new(log: LogFile) -> Self {
-        Self { log, sources: Vec::new(), chunk: Box::default(), exception: None }
+        Self { log, sources: Vec::new(), chunk: Box::default(), exception: None, last_output: None }
     }
 
     /// Adds the pipes of a process. `measured`: whether metrics are read from them.
@@ -98,6 +100,9 @@ impl Output {
                 Ok(length) => {
                     source.lines.push(&self.chunk[..length], out, &stamp, now);
                     source.inspect(&self.chunk[..length], metrics.as_deref_mut());
+                    if let Some(tail) = &mut self.last_output {
+                        tail.push(&self.chunk[..length]);
+                    }
                 }
                 Err(Errno::AGAIN | Errno::INTR) => {}
                 Err(_) => {
@@ -126,6 +131,9 @@ impl Output {
                 let out = self.log.buffer();
                 source.lines.push(chunk, out, &stamp, Instant::now());
                 source.inspect(chunk, metrics.as_deref_mut());
+                if let Some(tail) = &mut self.last_output {
+                    tail.push(chunk);
+                }
                 if self.log.is_full() {
                     notice = notice.or(self.log.flush());
                 }

@@ -23,7 +23,7 @@ const MIN_PORT: u64 = 10_000;
 #[derive(Debug)]
 pub(super) struct FreePort {
     pub(super) number: u16,
-    _bound: OwnedFd,
+    pub(super) socket: OwnedFd,
 }
 
 impl FreePort {
@@ -40,7 +40,8 @@ impl FreePort {
         Self::bind(0)
     }
 
-    fn bind(port: u16) -> io::Result<Self> {
+    /// Reserves this port, or for 0 any port of the ephemeral range.
+    pub(super) fn bind(port: u16) -> io::Result<Self> {
         let any = [
             SocketAddr::V6(SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0)),
             SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port)),
@@ -64,7 +65,7 @@ impl FreePort {
         }
         bind(&socket, address)?;
         let bound = SocketAddr::try_from(getsockname(&socket)?)?;
-        Ok(Self { number: bound.port(), _bound: socket })
+        Ok(Self { number: bound.port(), socket })
     }
 }
 

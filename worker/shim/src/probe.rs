@@ -1,15 +1,21 @@
 //! Network probes. Each runs on its own thread, so that an unresponsive server does not block the
 //! shim.
 
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use muster_model::{ExitStatus, host_of};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 
 use crate::failure::Failure;
+use crate::machine::socket;
 use crate::network::NetworkError;
+use crate::record::ENDPOINT_SOCKET;
 
 /// The error message of a probe that timed out.
 pub const PROBE_TIMEOUT_MESSAGE: &str = "no answer in time";
@@ -46,6 +52,21 @@ pub(super) enum Error {
     Io(#[from] io::Error),
 }
 
+/// What a probe connects to.
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) host: String,
+    pub(super) port: u16,
+    /// The folder with the Unix socket that stands for the port, if one does.
+    pub(super) socket_dir: Option<PathBuf>,
+}
+
+impl Target {
+    fn tcp(host: &str, port: u16) -> Self {
+        Self { host: host.to_owned(), port, socket_dir: None }
+    }
+}
+
 /// Runs `attempt` on a new thread.
 pub(super) fn spawn_thread(attempt: impl FnOnce() + Send + 'static) -> io::Result<()> {
     thread::Builder::new().name("probe".into()).spawn(attempt).map(drop)
@@ -58,20 +79,19 @@ pub fn last_line(text: &str) -> Option<&str> {
 }
 
 /// Whether a port accepts connections.
-pub(super) fn tcp(host: &str, port: u16, until: Instant) -> Result<(), Error> {
-    connect(host, port, until).map(drop)
+pub(super) fn tcp(target: &Target, until: Instant) -> Result<(), Error> {
+    connect(target, until).map(drop)
 }
 
 /// Whether a GET is answered with success or a redirection.
 pub(super) fn http(
-    host: &str,
-    port: u16,
+    target: &Target,
     path: &str,
     headers: &[(String, String)],
     until: Instant,
 ) -> Result<(), Error> {
     let request = Request { version: "1.1", path, headers, max_bytes: MAX_PROBE_RESPONSE_BYTES };
-    match status(&get(host, port, &request, until)?)? {
+    match status(&get(target, &request, until)?)? {
         200..400 => Ok(()),
         code => Err(Error::HttpStatus(code)),
     }
@@ -81,7 +101,7 @@ pub(super) fn http(
 pub(super) fn scrape(host: &str, port: u16, path: &str, until: Instant) -> Result<String, Error> {
     // HTTP/1.0 responses are never chunked.
     let request = Request { version: "1.0", path, headers: &[], max_bytes: MAX_SCRAPE_BYTES };
-    let response = get(host, port, &request, until)?;
+    let response = get(&Target::tcp(host, port), &request, until)?;
     match status(&response)? {
         200 => {
             let response = String::from_utf8_lossy(&response);
@@ -104,12 +124,17 @@ fn time_left(until: Instant) -> Result<Duration, Error> {
     if left.is_zero() { Err(Error::Timeout) } else { Ok(left) }
 }
 
-fn connect(host: &str, port: u16, until: Instant) -> Result<TcpStream, Error> {
+fn connect(target: &Target, until: Instant) -> Result<File, Error> {
+    let (host, port) = (target.host.as_str(), target.port);
     let connect_error = |source| Error::Connect { host: host.to_owned(), port, source };
+    if let Some(directory) = &target.socket_dir {
+        let stream = socket::connect(directory, ENDPOINT_SOCKET).map_err(connect_error)?;
+        return Ok(OwnedFd::from(stream).into());
+    }
     let mut last = Error::NoAddress(host.to_owned());
     for address in (host, port).to_socket_addrs().map_err(connect_error)? {
         match TcpStream::connect_timeout(&address, time_left(until)?) {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => return Ok(OwnedFd::from(stream).into()),
             Err(error) => last = connect_error(error),
         }
     }
@@ -117,9 +142,10 @@ fn connect(host: &str, port: u16, until: Instant) -> Result<TcpStream, Error> {
 }
 
 /// Sends a GET request and returns the response, including its headers.
-fn get(host: &str, port: u16, request: &Request<'_>, until: Instant) -> Result<Vec<u8>, Error> {
+fn get(target: &Target, request: &Request<'_>, until: Instant) -> Result<Vec<u8>, Error> {
+    let Target { host, port, .. } = target;
     let Request { version, path, headers, max_bytes } = *request;
-    let mut stream = connect(host, port, until)?;
+    let mut stream = connect(target, until)?;
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::WouldBlock => Error::Timeout,
         _ => Error::Io(error),
@@ -139,13 +165,13 @@ fn get(host: &str, port: u16, request: &Request<'_>, until: Instant) -> Result<V
         request.push_str(&format!("{name}: {value}\r\n"));
     }
     request.push_str("\r\n");
-    stream.set_write_timeout(Some(time_left(until)?)).map_err(failed)?;
+    set_socket_timeout(&stream, Timeout::Send, Some(time_left(until)?)).map_err(io::Error::from)?;
     stream.write_all(request.as_bytes()).map_err(failed)?;
     let mut response = Vec::new();
     let mut chunk = [0; 1024];
     while (response.len() as u64) < max_bytes {
         let read = time_left(until).and_then(|left| {
-            stream.set_read_timeout(Some(left)).map_err(failed)?;
+            set_socket_timeout(&stream, Timeout::Recv, Some(left)).map_err(io::Error::from)?;
             stream.read(&mut chunk).map_err(failed)
         });
         match read {
@@ -200,7 +226,10 @@ mod tests {
             String::from_utf8(request).unwrap()
         });
         let headers = vec![("Host".to_owned(), "me".to_owned())];
-        (http("127.0.0.1", port, "/healthz", &headers, soon()), serving.join().unwrap())
+        (
+            http(&Target::tcp("127.0.0.1", port), "/healthz", &headers, soon()),
+            serving.join().unwrap(),
+        )
     }
 
     #[test]
@@ -218,11 +247,11 @@ mod tests {
     fn a_port_counts_when_it_accepts() {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = server.local_addr().unwrap().port();
-        tcp("127.0.0.1", port, soon()).unwrap();
+        tcp(&Target::tcp("127.0.0.1", port), soon()).unwrap();
         drop(server);
         // A process that another test is just starting may still have a copy of the socket.
         until("it is refused", || {
-            tcp("127.0.0.1", port, soon()).err().filter(|error| {
+            tcp(&Target::tcp("127.0.0.1", port), soon()).err().filter(|error| {
  matches!(error, Error::Connect { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
 })
         });
@@ -233,6 +262,9 @@ mod tests {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = server.local_addr().unwrap().port();
         let until = Instant::now() + Duration::from_millis(30);
-        assert!(matches!(http("127.0.0.1", port, "/", &[], until), Err(Error::Timeout)));
+        assert!(matches!(
+            http(&Target::tcp("127.0.0.1", port), "/", &[], until),
+            Err(Error::Timeout)
+        ));
     }
 }

@@ -5,6 +5,7 @@
 //! | `launch.json` | agent | first | the replica is being prepared |
 //! | `control.sock` | agent | then | the shim listens on it as long as it runs |
 //! | `exec.sock` | shim | at its start | runs programs in the replica |
+//! | `ports.sock` | shim | at its start | connects to the private ports of a service |
 //! | `shim.json` | shim | at its start | processes of the replica may exist |
 //! | `exit.json` | shim, or the agent for a shim that was killed | last | no process of the replica exists any more |
 //! | `shim.log` | shim | | the shim's errors |
@@ -14,6 +15,7 @@
 //! | `hosts` | shim | | mounted at `/etc/hosts` in the containers |
 //! | `reports/` | shim | | what a program needs to report its progress |
 //! | `training/` | shim | at its start | the Python module and its socket |
+//! | `endpoint/` | shim | | the Unix socket of a service's server |
 //! | `volumes/`, `work/`, `mounts/` | shim | | what is mounted in the containers |
 //! | `passwd`, `group`, `roots/`, `overlays/` | keeper | before the shim exists | what only root can mount |
 //!
@@ -43,6 +45,12 @@ pub const LAUNCH_FILE: &str = "launch.json";
 pub const CONTROL_SOCKET: &str = "control.sock";
 /// The socket through which programs are run in the replica.
 pub const EXEC_SOCKET: &str = "exec.sock";
+/// The socket through which the agent reaches the private ports of a service's replica.
+pub const PORTS_SOCKET: &str = "ports.sock";
+/// The folder in which the server of a service's replica may create [`ENDPOINT_SOCKET`].
+pub const ENDPOINT_DIR: &str = "endpoint";
+/// The name of the socket in [`ENDPOINT_DIR`].
+pub const ENDPOINT_SOCKET: &str = "socket";
 /// The folder with the Python module and its socket.
 pub const TRAINING_DIR: &str = "training";
 /// The name of the socket in [`TRAINING_DIR`].

@@ -19,11 +19,12 @@ use crate::failure::Failure;
 use crate::keeper::{self, Side};
 use crate::lease::Lease;
 use crate::log_file::LogFile;
-use crate::machine::processes;
+use crate::machine::{processes, socket};
 use crate::network::Network;
 use crate::output::Output;
 use crate::record::{
-    self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess, WORK_DIR,
+    self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, PORTS_SOCKET, SHIM_FILE, ShimProcess,
+    WORK_DIR,
 };
 use crate::signals::Signals;
 use crate::spawn;
@@ -65,8 +66,11 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     let launch: Launch = record::read(directory, LAUNCH_FILE)?.ok_or_else(|| {
         io::Error::new(io::ErrorKind::NotFound, format!("{LAUNCH_FILE} does not exist"))
     })?;
-    // The socket is created before any change of user, so that the job cannot replace it.
+    // The sockets are created before any change of user, so that the job cannot replace them.
     let execs = Execs::listen(directory);
+    let has_private_ports = launch.spec.role.pod.has_private_ports();
+    let port_requests =
+        has_private_ports.then(|| socket::listen(directory, PORTS_SOCKET)).transpose()?;
     let isolation = launch.isolation.as_ref();
     let keeper = match isolation.map(|isolation| keeper::start(directory, &launch, isolation)) {
         None => {
@@ -78,7 +82,7 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
         Some(Ok(Side::Shim(link))) => Some(link),
         Some(Ok(Side::Keeper(keeper))) => {
             // A socket that accepts connections would show that the shim is alive.
-            drop((listener, execs));
+            drop((listener, execs, port_requests));
             keeper.run(&launch);
             return Ok(());
         }
@@ -96,6 +100,7 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
         output: Output::new(log),
         events: Events::new()?,
         execs,
+        port_requests,
         keeper,
         network,
     })

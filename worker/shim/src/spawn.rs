@@ -1,6 +1,6 @@
 //! Starts one process of a container.
 //!
-//! Only this file and those below it have `unsafe` code: the standard library cannot create a child in a control group, and joining one
+//! This file and those below it need `unsafe` code: the standard library cannot create a child in a control group, and joining one
 //! later makes the kernel wait for every processor of the machine (10 ms and more).
 //!
 //! The child leads a session of its own, dies with the shim (`PR_SET_PDEATHSIG`), has default signal handlers, and is in its

@@ -20,6 +20,7 @@ mod early_signal;
 mod exec;
 mod metrics;
 mod probing;
+mod service;
 mod start;
 mod stop;
 mod survival;
@@ -27,6 +28,7 @@ mod survival;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -106,6 +108,8 @@ pub(super) struct Supervisor {
     /// The address to which the program pushes metrics, if it does.
     metrics_address: Option<Ipv4Addr>,
     execs: Execs,
+    /// The socket for the agent's requests about private ports, until they are served.
+    port_requests: Option<UnixListener>,
     network: &'static dyn Network,
     /// Addresses and ports of the generation, once it is open.
     opened: Option<GenerationContext>,
@@ -145,6 +149,7 @@ pub(super) struct SupervisorParts {
     pub(super) output: Output,
     pub(super) events: Events,
     pub(super) execs: Execs,
+    pub(super) port_requests: Option<UnixListener>,
     pub(super) keeper: Option<KeeperLink>,
     pub(super) network: &'static dyn Network,
 }
@@ -169,6 +174,7 @@ impl Supervisor {
             metrics: None,
             metrics_address: None,
             execs: parts.execs,
+            port_requests: parts.port_requests,
             network: parts.network,
             opened: None,
             children: Children::default(),

@@ -19,7 +19,8 @@ use tonic::Status;
 
 use super::link::{Client, Link};
 use super::sent_folders::SentFolders;
-use super::{exec, files, logs, port};
+use super::tunnels::Tunnels;
+use super::{convert, exec, files, logs, port};
 use crate::runtime::Runtime;
 
 /// How many messages of a call may wait for the network.
@@ -46,6 +47,7 @@ pub(super) struct Calls {
     runtime: Arc<dyn Runtime>,
     folders: SentFolders,
     link: Link,
+    tunnels: Tunnels,
     tasks: Tasks,
     /// The logs and files that are being sent. Dropping a sender cancels its call.
     uploads: BTreeMap<u64, oneshot::Sender<Infallible>>,
@@ -66,9 +68,10 @@ impl Calls {
         runtime: Arc<dyn Runtime>,
         folders: SentFolders,
         link: Link,
+        tunnels: Tunnels,
         tasks: Tasks,
     ) -> Self {
-        Self { runtime, folders, link, tasks, uploads: BTreeMap::new() }
+        Self { runtime, folders, link, tunnels, tasks, uploads: BTreeMap::new() }
     }
 
     /// Starts to serve a call.
@@ -89,8 +92,14 @@ impl Calls {
             }
             Some(Kind::Port(wire::PortCall { replica, port })) => {
                 // The port is the replica's only while the replica runs.
-                let port = exec::connect_to_shim(&*runtime, replica).map(|_| port);
-                self.spawn(port::serve(port, responder));
+                let is_running = exec::connect_to_shim(&*runtime, replica).map(drop);
+                let tunnels = self.tunnels.clone();
+                let connect = async move {
+                    is_running?;
+                    let key = convert::replica(replica).ok_or(io::ErrorKind::NotFound)?;
+                    tunnels.connect(key, u16::try_from(port).map_err(io::Error::other)?).await
+                };
+                self.spawn(async move { port::serve(connect.await, responder).await });
             }
             None => self.upload(responder, |_| async {
                 Err(io::Error::other("the agent of this node does not know this call; upgrade it"))

@@ -42,6 +42,7 @@ use super::leader_probe::{self, ProbeReply};
 use super::lighthouse;
 use super::link::{InvalidAddress, Link, LinkEvent};
 use super::sent_folders::SentFolders;
+use super::tunnels::Tunnels;
 use super::usage::NodeInspector;
 use super::watcher::Watcher;
 use super::witness::{PeerListener, SharedStanding};
@@ -115,6 +116,7 @@ pub struct Agent {
     link: Link,
     tasks: Tasks,
     calls: Calls,
+    tunnels: Tunnels,
     /// The open session, and the time at which its first message was sent.
     session: Option<(mpsc::Sender<wire::AgentMessage>, Millis)>,
     lease: Duration,
@@ -316,9 +318,18 @@ impl Agent {
             isolates_users: config.isolates_users,
             active: Mutex::default(),
         });
+        let (node, credentials) = (config.node_name.to_string(), link.credentials().clone());
+        let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
-            calls: Calls::new(Arc::clone(&runtime), folders, link.clone(), tasks.clone()),
+            calls: Calls::new(
+                Arc::clone(&runtime),
+                folders,
+                link.clone(),
+                tunnels.clone(),
+                tasks.clone(),
+            ),
+            tunnels,
             inspector: NodeInspector::new(
                 Arc::clone(&gpus.monitor),
                 Arc::clone(&runtime),
@@ -395,6 +406,14 @@ impl Agent {
                 }
             }
             self.update_leases();
+            self.tunnels.update(self.replicas.live(), || {
+                // An agent that has restarted needs no leader to find the members again.
+                self.link
+                    .addresses()
+                    .into_iter()
+                    .chain(self.standing().members().to_vec())
+                    .collect()
+            });
         }
     }
 
@@ -657,7 +676,7 @@ impl Agent {
             match action {
                 Action::Prepare(spec) => self.runtime.prepare(*spec),
                 Action::Start(id, fence, context) => self.runtime.start(id, fence, context),
-                Action::Stop(id, fence, grace) => self.runtime.stop(id, fence, grace),
+                Action::Stop(id, fence, grace) => self.tunnels.drain_and_stop(id, fence, grace),
                 Action::Remove(id, fence) => self.runtime.remove(id, fence),
                 Action::Report(id, fence, observation) => {
                     reports.push(convert::report(id, fence, &observation))

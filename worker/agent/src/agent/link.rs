@@ -144,6 +144,13 @@ impl Link {
             discovered.into_iter().map(|address| format!("{scheme}://{address}")).collect();
     }
 
+    /// Returns the HOST:PORT addresses of all known members.
+    pub(super) fn addresses(&self) -> BTreeSet<String> {
+        let members = self.members();
+        let known = members.discovered.iter().chain(&members.configured);
+        known.filter_map(|url| Some(url.split_once("://")?.1.to_owned())).collect()
+    }
+
     pub(super) fn credentials(&self) -> &Credentials {
         &self.credentials
     }

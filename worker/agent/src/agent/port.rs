@@ -1,15 +1,13 @@
-//! Connections to ports of replicas. Replicas share the network of their node.
+//! Connections to ports of replicas, for `kubectl port-forward`.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::time::Duration;
 
 use muster_proto::v1::call_input::Body as Input;
 use muster_proto::v1::call_output::Body as Output;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use muster_trust::tunnel::Stream;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
@@ -17,14 +15,13 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::calls::{self, CHANNEL_CAPACITY, Inputs, Responder};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the caller may take to close the call after the port has closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Copies bytes between a port and a caller until both have finished or one disconnects. If `port`
 /// is an error, it is sent to the caller.
-pub(super) async fn serve(port: io::Result<u32>, responder: Responder) {
-    let (read, write) = match connect(port).await.map(TcpStream::into_split) {
+pub(super) async fn serve(port: io::Result<Stream>, responder: Responder) {
+    let (read, write) = match port.map(tokio::io::split) {
         Ok((read, write)) => (Ok(read), Some(write)),
         Err(error) => (Err(error), None),
     };
@@ -50,12 +47,10 @@ pub(super) async fn serve(port: io::Result<u32>, responder: Responder) {
     }
 }
 
-async fn connect(port: io::Result<u32>) -> io::Result<TcpStream> {
-    let port = u16::try_from(port?).map_err(io::Error::other)?;
-    timeout(CONNECT_TIMEOUT, TcpStream::connect((Ipv4Addr::LOCALHOST, port))).await?
-}
-
-async fn copy_to_caller(mut read: OwnedReadHalf, outputs: &mpsc::Sender<Output>) -> io::Result<()> {
+async fn copy_to_caller(
+    mut read: ReadHalf<Stream>,
+    outputs: &mpsc::Sender<Output>,
+) -> io::Result<()> {
     let mut chunk = vec![0; 32 << 10];
     loop {
         let length = read.read(&mut chunk).await?;
@@ -66,7 +61,7 @@ async fn copy_to_caller(mut read: OwnedReadHalf, outputs: &mpsc::Sender<Output>)
     }
 }
 
-async fn copy_to_port(mut inputs: Inputs, mut write: Option<OwnedWriteHalf>) {
+async fn copy_to_port(mut inputs: Inputs, mut write: Option<WriteHalf<Stream>>) {
     while let Some(Ok(input)) = inputs.next().await {
         let Some(port) = &mut write else { continue };
         let written = match input {

@@ -78,6 +78,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// When the replica does not exist or its shim does not accept the connection.
     fn connect_exec(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream>;
 
+    /// Returns the directory of a replica, which has the sockets of a service's endpoints.
+    fn directory(&self, _id: ReplicaId, _fence: Fence) -> Option<PathBuf> {
+        None
+    }
+
     /// Returns the resource usage of the running replicas.
     fn usage(&self) -> Vec<ReplicaUsage>;
 

@@ -25,7 +25,7 @@ mod warm;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_model::{
@@ -129,6 +129,10 @@ impl Runtime for ProcessRuntime {
 
     fn connect_exec(&self, id: ReplicaId, fence: Fence) -> io::Result<UnixStream> {
         self.shared.connect_exec((id, fence))
+    }
+
+    fn directory(&self, id: ReplicaId, fence: Fence) -> Option<PathBuf> {
+        self.shared.directory((id, fence))
     }
 
     fn usage(&self) -> Vec<ReplicaUsage> {

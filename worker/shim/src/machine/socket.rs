@@ -36,10 +36,18 @@ pub fn connect_untrusted(
     subdirectory: &str,
     name: &str,
 ) -> io::Result<UnixStream> {
+    let socket = open_untrusted(directory, subdirectory, name)?;
+    UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd()))
+}
+
+/// Like [`connect_untrusted`], but returns a descriptor through whose path in `/proc` the caller connects.
+///
+/// # Errors
+/// As for open(2).
+pub fn open_untrusted(directory: &Path, subdirectory: &str, name: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let inner = openat(open(directory)?, subdirectory, flags | OFlags::DIRECTORY, Mode::empty())?;
-    let socket = openat(inner, name, flags, Mode::empty())?;
-    UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd()))
+    Ok(openat(inner, name, flags, Mode::empty())?)
 }
 
 fn open(directory: &Path) -> io::Result<OwnedFd> {

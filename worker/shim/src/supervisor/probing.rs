@@ -64,8 +64,9 @@ impl Supervisor {
         let now = since_boot();
         let containers = (pod.init_containers.len()..).zip(&pod.containers);
         let probed = containers.filter(|(_, container)| !container.probes.is_empty());
+        let start = if pod.is_service() { Health::eager } else { Health::new };
         self.probing.health = probed
-            .map(|(index, container)| (index, Health::new(container.probes.clone(), now)))
+            .map(|(index, container)| (index, start(container.probes.clone(), now)))
             .collect();
     }
 
@@ -128,18 +129,16 @@ impl Supervisor {
                 }
                 None => return self.start_command(container, kind, &command, probe.timeout),
             },
-            Check::Tcp { host, port } => probe::spawn_thread(move || {
-                send_result(probe::tcp(&host.unwrap_or(node_address), port, until));
-            }),
-            Check::Http { host, port, path, headers } => probe::spawn_thread(move || {
-                send_result(probe::http(
-                    &host.unwrap_or(node_address),
-                    port,
-                    &path,
-                    &headers,
-                    until,
-                ));
-            }),
+            Check::Tcp { host, port } => {
+                let target = self.probe_target(host, port);
+                probe::spawn_thread(move || send_result(probe::tcp(&target, until)))
+            }
+            Check::Http { host, port, path, headers } => {
+                let target = self.probe_target(host, port);
+                probe::spawn_thread(move || {
+                    send_result(probe::http(&target, &path, &headers, until))
+                })
+            }
             Check::Grpc { port, service } => probe::spawn_thread(move || {
                 send_result(
                     network

@@ -48,6 +48,7 @@ impl Supervisor {
             )));
         }
         self.start_metrics();
+        self.output.last_output = self.launch.spec.role.pod.is_service().then(Default::default);
         let namespaces = self.make_namespaces();
         if self.keeper.is_some()
             && !keeper::has_user_namespace(&self.launch)
@@ -111,6 +112,7 @@ impl Supervisor {
         let needs_driver = has_images && self.launch.node.has_gpus;
         let driver = needs_driver.then(|| Driver::find(library_path)).flatten();
         let mut tools = if has_images { self.tools_for_images()? } else { Vec::new() };
+        tools.extend(self.prepare_endpoint()?);
         tools.extend(driver.iter().flat_map(Driver::binds));
         let (launch, directory) = (&self.launch, self.directory.as_path());
         let files = files::prepare(launch, directory)?;
@@ -283,6 +285,7 @@ impl Supervisor {
         self.close_other_gpus()?;
         // From now on the program may bind the port.
         self.free_port = None;
+        self.make_ports_private()?;
         let pod = &self.launch.spec.role.pod;
         let (first, main, count) = (pod.init_containers.len(), pod.main, pod.containers.len());
         for index in 0..count {

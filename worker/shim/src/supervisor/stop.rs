@@ -202,6 +202,9 @@ impl Supervisor {
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let has_failed = !status.is_success() && !self.stop_requested;
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
+            .or_else(|| {
+                self.output.last_output.as_mut().filter(|_| !self.stop_requested)?.last_lines()
+            })
             .or(self.output.exception.take().filter(|_| has_failed));
         let exit = Exit { status, after_stop: self.stop_requested, message };
         let record = ExitRecord { exit: exit.clone(), metrics, outputs };

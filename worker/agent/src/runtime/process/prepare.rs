@@ -109,7 +109,8 @@ async fn environment(
     let has_command = users.iter().all(|container| !container.command.is_empty());
     let is_chosen = pod.options().environment().is_some() || pod.options().packages().is_some();
     let rights = chosen.map(|chosen| file_rights(shared, spec, chosen));
-    let allows_engine = chosen.is_none_or(|chosen| chosen.allows_root);
+    // The shim cannot make the ports of an engine's containers private.
+    let allows_engine = chosen.is_none_or(|chosen| chosen.allows_root) && !pod.is_service();
     let needs_its_script = |container: &&ContainerSpec| {
         needs_its_script(container, directory.as_deref(), rights.as_ref())
     };

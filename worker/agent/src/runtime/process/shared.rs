@@ -180,10 +180,13 @@ impl Shared {
         live.map(|(key, handle)| (*key, handle.path.clone())).collect()
     }
 
+    pub(super) fn directory(&self, key: Key) -> Option<PathBuf> {
+        self.replicas().get(&key).map(|handle| handle.path.clone())
+    }
+
     /// Connects to the exec socket of a replica.
     pub(super) fn connect_exec(&self, key: Key) -> io::Result<UnixStream> {
-        let path = self.replicas().get(&key).map(|handle| handle.path.clone());
-        let path = path.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+        let path = self.directory(key).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         directory::connect_exec(&path)
     }
 

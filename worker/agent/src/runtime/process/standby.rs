@@ -151,7 +151,8 @@ fn inspect(shared: &Shared, job: &mut WatchedJob, replica: &Path) -> io::Result<
     ) else {
         return Ok(());
     };
-    if !wants_standby(&launch) {
+    // A service has other replicas, and a standby for each would double its memory.
+    if !wants_standby(&launch) || launch.spec.role.pod.is_service() {
         return Ok(());
     }
     let descendants = processes::descendants(shim.pid);

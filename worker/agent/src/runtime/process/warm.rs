@@ -171,6 +171,10 @@ impl ForkServers {
     ) -> io::Result<()> {
         let Some(binary) = value_of(&launch.node.agent, BINARY_VARIABLE) else { return Ok(()) };
         let pod = &launch.spec.role.pod;
+        // A fork is no descendant of the shim, so its ports would be open.
+        if pod.has_private_ports() {
+            return Ok(());
+        }
         let source = &environments[&pod.main_container().image].source;
         let offer = match (pod.options().warm_start(), source) {
             (Some(modules), Source::Shared(environment)) => {
