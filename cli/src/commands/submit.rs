@@ -107,8 +107,10 @@ pub(crate) async fn check_all(
 /// it is applied.
 fn with_runtimes(manifest: &Manifest, earlier: &[Manifest]) -> Option<Manifest> {
     let read = |file: &Manifest| parse_documents(&file.bytes).ok();
-    let mut documents: Vec<_> = earlier.iter().filter_map(read).flatten().collect();
-    documents.retain(|document| Runtimes::is_runtime(&document.value));
+    // The limit on aliases applies to each file, so their other documents are dropped at once.
+    let earlier = earlier.iter().filter_map(read).flatten();
+    let mut documents: Vec<_> =
+        earlier.filter(|document| Runtimes::is_runtime(&document.value)).collect();
     if documents.is_empty() {
         return None;
     }
