@@ -19,6 +19,7 @@ mod pipeline;
 mod queue;
 mod registries;
 mod run;
+mod serve;
 mod teams;
 mod trust;
 mod usage;
@@ -36,6 +37,7 @@ pub(crate) use pipeline::{
 pub(crate) use queue::{CreateQueue, Queue, QueueCommand, ReplayTrace};
 pub(crate) use registries::Registries;
 pub(crate) use run::{Export, Program, Run};
+pub(crate) use serve::Serve;
 pub(crate) use teams::{Account, AccountCommand, Team, TeamCommand, TeamMembers, user};
 pub(crate) use trust::{Kubeconfig, Login, Token, TokenCommand, TokenCreate};
 pub(crate) use usage::{Usage, UsageField, UsageFormat};
@@ -114,6 +116,8 @@ pub(crate) struct Global {
 pub(crate) enum Command {
     /// Run a training program or submit manifests, follow the jobs, and exit with their result.
     Run(Box<Run>),
+    /// Serve a model, and print its URL and a curl command that calls it.
+    Serve(Serve),
     /// Start a coordinator and an agent on this machine.
     Up(Up),
     /// Stop the coordinator and agent on this machine. Running jobs continue when they are started again.

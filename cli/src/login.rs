@@ -43,6 +43,11 @@ impl Login {
         })
     }
 
+    /// The file with the user's key and certificate.
+    pub(crate) fn certificate_path() -> Result<PathBuf, Failure> {
+        Ok(Self::required_path()?.with_extension(CERTIFICATE_EXTENSION))
+    }
+
     /// Reads the login, if there is one.
     pub(crate) fn load() -> Result<Option<Self>, Failure> {
         let Some(path) = Self::path().filter(|path| exists(path)) else { return Ok(None) };
@@ -59,7 +64,7 @@ impl Login {
             return user(&self.token);
         }
         let refused = |reason: String| Failure::unreachable(ErrorCode::UNAUTHENTICATED, reason);
-        let path = Self::required_path()?.with_extension(CERTIFICATE_EXTENSION);
+        let path = Self::certificate_path()?;
         let identity = Identity::load(&path).map_err(|error| refused(error.to_string()))?;
         match identity.filter(|identity| identity.expires() > SystemTime::now()) {
             Some(identity) => Ok(Credentials::identity(&identity)),

@@ -156,12 +156,33 @@ pub(super) async fn send_with(
         );
         return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
     }
+    let additions = Additions { tracked: git::tracked_files(directory), files };
+    scan_and_send(client, global, directory, directory, additions).await
+}
+
+/// Uploads a folder that has only [these files](Additions::files). Messages call it `origin`.
+pub(super) async fn send_files(
+    client: &Client,
+    global: &Global,
+    origin: &Path,
+    files: BTreeMap<PathBuf, PathBuf>,
+) -> Result<String, Failure> {
+    let (empty, additions) = (tempfile::tempdir()?, Additions { files, ..Additions::default() });
+    scan_and_send(client, global, empty.path(), origin, additions).await
+}
+
+async fn scan_and_send(
+    client: &Client,
+    global: &Global,
+    root: &Path,
+    directory: &Path,
+    additions: Additions,
+) -> Result<String, Failure> {
     let scan_cache = Digest::of(directory.as_os_str().as_encoded_bytes());
     let scan_cache = data_dir(global)?.join("folders").join(scan_cache.digits());
-    let additions = Additions { tracked: git::tracked_files(directory), files };
     let mut attempts = 0;
     loop {
-        let scan = scan_folder(directory, additions.clone(), &scan_cache).await?;
+        let scan = scan_folder(root, additions.clone(), &scan_cache).await?;
         attempts += 1;
         let reason = match upload_missing(client, global, &scan, directory).await {
             Ok(sent_bytes) => {

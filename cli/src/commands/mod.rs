@@ -42,6 +42,7 @@ mod run;
 mod run_as;
 mod runs;
 mod scale;
+mod serve;
 mod stacks;
 mod status;
 mod submit;
@@ -85,6 +86,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Run(args) => client(run::run(&global, &args)),
+        Command::Serve(args) => client(serve::run(&global, &args)),
         Command::Apply(args) => client(apply::run(&global, &args)),
         Command::Get(args) => client(get::run(&global, &args)),
         Command::Describe(args) => client(describe::run(&global, &args)),

@@ -60,6 +60,10 @@ pub(super) struct Reconnect {
 }
 
 impl Reconnect {
+    pub(super) fn new(global: &Global) -> Self {
+        Self { global: global.clone() }
+    }
+
     /// Connects to the coordinator.
     pub(super) async fn client(&self) -> Result<Client, Failure> {
         self.connect_with(connect_or_start).await
@@ -99,7 +103,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         script::print(global, args).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let reconnect = Reconnect { global: global.clone() };
+    let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     let (cluster_nodes, known) = tokio::join!(
         nodes::of(&client),
@@ -139,7 +143,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         let directory = std::fs::canonicalize(directory)?;
         manifests.iter_mut().for_each(|manifest| manifest.directory.clone_from(&directory));
     }
-    let reconnect = Reconnect { global: global.clone() };
+    let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     if let [manifest] = &manifests[..]
         && args.resume.is_none()

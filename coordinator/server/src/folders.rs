@@ -17,15 +17,31 @@ use tracing::warn;
 /// How often a member checks for missing folders.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the folders of jobs that may still start ranks, and of experiments that may still
-/// start trials.
+/// Returns the folders of jobs that may still start ranks, of experiments that may still start
+/// trials, and of services.
 pub(crate) fn in_use(state: &State) -> HashSet<Digest> {
     let jobs = state.tables().jobs.iter();
     let unfinished =
         jobs.filter(|(id, _)| state.status(**id).is_some_and(|status| !status.phase.is_final()));
     let pods = unfinished.flat_map(|(_, job)| &job.gang.roles).map(|role| &role.pod);
     let of_jobs = pods.filter_map(|pod| pod.options().folder()?.parse().ok());
-    of_jobs.chain(Experiments::folders(state).filter_map(|folder| folder.parse().ok())).collect()
+    let of_experiments = Experiments::folders(state).filter_map(|folder| folder.parse().ok());
+    of_jobs.chain(of_experiments).chain(of_services(state)).collect()
+}
+
+/// Returns the folders that services name in their manifests and in their stored revisions, which
+/// may have no replica at present.
+fn of_services(state: &State) -> Vec<Digest> {
+    let key = format!("\"{}\":\"", muster_model::annotations::FOLDER);
+    let mut folders = Vec::new();
+    for (_, service) in state.objects_of(muster_kinds::serving::SERVICES) {
+        for json in std::iter::once(&service.json).chain(&service.status) {
+            let values = json.split(key.as_str()).skip(1);
+            folders
+                .extend(values.filter_map(|rest| rest.split('"').next()?.parse::<Digest>().ok()));
+        }
+    }
+    folders
 }
 
 /// Fetches missing folders from the other members, until the driver stops.

@@ -7,7 +7,7 @@ use muster_apiserver::Activity;
 use muster_driver::{Driver, DriverError};
 use muster_sessions::Hub;
 
-/// Waits until there have been no requests, no watchers and no unfinished jobs for `span`.
+/// Waits until there have been no requests, no watchers, no unfinished jobs and no services for `span`.
 pub(crate) async fn wait_until_idle(
     span: Duration,
     driver: Driver,
@@ -21,6 +21,8 @@ pub(crate) async fn wait_until_idle(
             .read_linearizable(|state| {
                 let mut statuses = state.tables().statuses.iter();
                 statuses.any(|(_, status)| !status.phase.is_final())
+                    // A service without replicas starts one for its next request.
+                    || state.objects_of(muster_kinds::serving::SERVICES).next().is_some()
             })
             .await;
         match busy {

@@ -1,0 +1,148 @@
+//! `muster serve`: applies an InferenceService for a model, and says how to call it.
+
+mod curl;
+mod manifest;
+mod model;
+
+use std::process::ExitCode;
+
+use muster_client::api::watch_event::Type;
+use muster_client::{Client, api};
+use muster_kinds::serving::{ConditionStatus, ConditionType, SERVICES, ServiceStatus};
+use muster_model::ErrorCode;
+use serde_json::{Value, json};
+
+use super::run::{Reconnect, nodes};
+use super::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::args::{Format, Global, Serve};
+use crate::exit::{EXIT_JOB_FAILED, Failure};
+use crate::files::Manifest;
+use crate::output::{StatusBar, line, print_message, print_value};
+use manifest::Service;
+use model::Model;
+
+pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failure> {
+    let model = Model::parse(&args.model)?;
+    let service = Service::new(args, &model)?;
+    let (format, name) = (args.output.output, service.name.as_str());
+    if args.dry_run {
+        let format = if format == Format::Json { format } else { Format::Yaml };
+        print_value(&service.manifest(&model.in_place()), format)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let client = Reconnect::new(global).client().await?;
+    // If Muster has just started, wait for its node to join.
+    nodes::of(&client).await?;
+    apply(&client, global, &service.manifest(&model.in_place()), true).await?;
+    let location = model.locate(&client, global).await?;
+    // The service needs its Secret at once, and can own it only when it exists itself.
+    if let Some(secret) = service.own_secret(None) {
+        apply(&client, global, &secret, false).await?;
+    }
+    let applied = apply(&client, global, &service.manifest(&location), false).await?;
+    show_warnings(&applied);
+    let uid = applied.r#ref.unwrap_or_default().uid;
+    if let Some(secret) = service.own_secret(Some(&uid)) {
+        apply(&client, global, &secret, false).await?;
+    }
+    let status = follow(&client, &global.namespace, name, args.detach).await?;
+    let Some(url) = status.url else {
+        let text = "the coordinator has no gateway; its log says why";
+        return Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, text));
+    };
+    let command = match args.detach {
+        true => None,
+        false => Some(curl::command(&client, global, &url, name).await?),
+    };
+    match format {
+        Format::Json | Format::Yaml => print_value(
+            &json!({"name": name, "namespace": global.namespace, "url": url, "curl": command}),
+            format,
+        )?,
+        Format::Name => line(format!("inferenceservice/{name}")),
+        Format::Table | Format::Wide => {
+            let state = if args.detach { "is starting" } else { "is ready" };
+            print_message(format!("{name} {state}; `muster delete isvc {name}` stops it"));
+            line(url);
+            command.into_iter().for_each(line);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn apply(
+    client: &Client,
+    global: &Global,
+    object: &Value,
+    dry_run: bool,
+) -> Result<api::Applied, Failure> {
+    let manifest = Manifest {
+        name: "muster serve".into(),
+        bytes: object.to_string().into_bytes(),
+        directory: std::env::current_dir()?,
+        folder: None,
+    };
+    let options = ApplyOptions { dry_run, ..ApplyOptions::default() };
+    let reply = submit(client, &manifest, &global.namespace, options).await?;
+    if !reply.refused.is_empty() {
+        return Err(refused(&manifest, &reply.refused));
+    }
+    Ok(reply.applied.into_iter().next().unwrap_or_default())
+}
+
+/// Shows the progress of a service until its latest version serves or, with `detach`, until it has
+/// a status.
+async fn follow(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    detach: bool,
+) -> Result<ServiceStatus, Failure> {
+    let request = api::WatchRequest {
+        kind: SERVICES.to_owned(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        ..api::WatchRequest::default()
+    };
+    let mut events = client.watch(request.clone()).await?;
+    let (bar, mut last_step) = (StatusBar::new(), String::new());
+    loop {
+        let event = match events.next().await {
+            Ok(Some(event)) => event,
+            Err(error) if !error.is_transient() => return Err(error.into()),
+            Ok(None) | Err(_) => {
+                events = client.watch(request.clone()).await?;
+                continue;
+            }
+        };
+        if event.r#type() == Type::Deleted {
+            return Err(Failure::refused(ErrorCode::NOT_FOUND, format!("{name} was deleted")));
+        }
+        let Some(object) = event.object else { continue };
+        let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        let status: ServiceStatus =
+            serde_json::from_value(object["status"].clone()).unwrap_or_default();
+        if object["metadata"]["generation"] != status.observed_generation {
+            continue;
+        }
+        let mut conditions = [ConditionType::LatestDeploymentReady, ConditionType::Ready]
+            .into_iter()
+            .filter_map(|kind| status.conditions.get(kind));
+        let unmet = conditions.find(|condition| condition.status != ConditionStatus::True).cloned();
+        let Some(unmet) = unmet.filter(|_| !detach) else { return Ok(status) };
+        if unmet.status == ConditionStatus::False {
+            let rest = match status.conditions.is_true(ConditionType::Ready) {
+                true => "its previous version keeps serving".to_owned(),
+                false => format!("Muster keeps trying; `muster delete isvc {name}` ends that"),
+            };
+            let text = format!("{name}: {}\n{rest}", unmet.message);
+            return Err(
+                Failure::refused(ErrorCode::CONDITION_UNREACHABLE, text).with_exit(EXIT_JOB_FAILED)
+            );
+        }
+        // A change of a byte count is not worth a line in a log file.
+        let step: String = unmet.message.chars().filter(|c| c.is_alphabetic()).collect();
+        bar.show(&format!("{name}: {}", unmet.message), step != last_step && !step.is_empty());
+        last_step = step;
+    }
+}

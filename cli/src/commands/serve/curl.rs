@@ -1,0 +1,141 @@
+//! Builds a curl command that calls a service.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use muster_client::Client;
+use muster_model::ErrorCode;
+use muster_trust::{Identity, KeyAndRequest, SERVER_NAME, UserToken, write_private};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::args::Global;
+use crate::connect::{data_dir, read_token};
+use crate::exit::Failure;
+use crate::login::{Login, config_folder};
+use crate::output::{print_message, shell_line};
+
+/// A request that suits the model, as the built-in server suggests it.
+#[derive(Deserialize)]
+struct Example {
+    path: String,
+    body: Value,
+}
+
+/// With what the user is known to the cluster.
+enum Proof {
+    Token(String),
+    /// A file with a key and a certificate.
+    Certificate(PathBuf),
+}
+
+pub(super) async fn command(
+    client: &Client,
+    global: &Global,
+    url: &str,
+    name: &str,
+) -> Result<String, Failure> {
+    let mut words = vec!["curl".to_owned()];
+    let url = match write_settings(client, global, url).await? {
+        Some((file, url)) => {
+            words.extend(["-K".to_owned(), file.display().to_string()]);
+            url
+        }
+        None => url.to_owned(),
+    };
+    let has_proxy = ["http_proxy", "all_proxy", "ALL_PROXY"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some());
+    if has_proxy && url.starts_with("http://") {
+        words.extend(["--noproxy".to_owned(), "*".to_owned()]);
+    }
+    // Asking with curl also shows whether the command will work.
+    let answer = tokio::process::Command::new("curl")
+        .args(&words[1..])
+        .args(["--silent", "--show-error", "--fail", "--max-time", "20"])
+        .arg(format!("{url}/v1/models/{name}/example"))
+        .stdin(Stdio::null())
+        .output()
+        .await;
+    if let Some(failed) = answer.as_ref().ok().filter(|answer| !answer.status.success()) {
+        let reason = String::from_utf8_lossy(&failed.stderr);
+        print_message(format!("warning: {name} cannot be called from here: {}", reason.trim()));
+    }
+    let example =
+        answer.ok().and_then(|answer| serde_json::from_slice::<Example>(&answer.stdout).ok());
+    let example = example.filter(|example| example.path.starts_with('/')).unwrap_or_else(|| {
+        Example { path: format!("/v1/models/{name}:predict"), body: json!({"instances": [[0]]}) }
+    });
+    words.extend([format!("{url}{}", example.path), "-d".to_owned(), example.body.to_string()]);
+    Ok(shell_line(&words))
+}
+
+/// Writes the credentials to a file of curl's options, which keeps them off the command line.
+/// Returns that file and the URL to use with it, or `None` if the gateway needs no credentials.
+async fn write_settings(
+    client: &Client,
+    global: &Global,
+    url: &str,
+) -> Result<Option<(PathBuf, String)>, Failure> {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    if scheme == "http" && global.token_file.is_none() {
+        return Ok(None);
+    }
+    let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let folder = config_folder().map_or_else(|| data_dir(global), Ok)?;
+    let stem = address.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
+    let write = |ending: &str, text: &str| {
+        let file = folder.join(format!("{stem}.{ending}"));
+        let written = write_private(&file, text);
+        written.map(|()| file).map_err(|error| Failure::usage(error.to_string()))
+    };
+    let proof = proof(global)?;
+    let mut options = vec![match &proof {
+        Proof::Token(token) => ("header", format!("Authorization: Bearer {token}")),
+        Proof::Certificate(file) => ("cert", file.display().to_string()),
+    }];
+    let mut url = url.to_owned();
+    if scheme == "https" {
+        let authority = write("ca.pem", &authority(client, &proof).await?)?;
+        options.push(("cacert", authority.display().to_string()));
+        // The certificates of all members have this one name.
+        options.push(("connect-to", format!("{SERVER_NAME}:443:{address}")));
+        options.push(("noproxy", SERVER_NAME.to_owned()));
+        url = format!("https://{SERVER_NAME}/{path}");
+    }
+    let lines = options.iter().map(|(name, value)| format!("{name} = {}\n", json!(value)));
+    Ok(Some((write("curl", &lines.collect::<String>())?, url)))
+}
+
+/// Chooses as [`crate::connect`] does.
+fn proof(global: &Global) -> Result<Proof, Failure> {
+    let bearer = |token: String| {
+        Proof::Token(UserToken::parse(&token).map_or(token.clone(), |user| user.bearer()))
+    };
+    if let Some(file) = &global.token_file {
+        return read_token(file).map(bearer);
+    }
+    let applies = |login: &Login| match &global.server {
+        Some(server) => *server == login.server,
+        None => global.data_dir.is_none(),
+    };
+    Ok(match Login::load()?.filter(applies) {
+        Some(login) if login.token.is_empty() => Proof::Certificate(Login::certificate_path()?),
+        Some(login) => bearer(login.token),
+        None => Proof::Certificate(muster_coordinator::operator_path(&data_dir(global)?)),
+    })
+}
+
+/// Returns the certificate of the cluster's authority. A token holds only its fingerprint.
+async fn authority(client: &Client, proof: &Proof) -> Result<String, Failure> {
+    let failed = |error: &dyn std::fmt::Display| {
+        Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string())
+    };
+    if let Proof::Certificate(file) = proof
+        && let Some(identity) = Identity::load(file).map_err(|error| failed(&error))?
+    {
+        return Ok(identity.ca().pem());
+    }
+    let request = KeyAndRequest::new().map_err(|error| failed(&error))?;
+    Ok(client.certify(request.request().to_vec()).await?.ca)
+}
