@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Subject, is_allowed, resource};
 use super::view::{PAGE_ROWS, View, milli_gpus, truncate_text};
-use super::{experiment, nodes, run, usage};
+use super::{experiment, nodes, run, service, usage};
 
 /// The length to which lists shorten a command.
 const MAX_COMMAND_CHARS: usize = 120;
@@ -202,7 +202,7 @@ pub(super) fn cluster(view: View<'_>) -> Value {
     })
 }
 
-/// Lists jobs, with one row in place of all steps of a run or all trials of an experiment.
+/// Lists jobs, with one row in place of all jobs of a run, an experiment or a service.
 /// `is_listed` selects among the rows of such owners.
 fn folded(
     view: View<'_>,
@@ -222,6 +222,7 @@ fn folded(
             let render = match owner.kind() {
                 "Experiment" => experiment::row,
                 "PipelineRun" => run::row,
+                "InferenceService" => service::row,
                 _ => return None,
             };
             Some((owner, owner.object(view.state).ok()?, render))

@@ -17,6 +17,7 @@ mod pipelines;
 mod proxy;
 mod routes;
 mod run;
+mod service;
 mod site;
 mod streams;
 mod subject;

@@ -77,7 +77,7 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "ended": timestamp(&status.completion_time).filter(|_| state::is_final(phase)),
         "phase": phase,
         "detail": summarize_error(&status.error),
-        "warning": truncate_text(&status.warning),
+        "warnings": status.warnings,
         "metrics": status.metrics,
         "retries": spec.retries,
         "verbs": Subject::new("PipelineRun", &key.namespace, &key.name).ok()?.verbs(view.caller),

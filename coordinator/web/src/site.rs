@@ -43,6 +43,7 @@ const FILES: &[(&str, &str)] = embedded![
     "plot.js",
     "route.js",
     "run.js",
+    "service.js",
     "submit.js",
     "training.js",
     "usage.js",

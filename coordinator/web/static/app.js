@@ -11,6 +11,7 @@ import { node, nodes } from './nodes.js';
 import { pipeline, pipelines, schedule, schedules } from './pipelines.js';
 import { route } from './route.js';
 import { run } from './run.js';
+import { service, services } from './service.js';
 import { submit } from './submit.js';
 import { usage } from './usage.js';
 
@@ -31,6 +32,8 @@ const PAGES = {
   pipeline,
   schedules,
   schedule,
+  services,
+  service,
   submit,
 };
 const STATUS = {
@@ -69,6 +72,7 @@ function navigation() {
     Runs: user.seesRuns,
     Pipelines: user.seesPipelines,
     Schedules: user.seesSchedules,
+    Services: user.seesServices,
     Submit: user.submitsTo,
   };
   return Object.entries(offered).map(([name, isOffered]) => {

@@ -16,7 +16,7 @@ import {
   timeLeft,
   took,
 } from './format.js';
-import { table } from './lists.js';
+import { eventList, table } from './lists.js';
 import { logView } from './log.js';
 import { withOptions } from './route.js';
 import { checkpointSection, curveSection, trainingFigures } from './training.js';
@@ -212,12 +212,6 @@ function generations({ job, failures, seesLogs }) {
   return table(columns, failures.toReversed());
 }
 
-const eventItem = ({ at, warns, message, count }) =>
-  html`<li class=${warns ? 'warns' : ''}>
-    <small>${age(at)} ago</small
-    ><span>${sentence(message)}${count > 1 ? ` (${count} times)` : ''}</span>
-  </li>`;
-
 export function job(view) {
   const { job, ranks, failures, events, ahead } = view;
   const log = shownLog(view);
@@ -243,13 +237,6 @@ export function job(view) {
     utilizationSection(view),
     section('What it runs', true, () => view.programs.map(program)),
     section('Generations that failed', failures.length, () => generations(view)),
-    section(
-      'What happened',
-      events.length,
-      () =>
-        html`<ol class="events">
-          ${events.toReversed().map(eventItem)}
-        </ol>`,
-    ),
+    section('What happened', events.length, () => eventList(events)),
   ];
 }

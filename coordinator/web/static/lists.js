@@ -95,6 +95,17 @@ export function pager({ total, from, rows }) {
   </p>`;
 }
 
+const eventItem = ({ at, warns, message, count }) =>
+  html`<li class=${warns ? 'warns' : ''}>
+    <small>${age(at)} ago</small
+    ><span>${sentence(message)}${count > 1 ? ` (${count} times)` : ''}</span>
+  </li>`;
+
+export const eventList = (events) =>
+  html`<ol class="events">
+    ${events.toReversed().map(eventItem)}
+  </ol>`;
+
 function jobState(job) {
   const time = job.ended
     ? `${age(job.ended)} ago`
@@ -108,15 +119,20 @@ function jobState(job) {
     ><small class="detail">${detail}</small>`;
 }
 
-/** A row with `jobs` stands for that many steps of a run, or trials of an experiment. */
+/** The names of the kinds that own jobs, and of their jobs. */
+const OWNERS = {
+  Experiment: ['experiment', 'trial'],
+  PipelineRun: ['pipeline run', 'step'],
+  InferenceService: ['service', 'replica'],
+};
+
+/** A row with `jobs` stands for that many jobs of one owner. */
 function jobName(job) {
-  const jobs = job.ended
-    ? ''
-    : `, ${count(job.jobs, job.kind === 'Experiment' ? 'trial' : 'step')} running`;
-  const owner = `${job.kind === 'Experiment' ? 'experiment' : 'pipeline run'}${jobs}`;
+  const [owner, part] = OWNERS[job.kind] ?? [];
+  const folded = job.ended ? owner : `${owner}, ${count(job.jobs, part)}`;
   return html`${link(job, job.title || job.name)}
     <small class="detail clipped" title=${job.command ?? ''}
-      >${job.jobs ? owner : job.command}</small
+      >${job.jobs ? folded : job.command}</small
     >`;
 }
 
@@ -199,9 +215,16 @@ const EXPERIMENT_COLUMNS = [
 
 export const experiments = (view) => objectList('experiment', EXPERIMENT_COLUMNS, view.objects);
 
+function runResult({ pipeline, metrics }) {
+  const values = Object.entries(metrics).map(
+    ([name, value]) => `${name.split('.').at(-1)} ${rounded(value)}`,
+  );
+  return html`${pipeline || '–'}<small class="detail clipped">${values.join(', ')}</small>`;
+}
+
 const RUN_COLUMNS = [
   NAME_COLUMN,
-  { title: 'Pipeline', cell: (run) => run.pipeline || '–', look: 'wide' },
+  { title: 'Pipeline and metrics', cell: runResult, look: 'wide' },
   NAMESPACE_COLUMN,
   USER_COLUMN,
   DURATION_COLUMN,

@@ -2,7 +2,7 @@
 
 const PAGES = [
   [/^\/?$/, 'cluster'],
-  [/^\/(?<page>queue|usage|jobs|nodes|experiments|runs|pipelines|schedules|submit)$/],
+  [/^\/(?<page>queue|usage|jobs|nodes|experiments|runs|pipelines|schedules|services|submit)$/],
   [/^\/nodes\/(?<name>[^/]+)$/, 'node'],
   // kfp.Client prints these routes. Its experiments are groups of runs.
   [/^\/runs\/details\/(?<id>[^/]+)$/, 'run'],
@@ -20,6 +20,7 @@ const KINDS = new Map([
   ['PipelineRun', 'run'],
   ['Pipeline', 'pipeline'],
   ['RecurringRun', 'schedule'],
+  ['InferenceService', 'service'],
 ]);
 
 /** Returns the tab's path, the options after it, and the query for its stream. */

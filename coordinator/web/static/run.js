@@ -127,7 +127,10 @@ export function run(view) {
   return [
     heading(
       `${run.title || run.name} ${answers[run.phase] ?? `is ${run.phase.toLowerCase()}`}`,
-      sentence(run.detail),
+      [
+        sentence(run.detail),
+        run.warnings.map((warning) => html`<span class="detail">${sentence(warning)}</span>`),
+      ],
       buttons(run),
     ),
     facts({

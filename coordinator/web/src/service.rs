@@ -1,0 +1,113 @@
+//! The list of InferenceServices and the page of one.
+
+use muster_apiserver::Reader;
+use muster_kinds::serving::{ConditionStatus, ConditionType, ServiceStatus};
+use muster_model::{EventId, ObjectKey, Rank, ReplicaId, Severity};
+use muster_state::{Object, ServiceReplica};
+use serde_json::{Value, json};
+
+use super::jobs;
+use super::subject::{Result, Subject, is_allowed};
+use super::view::{View, truncate_text};
+
+fn status_of(object: &Object) -> ServiceStatus {
+    object.status.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+fn phase(status: &ServiceStatus) -> &'static str {
+    let state_of = |kind| status.conditions.get(kind).map(|condition| condition.status);
+    match (state_of(ConditionType::Ready), state_of(ConditionType::LatestDeploymentReady)) {
+        _ if status.conditions.is_true(ConditionType::Stopped) => "Stopped",
+        (Some(ConditionStatus::True), Some(ConditionStatus::False)) => "Outdated",
+        (Some(ConditionStatus::True), Some(ConditionStatus::Unknown)) => "Updating",
+        (Some(ConditionStatus::True), _) => "Ready",
+        (Some(ConditionStatus::False), _) | (_, Some(ConditionStatus::False)) => "Failed",
+        _ => "Starting",
+    }
+}
+
+pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    let status = status_of(object);
+    let revisions = || status.components.values().flat_map(|component| &component.revisions);
+    let conditions = [ConditionType::LatestDeploymentReady, ConditionType::Ready];
+    let conditions = conditions.into_iter().filter_map(|kind| status.conditions.get(kind));
+    let mut messages = conditions.filter_map(|condition| condition.message.lines().next());
+    Some(json!({
+        "kind": "InferenceService",
+        "namespace": key.namespace,
+        "name": key.name,
+        "uid": object.uid,
+        "user": object.owner,
+        "created": object.created,
+        "phase": phase(&status),
+        "detail": messages.next().map(truncate_text),
+        "url": status.url,
+        "runtime": status.serving_runtime_name.as_ref().or(status.cluster_serving_runtime_name.as_ref()),
+        "replicas": revisions().map(|revision| revision.replicas).sum::<u32>(),
+        "ready": revisions().map(|revision| revision.ready_replicas).sum::<u32>(),
+        "verbs": Subject::of_object(key)?.verbs(view.caller),
+    }))
+}
+
+pub(super) fn list(view: View<'_>) -> Value {
+    let (mut services, matches) = (view.newest_first("InferenceService"), view.filter());
+    services.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
+    json!({"objects": view.rows(&services, |(key, object)| row(view, key, object))})
+}
+
+pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
+    let (key, object) = (subject.key(), subject.object(view.state)?);
+    let status = status_of(object);
+    let mut revisions = Vec::new();
+    for (component, of_component) in &status.components {
+        for revision in of_component.revisions.iter().rev() {
+            let targets = || of_component.traffic.iter().filter(|to| to.revision_name == revision.name);
+            let is = |named: &Option<String>| named.as_ref() == Some(&revision.name);
+            revisions.push(json!({
+                "name": revision.name,
+                "component": component,
+                "model": revision.storage_uri,
+                "replicas": revision.replicas,
+                "ready": revision.ready_replicas,
+                "percent": targets().map(|target| target.percent).sum::<u32>(),
+                "tags": targets().filter(|target| target.tag.is_some()).collect::<Vec<_>>(),
+                "isLatest": is(&of_component.latest_created_revision),
+                "isStable": is(&of_component.latest_rolledout_revision),
+            }));
+        }
+    }
+    let replicas = view.state.service_replicas(&object.uid);
+    let mut replicas: Vec<_> =
+        replicas.filter(|replica| Reader::Caller(view.caller).may_list(replica.job)).collect();
+    replicas.sort_by_key(|replica| (replica.failure.is_none(), replica.health, replica.job.id));
+    let may_list_events = is_allowed(view.caller, "list", "Event", Some(&subject.namespace));
+    let range = (key.clone(), EventId(0))..=(key.clone(), EventId(u64::MAX));
+    let events = view.state.tables().object_events.range(range).map(|(_, event)| event);
+    let events = events.filter(|event| may_list_events && event.uid == object.uid).map(|event| {
+        json!({
+            "at": event.last,
+            "warns": event.severity == Severity::Warning,
+            "message": truncate_text(&event.message),
+            "count": event.count,
+        })
+    });
+    let events: Vec<Value> = events.collect();
+    Ok(json!({
+        "service": row(view, &key, object),
+        "failure": status.model_status.last_failure_info,
+        "revisions": revisions,
+        "replicas": view.rows(&replicas, |replica| replica_row(view, replica)),
+        "events": events,
+    }))
+}
+
+fn replica_row(view: View<'_>, replica: &ServiceReplica<'_>) -> Option<Value> {
+    let job = replica.job;
+    let placed = view.state.replica(ReplicaId { job: job.id, rank: Rank(0) });
+    let node = placed.filter(|placed| placed.holds_resources).and_then(|placed| view.state.node(placed.node));
+    Some(json!({
+        "job": jobs::row(view, job.id)?,
+        "phase": format!("{:?}", replica.health),
+        "node": node.map(|node| &node.name),
+    }))
+}

@@ -1,0 +1,161 @@
+// InferenceServices: their revisions, replicas and traffic.
+import { html } from './vendor/lit-html.js';
+import { deleteButton } from './actions.js';
+import { printable } from './connection.js';
+import { age, count, facts, heading, link, meter, phase, section, sentence } from './format.js';
+import { NAME_COLUMN, NAMESPACE_COLUMN, eventList, objectList, pager, table } from './lists.js';
+import { colour, compact, legend, lineCharts } from './plot.js';
+
+/** Two points of the history that are further apart have no traffic between them. */
+const MAX_GAP_MS = 25000;
+
+const short = (number) => compact(Number(number.toPrecision(3)));
+const latency = (ms) =>
+  Number.isFinite(ms) ? (ms < 1000 ? `${short(ms)} ms` : `${short(ms / 1000)} s`) : '–';
+const errorShare = ({ errorsPerSecond, requestsPerSecond }) =>
+  `${short((100 * errorsPerSecond) / (requestsPerSecond || 1))} %`;
+
+const trafficColumn = (title, look, text) => ({
+  title,
+  cell: ({ traffic }) => (traffic?.requestsPerSecond ? text(traffic) : '–'),
+  look: `number ${look}`,
+});
+
+const TRAFFIC_COLUMNS = [
+  trafficColumn('Requests/s', 'amount', (traffic) => short(traffic.requestsPerSecond)),
+  trafficColumn('Median', 'amount wide', (traffic) => latency(traffic.p50Ms)),
+  trafficColumn('p99', 'amount wide', (traffic) => latency(traffic.p99Ms)),
+  trafficColumn('Errors', 'wide', (traffic) =>
+    traffic.errorsPerSecond
+      ? html`<span class="phase Failed">${errorShare(traffic)}</span>`
+      : '0 %',
+  ),
+];
+
+const readyReplicas = ({ ready, replicas }) => (replicas || ready ? `${ready} of ${replicas}` : 0);
+
+const REPLICAS_COLUMN = { title: 'Replicas', cell: readyReplicas, look: 'number wide' };
+
+const SERVICE_COLUMNS = [
+  NAME_COLUMN,
+  NAMESPACE_COLUMN,
+  REPLICAS_COLUMN,
+  ...TRAFFIC_COLUMNS,
+  {
+    title: 'State',
+    cell: (one) => html`${phase(one.phase)}<small class="detail">${sentence(one.detail)}</small>`,
+    look: 'state',
+  },
+];
+
+export const services = (view) => objectList('inference service', SERVICE_COLUMNS, view.objects);
+
+function revisionName({ name, isLatest, isStable, model, tags }) {
+  const notes = [
+    isLatest && 'latest',
+    isStable && 'stable',
+    ...tags.map(({ tag }) => `tag ${tag}`),
+  ];
+  return html`${name} <small>${notes.filter(Boolean).join(', ')}</small>
+    <small class="detail clipped" title=${model ?? ''}>${model}</small>`;
+}
+
+const REVISION_COLUMNS = [
+  { title: 'Revision', cell: revisionName },
+  { title: 'Traffic', cell: (one) => meter(one.percent, 100), look: 'share' },
+  REPLICAS_COLUMN,
+  ...TRAFFIC_COLUMNS,
+];
+
+const REPLICA_COLUMNS = [
+  { title: 'Replica', cell: ({ job }) => link(job) },
+  { title: 'Node', cell: (one) => one.node ?? '–', look: 'short wide' },
+  { title: 'GPUs', cell: ({ job }) => job.gpus || '–', look: 'number wide' },
+  { title: 'Restarts', cell: ({ job }) => job.restarts || '–', look: 'number wide' },
+  {
+    title: 'State',
+    cell: ({ job, phase: state }) =>
+      html`${phase(state)} <small>${age(job.since)}</small
+        ><small class="detail">${state === 'Ready' ? null : sentence(job.detail)}</small>`,
+    look: 'long',
+  },
+];
+
+function trafficCharts(history) {
+  const line = (name, field, paint) => ({
+    name,
+    colour: paint,
+    maxGap: MAX_GAP_MS,
+    points: history
+      .map(({ at, figures }) => [at, figures[field]])
+      .filter(([, value]) => Number.isFinite(value)),
+  });
+  const rates = [
+    line('requests', 'requestsPerSecond', colour(0)),
+    line('errors', 'errorsPerSecond', 'var(--bad)'),
+  ];
+  const latencies = [line('median', 'p50Ms', colour(2)), line('p99', 'p99Ms', colour(1))];
+  const chart = (title, series, format) => ({ title, series, format, isTime: true, from: 0 });
+  return [
+    legend([...rates, ...latencies]),
+    lineCharts([
+      chart('Requests per second', rates, short),
+      chart('Latency', latencies, latency),
+      chart('Requests in flight', [line('requests', 'inFlight', colour(0))], short),
+    ]),
+  ];
+}
+
+function answer({ phase, ready, replicas, traffic }) {
+  const rate = traffic?.requestsPerSecond;
+  const serving = rate
+    ? `serves ${short(rate)} requests per second`
+    : `is ready with ${count(ready, 'replica')}`;
+  const answers = {
+    Ready: replicas || ready ? serving : 'is ready, and starts a replica for the next request',
+    Outdated: 'serves an earlier revision, because the latest has failed',
+    Failed: 'cannot serve',
+  };
+  return answers[phase] ?? `is ${phase.toLowerCase()}`;
+}
+
+export function service({ service, failure, revisions, replicas, events, history }) {
+  const { traffic } = service;
+  const hasFailed = ['Failed', 'Outdated'].includes(service.phase);
+  return [
+    heading(
+      `${service.name} ${answer(service)}`,
+      hasFailed && failure ? null : sentence(service.detail),
+      deleteButton(service, 'Its replicas stop, and its address no longer answers.'),
+    ),
+    facts({
+      Namespace: service.namespace,
+      User: service.user,
+      Runtime: service.runtime,
+      Replicas: readyReplicas(service),
+      ...(traffic?.requestsPerSecond && {
+        'Median latency': latency(traffic.p50Ms),
+        p99: latency(traffic.p99Ms),
+        Errors: errorShare(traffic),
+      }),
+    }),
+    facts({ URL: service.url && html`<code>${service.url}</code>` }, 'inline'),
+    section(
+      `Why ${failure?.modelRevisionName ?? 'it'} has failed`,
+      hasFailed && failure,
+      () =>
+        html`<div class="log" tabindex="0" role="group" aria-label="Failure">
+          <pre>${printable(failure.message)}</pre>
+        </div>`,
+    ),
+    section('Revisions, with the traffic of the last minute', revisions.length, () =>
+      table(REVISION_COLUMNS, revisions),
+    ),
+    section('Traffic', history?.length, () => trafficCharts(history)),
+    section('Replicas', replicas.total, () => [
+      table(REPLICA_COLUMNS, replicas.rows),
+      pager(replicas),
+    ]),
+    section('What happened', events.length, () => eventList(events)),
+  ];
+}
