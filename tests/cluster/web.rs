@@ -4,6 +4,7 @@ mod guard;
 mod jobs;
 mod pages;
 mod proxy;
+mod results;
 mod speed;
 
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -61,7 +61,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let mut revisions = Vec::new();
     for (component, of_component) in &status.components {
         for revision in of_component.revisions.iter().rev() {
-            let targets = || of_component.traffic.iter().filter(|to| to.revision_name == revision.name);
+            let targets =
+                || of_component.traffic.iter().filter(|to| to.revision_name == revision.name);
             let is = |named: &Option<String>| named.as_ref() == Some(&revision.name);
             revisions.push(json!({
                 "name": revision.name,
@@ -104,7 +105,9 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 fn replica_row(view: View<'_>, replica: &ServiceReplica<'_>) -> Option<Value> {
     let job = replica.job;
     let placed = view.state.replica(ReplicaId { job: job.id, rank: Rank(0) });
-    let node = placed.filter(|placed| placed.holds_resources).and_then(|placed| view.state.node(placed.node));
+    let node = placed
+        .filter(|placed| placed.holds_resources)
+        .and_then(|placed| view.state.node(placed.node));
     Some(json!({
         "job": jobs::row(view, job.id)?,
         "phase": format!("{:?}", replica.health),

@@ -154,7 +154,7 @@ fn odd_logs_links_and_clocks_do_no_harm() {
     tab.wait_for_text(".log", "xxx […]\n<img src=x> \"'\nred\n100%\nbad���end");
     assert_eq!(tab.run("document.images.length"), 0);
     assert_eq!(tab.run("document.body.innerText.length < 5000"), true);
-    assert_eq!(tab.run(r"/Last change\n(\d+ s|1?\d min) ago/.test(document.body.innerText)"), true);
+    assert_eq!(tab.run(r"/Ended\n(\d+ s|1?\d min) ago/.test(document.body.innerText)"), true);
 
     tab.call(
         "Page.setDownloadBehavior",

@@ -8,7 +8,7 @@ use super::{apply, four_gpus, log_in, manifest, submit, with_gpus};
 /// Asserts that nothing overflows and axe-core finds no violations, in a narrow dark and a wide
 /// light window.
 #[track_caller]
-fn check_layout(tab: &Tab<'_>) {
+pub(super) fn check_layout(tab: &Tab<'_>) {
     if tab.run("typeof axe") == "undefined" {
         tab.run(concat!(include_str!("../../vendor/axe.min.js"), "; null"));
     }
@@ -118,6 +118,11 @@ fn an_experiment_shows_its_best_trial_and_the_log_of_a_failed_one() {
     tab.wait_for_text(".pairs div:first-child", "layers");
     assert_eq!(tab.run("document.querySelectorAll('.chart circle').length"), 5);
     check_layout(&tab);
+    tab.click("th a", "loss");
+    tab.wait_for_text("tbody tr:first-child b", "4");
+    tab.click("a", "Open the trial");
+    tab.wait_for_text("h1", "has succeeded");
+    tab.wait_for_text(".facts div", "loss\n2");
     tab.click("a", "Open its manifest");
     tab.wait_for_text("main", "Job depth-");
     tab.click("button", "Submit");
@@ -159,7 +164,7 @@ fn a_run_shows_where_it_broke_and_is_retried_and_compared() {
     tab.click("button", "Retry");
     tab.wait_for_text("h1", "has succeeded");
     tab.click(".step", "publish");
-    tab.wait_for_text("dd", "/model");
+    tab.wait_for_text(".artifact", "/model");
     tab.go(&format!("/runs/details/{first}?with={second}"));
     tab.wait_for_text("tr", "parameter note\tof first\tof second");
     tab.wait_for_text("tr", "evaluate\tSucceeded\tFailed");

@@ -11,14 +11,14 @@ use serde_json::json;
 use super::{FAILED_REQUEST, submit, with_gpus};
 
 /// A `muster web` process of the user ada, who has logged in at one member.
-struct Proxy {
+pub(super) struct Proxy {
     process: Child,
-    link: String,
+    pub(super) link: String,
     _home: tempfile::TempDir,
 }
 
 impl Proxy {
-    fn start(member: &Instance, grant: &str) -> Self {
+    pub(super) fn start(member: &Instance, grant: &str) -> Self {
         let home = tempfile::tempdir().expect("a directory");
         let at_home = |arguments: &[&str]| -> Command {
             let mut command = muster();
@@ -92,6 +92,7 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
         ("/PyTorchJob/team/next", "number 2 in the queue"),
         ("/PyTorchJob/team/ours", "hello"),
         ("/nodes", "You may not see this"),
+        ("/nodes/any", "You may not see this"),
     ] {
         tab.go(route);
         tab.wait_for_text("main", text);
@@ -106,6 +107,9 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
     for (method, call) in [
         ("POST", "action?action=suspend&namespace=team&name=ours"),
         ("POST", "action?action=delete&namespace=team&name=ours"),
+        ("POST", "action?action=checkpoint&namespace=team&name=ours"),
+        ("POST", "start?namespace=hidden&name=hidden-a"),
+        ("GET", "artifact?namespace=hidden&name=hidden-a"),
         ("POST", "action?action=drain&name=any"),
         ("GET", "log?namespace=hidden&name=hidden-a&rank=master-0&generation=1"),
         ("GET", "manifest?namespace=hidden&name=hidden-a"),
