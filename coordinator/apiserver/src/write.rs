@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use muster_controllers::{known_runtimes, served_algorithms};
 use muster_driver::{Clock, Driver, DriverError};
+use muster_kinds::serving::ServingRuntimes;
 use muster_kinds::{AdmitContext, PodGroups, Runtimes};
 use muster_model::{Reason, RequestId, Timestamp};
 use muster_sessions::Hub;
@@ -212,6 +213,7 @@ fn plan(
             namespace: write.namespace.clone(),
             name_suffix: suffix.clone(),
             runtimes: runtimes.clone(),
+            serving_runtimes: serving_runtimes(state, writes, write),
             pod_groups: pod_groups(state, writes, write),
             services: services.clone().unwrap_or_default(),
         };
@@ -247,6 +249,23 @@ fn runtimes(state: &State, writes: &[Write]) -> Runtimes {
         }
         Change::Replace(_) | Change::Patch(_) => known,
     })
+}
+
+/// Returns the runtimes that an InferenceService can use: those that exist or are in the same request.
+fn serving_runtimes(state: &State, writes: &[Write], service: &Write) -> ServingRuntimes {
+    if service.resource.info().kind != "InferenceService" {
+        return ServingRuntimes::default();
+    }
+    let (namespace, _) = service.namespace_and_name();
+    let is_usable = |write: &&Write| match write.resource.info().kind {
+        "ServingRuntime" => write.namespace_and_name().0 == namespace,
+        kind => kind == "ClusterServingRuntime",
+    };
+    let pending = writes.iter().filter(is_usable).filter_map(|write| match &write.change {
+        Change::Create(runtime) | Change::Apply { config: runtime, .. } => Some(runtime.clone()),
+        Change::Replace(_) | Change::Patch(_) => None,
+    });
+    muster_controllers::serving_runtimes(state, namespace, pending.collect())
 }
 
 /// Returns the PodGroups that a job can refer to: those of its namespace that exist or are in the same request.

@@ -51,6 +51,7 @@ pub(crate) fn admit_in(
         namespace: namespace.clone(),
         name_suffix: String::new(),
         runtimes: known_runtimes(view.state),
+        serving_runtimes: Default::default(),
         pod_groups: known_pod_groups(view.state, &view.key.namespace),
         services: BTreeSet::new(),
     };

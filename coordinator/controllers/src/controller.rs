@@ -17,6 +17,12 @@ pub trait Controller: Send + Sync {
     /// Returns the resource, as [`ObjectKey::resource`] names it.
     fn resource(&self) -> &'static str;
 
+    /// Returns the resources that the controller reads besides its own. A change of such an object reconciles the
+    /// controller's objects in the same namespace, or all of them if it has no namespace.
+    fn dependencies(&self) -> &'static [&'static str] {
+        &[]
+    }
+
     /// Decides what to do about an object. Called after every change to the object or its
     /// dependents, when an answer arrives, and at the requested wake-up time.
     fn reconcile(&self, view: &View<'_>) -> Outcome;
@@ -114,5 +120,10 @@ impl Outcome {
     #[must_use]
     pub fn finished() -> Self {
         Self { finished: true, ..Self::default() }
+    }
+
+    /// Asks for the next reconcile at the latest at this time.
+    pub(crate) fn wake_by(&mut self, at: Timestamp) {
+        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 }

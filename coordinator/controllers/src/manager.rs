@@ -245,6 +245,7 @@ impl Manager {
             let uid = |state: &State| Some(state.tables().objects.get(key)?.uid.clone());
             self.item_changed(old, new, &Owned::Object(key.clone()), uid(old), uid(new));
             self.namespace_changed(new, &key.namespace);
+            self.dependency_changed(new, key);
         }
         let archived = after.archive.changed_since(&before.archive);
         for id in after.jobs.changed_since(&before.jobs).chain(archived) {
@@ -313,6 +314,21 @@ impl Manager {
                 self.due.insert(Concern::Foreground(Owned::Object(key.clone())));
             } else if let Some(job) = state.job_by_uid(uid) {
                 self.due.insert(Concern::Foreground(Owned::Job(job)));
+            }
+        }
+    }
+
+    /// Marks the objects whose controller reads a changed object; see [`Controller::dependencies`].
+    fn dependency_changed(&mut self, state: &State, changed: &ObjectKey) {
+        for (resource, controller) in &self.controllers {
+            if !controller.dependencies().contains(&changed.resource.as_str()) {
+                continue;
+            }
+            let concern = |(key, _): (&ObjectKey, _)| Concern::Object(key.clone());
+            if changed.namespace.is_empty() {
+                self.due.extend(state.objects_of(resource).map(concern));
+            } else {
+                self.due.extend(state.objects_in(resource, &changed.namespace).map(concern));
             }
         }
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_controllers::{
-    Answer, Concern, Controller, Experiments, Manager, Namespaces, Profiles, Question, Recurring,
-    Runs, Task, Trials,
+    Answer, Concern, Controller, Experiments, InferenceGraphs, InferenceServices, Manager,
+    Namespaces, Profiles, Question, Recurring, Runs, Task, Trials,
 };
 use muster_driver::{Clock, Driver, DriverError};
 use muster_katib::{stopping_rules, suggest};
@@ -36,6 +36,8 @@ fn controllers(runs: Runs) -> Vec<Box<dyn Controller>> {
         Box::new(Trials),
         Box::new(runs),
         Box::new(Recurring),
+        Box::new(InferenceServices),
+        Box::new(InferenceGraphs),
     ]
 }
 

@@ -18,6 +18,7 @@ use crate::object::{self, AdmittedObject};
 use crate::registry::Resource;
 use crate::scheduling::{self, group};
 use crate::schema::{self, Type, used};
+use crate::serving::ServingRuntimes;
 use crate::trainjob::Runtimes;
 use crate::unknown_kind::UnknownKind;
 use crate::update;
@@ -31,6 +32,8 @@ pub struct AdmitContext {
     pub name_suffix: String,
     /// The runtimes that a TrainJob may refer to.
     pub runtimes: Runtimes,
+    /// The runtimes that an InferenceService of the manifest's namespace can use.
+    pub serving_runtimes: ServingRuntimes,
     /// The PodGroups of the manifest's namespace.
     pub pod_groups: group::PodGroups,
     /// The algorithms that external services provide, as `algorithm/NAME` or `earlyStopping/NAME`.
@@ -124,6 +127,8 @@ impl Resource {
         new: &Value,
         context: &AdmitContext,
     ) -> Result<Option<Admission>, Rejection> {
+        let prepared = self.definition().prepare_change(stored, new);
+        let new = prepared.as_ref().unwrap_or(new);
         // Skip expansion if the spec is unchanged: the job's labels and finalizers must stay
         // editable even if objects that it refers to were deleted.
         let is_unchanged = |part: &str| new.pointer(part) == stored.pointer(part);

@@ -118,7 +118,7 @@ impl Findings {
         Self { errors, warnings, ..Self::default() }
     }
 
-    /// Merges `other`, skipping duplicate errors. `map_path` maps its paths to those in the
+    /// Merges `other`, skipping duplicates. `map_path` maps its paths to those in the
     /// author's manifest.
     pub(crate) fn absorb(&mut self, other: Self, map_path: impl Fn(FieldPath) -> FieldPath) {
         for error in other.errors {
@@ -129,7 +129,10 @@ impl Findings {
         }
         self.unlisted += other.unlisted;
         for warning in other.warnings {
-            self.warn(&map_path(warning.path), warning.kind);
+            let warning = Warning { path: map_path(warning.path), ..warning };
+            if !self.warnings.contains(&warning) {
+                self.warn(&warning.path, warning.kind);
+            }
         }
     }
 

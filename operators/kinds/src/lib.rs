@@ -15,6 +15,7 @@ mod injection;
 mod jax;
 mod kind;
 mod launcher;
+mod merge;
 mod metadata;
 mod mpi;
 mod mxnet;

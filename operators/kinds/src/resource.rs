@@ -86,6 +86,11 @@ pub(crate) trait Definition: Sync {
         Vec::new()
     }
 
+    /// Returns what to validate in place of the update `new`, if it holds leftovers of the stored form.
+    fn prepare_change(&self, _stored: &Value, _new: &Value) -> Option<Value> {
+        None
+    }
+
     /// Rejects changes of immutable fields. Both objects are in stored form, and the old one
     /// includes its status.
     fn check_change(&self, _old: &Node<'_>, _new: &Node<'_>, _to: &mut Findings) {}

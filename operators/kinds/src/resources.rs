@@ -38,6 +38,7 @@ pub use self::resource_quota::is_quota_key;
 use crate::queues;
 use crate::queues::Version::{V1Beta1, V1Beta2};
 use crate::resource::Definition;
+use crate::serving;
 
 /// All resources, in the order in which messages list them. Newer versions of a kind come first.
 pub(crate) static REGISTRY: &[&dyn Definition] = &[
@@ -61,6 +62,10 @@ pub(crate) static REGISTRY: &[&dyn Definition] = &[
     &pipeline_version::PipelineVersion,
     &pipeline_experiment::PipelineExperiment,
     &step_result::StepResult,
+    &serving::InferenceService,
+    &serving::InferenceGraph,
+    &serving::ServingRuntime::Namespaced,
+    &serving::ServingRuntime::Cluster,
     &cluster_training_runtime::ClusterTrainingRuntime,
     &training_runtime::TrainingRuntime,
     &config_map::ConfigMap,

@@ -16,7 +16,7 @@ mod scheduling;
 pub(crate) mod training;
 
 pub(crate) use openapi::schemas;
-pub(crate) use scheduling::{LABEL_SELECTOR, TOLERATION};
+pub(crate) use scheduling::{AFFINITY, LABEL_SELECTOR, TOLERATION};
 
 use muster_model::{FieldPath, Quantity, QuantityError};
 use serde_json::Value;

@@ -1,11 +1,41 @@
 //! KServe's resources: InferenceService, InferenceGraph, ServingRuntime and ClusterServingRuntime.
+//!
+//! Admission and the controller read a manifest with the same code: admission reports what it finds, and the
+//! controller takes the resulting [`Template`].
 
+mod annotations;
+mod container;
+mod graph;
+mod runtime;
+mod runtimes;
+mod schema;
+mod service;
+mod settings;
+mod spec;
 mod status;
+mod stock;
+mod template;
+mod validation;
+mod values;
 
+use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use serde_json::Value;
+
+pub use self::annotations::DeploymentMode;
+pub(crate) use self::graph::InferenceGraph;
+pub use self::graph::graph_of;
+pub(crate) use self::runtime::ServingRuntime;
+pub use self::runtimes::{RuntimeName, ServingRuntimes, Unservable};
+pub(crate) use self::service::InferenceService;
+pub use self::settings::Unavailable;
+pub use self::spec::{Canary, ComponentSpec, Service};
 pub use self::status::{
     Address, CanaryStatus, Component, ComponentStatus, Condition, ConditionStatus, ConditionType,
     Conditions, FailureInfo, FailureReason, GraphStatus, ModelCopies, ModelState, ModelStates,
     ModelStatus, RevisionStatus, ServiceStatus, TrafficTarget, TransitionStatus,
+};
+pub use self::template::{
+    GRPC_ENDPOINT, HTTP_ENDPOINT, Location, Model, Ports, ReplicaTemplate, Template,
 };
 
 /// The resource of InferenceServices, as object keys name it.
@@ -25,3 +55,22 @@ pub const COMPONENT_LABEL: &str = "component";
 pub const REVISION_LABEL: &str = "serving.knative.dev/revision";
 /// The name of the container that runs the server.
 pub const SERVER_CONTAINER: &str = "kserve-container";
+/// The field of a service's stored status that holds its revisions. Clients do not see it.
+pub const ROLLOUTS_FIELD: &str = "rollouts";
+
+const INFO: ResourceInfo = ResourceInfo {
+    group: "serving.kserve.io",
+    version: "v1alpha1",
+    subresources: &[Subresource::STATUS],
+    ..ResourceInfo::NAMESPACED
+};
+
+const URL: Column = Column::at("URL", "/status/url");
+const READY: Column = Column::text("Ready", |object, _| {
+    ready_condition(object)["status"].as_str().unwrap_or_default().into()
+});
+
+fn ready_condition(object: &Value) -> &Value {
+    let conditions = container::items(&object["status"]["conditions"]);
+    conditions.iter().find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null)
+}

@@ -13,6 +13,7 @@ pub(crate) fn context() -> AdmitContext {
         namespace: Namespace::new("team-a").expect("is a DNS label"),
         name_suffix: "x7k2p".to_owned(),
         runtimes: Runtimes::shipped(),
+        serving_runtimes: Default::default(),
         pod_groups: [].into(),
         services: [].into(),
     }

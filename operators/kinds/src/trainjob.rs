@@ -13,7 +13,6 @@
 mod blueprint;
 mod claims;
 mod environment;
-mod merge;
 mod patches;
 pub(crate) mod runtimes;
 mod schema;

@@ -134,6 +134,7 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
         namespace: Namespace::default_namespace(),
         name_suffix: "00000".into(),
         runtimes: muster_kinds::Runtimes::shipped(),
+        serving_runtimes: Default::default(),
         pod_groups: Default::default(),
         services: BTreeSet::new(),
     };

@@ -71,6 +71,7 @@ impl World {
 
     fn put(&mut self, experiment: &Value) {
         let context = AdmitContext {
+            serving_runtimes: Default::default(),
             pod_groups: [].into(),
             namespace: Namespace::default_namespace(),
             name_suffix: String::new(),

@@ -66,9 +66,11 @@ pub(crate) static POD_TEMPLATE: Object = Object {
     fields: &[used("metadata", Obj(&TEMPLATE_METADATA)), used("spec", Obj(&POD))],
 };
 
-/// `activeDeadlineSeconds` must come first; see [`with_deadline`].
+/// `activeDeadlineSeconds` must come first; see [`with_deadline`]. Services replace the first three.
 static POD_FIELDS: [Field; 43] = [
     ignored_with_advice("activeDeadlineSeconds", Int64, "use spec.runPolicy.activeDeadlineSeconds"),
+    ignored_unless("serviceAccount", Text, &["default"]),
+    ignored_unless("serviceAccountName", Text, &["default"]),
     used("containers", List(&Obj(&CONTAINER))),
     used("initContainers", List(&Obj(&CONTAINER))),
     used("volumes", List(&Obj(&VOLUME))),
@@ -108,12 +110,10 @@ static POD_FIELDS: [Field; 43] = [
     ignored_unless("enableServiceLinks", Flag, &["false"]),
     ignored_unless("hostNetwork", Flag, &["true"]),
     ignored_unless("schedulerName", Text, &["muster", "default-scheduler"]),
-    ignored_unless("serviceAccount", Text, &["default"]),
-    ignored_unless("serviceAccountName", Text, &["default"]),
     ignored("setHostnameAsFQDN", Flag),
 ];
 
-static POD: Object = Object { name: "PodSpec", fields: &POD_FIELDS };
+pub(crate) static POD: Object = Object { name: "PodSpec", fields: &POD_FIELDS };
 
 /// The spec of a bare pod, in which `activeDeadlineSeconds` has an effect.
 pub(crate) static BARE_POD: Object = Object { name: "PodSpec", fields: &BARE_POD_FIELDS };
@@ -131,7 +131,7 @@ const fn with_deadline(mut fields: [Field; 43]) -> [Field; 43] {
     fields
 }
 
-static CONTAINER: Object = Object {
+pub(crate) static CONTAINER: Object = Object {
     name: "Container",
     fields: &[
         used("name", Text),

@@ -29,7 +29,7 @@ pub(super) static SPREAD: Object = Object {
     ],
 };
 
-pub(super) static AFFINITY: Object = Object {
+pub(crate) static AFFINITY: Object = Object {
     name: "Affinity",
     fields: &[
         used("nodeAffinity", Obj(&NODE_AFFINITY)),

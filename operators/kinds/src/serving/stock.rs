@@ -49,8 +49,11 @@ const RUNTIMES: [Runtime; 10] = [
     Runtime { name: "kserve-huggingfaceserver", formats: &[("huggingface", "1")], priority: 1 },
     Runtime { name: "kserve-vllmserver", formats: &[("vLLM", "1")], priority: 1 },
     // The format is found from the files.
-    Runtime { name: "muster-model-server", formats: &[("auto", "1")], priority: 1 },
+    Runtime { name: UNIVERSAL, formats: &[("auto", "1")], priority: 1 },
 ];
+
+/// The runtime that serves any format if a service names it. It sets no resources, as `muster run` sets none.
+pub(super) const UNIVERSAL: &str = "muster-model-server";
 
 /// The only runtime whose image tag is the version of a framework.
 const TENSORFLOW_SERVING: &str = "kserve-tensorflow-serving";
@@ -104,4 +107,13 @@ fn container(args: Value) -> Value {
             "timeoutSeconds": 30,
         },
     })
+}
+
+/// Leaves only the arguments that KServe's own servers take, for a manifest that replaces the image.
+pub(super) fn adapt_to_other_image(container: &mut Value) {
+    let Some(fields) = container.as_object_mut() else { return };
+    fields.retain(|name, _| name != "command" && name != "readinessProbe");
+    if let Some(args) = fields.get_mut("args").and_then(Value::as_array_mut) {
+        args.retain(|arg| !arg.as_str().is_some_and(|arg| arg.starts_with("--format=")));
+    }
 }

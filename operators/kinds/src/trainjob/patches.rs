@@ -6,8 +6,8 @@ use muster_model::is_dns1123_subdomain;
 use serde_json::{Map, Value, json};
 
 use super::blueprint::{NODE, Step};
-use super::merge::merge;
 use crate::findings::Findings;
+use crate::merge::merge;
 use crate::node::Node;
 
 /// Containers whose variables must be set through dedicated fields of the job.

@@ -4,8 +4,8 @@ use muster_model::FieldPath;
 use serde_json::{Value, json};
 
 use super::blueprint::{Blueprint, NODE, Policy, Step};
-use super::merge::merge;
 use crate::findings::Findings;
+use crate::merge::merge;
 use crate::node::Node;
 
 const MAX_WORDS: usize = 128;

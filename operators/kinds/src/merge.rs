@@ -17,7 +17,7 @@ const KEYED: [(&str, &str); 8] = [
 ];
 
 /// Merges `patch` into `base`.
-pub(super) fn merge(base: &mut Value, patch: &Value) {
+pub(crate) fn merge(base: &mut Value, patch: &Value) {
     let Value::Object(fields) = patch else {
         *base = patch.clone();
         return;

@@ -1,0 +1,82 @@
+//! The controller of InferenceGraphs. The gateway executes a graph, so it has no replicas.
+
+use std::collections::BTreeSet;
+
+use muster_kinds::serving::{
+    ConditionStatus, ConditionType, Conditions, GRAPHS, GraphStatus, SERVICES, graph_of,
+};
+use muster_model::ObjectKey;
+use muster_model::routes::{Route, Routing, StepTarget, Target};
+use serde::Deserialize;
+
+use super::routes;
+use super::verdict::Verdict;
+use crate::controller::{Controller, Outcome, View};
+
+/// Publishes each InferenceGraph, and reports whether its services are ready.
+#[derive(Debug, Clone, Copy)]
+pub struct InferenceGraphs;
+
+impl Controller for InferenceGraphs {
+    fn resource(&self) -> &'static str {
+        GRAPHS
+    }
+
+    fn dependencies(&self) -> &'static [&'static str] {
+        &[SERVICES]
+    }
+
+    fn reconcile(&self, view: &View<'_>) -> Outcome {
+        let Some(manifest) = view.manifest() else { return Outcome::finished() };
+        let graph = graph_of(&manifest.0);
+        let steps = graph.nodes.values().flat_map(|node| &node.steps);
+        let services: BTreeSet<&str> = steps
+            .filter_map(|step| match &step.target {
+                StepTarget::Route(name) => Some(name.as_str()),
+                StepTarget::Url(_) | StepTarget::Node(_) => None,
+            })
+            .collect();
+        let services = Verdict::worst(services.into_iter().map(|name| service_verdict(view, name)));
+        let mut routing = Routing::default();
+        routing.routes.insert(view.key.name.clone(), Route::from(Target::Graph(graph)));
+        let mut outcome = Outcome::default();
+        let verdict = Verdict::worst([routes::verdict(view, &routing, &mut outcome), services]);
+        let conditions = vec![verdict.condition(ConditionType::Ready)];
+        let previous = conditions_in(view.object.status.as_deref());
+        let status = GraphStatus {
+            observed_generation: view.object.generation,
+            url: routes::url(view, &view.key.name),
+            conditions: Conditions::following(&previous, conditions, view.now),
+        };
+        outcome.step.status = serde_json::to_string(&status).ok();
+        outcome.step.routing = Some(routing);
+        outcome
+    }
+}
+
+fn conditions_in(status: Option<&str>) -> Conditions {
+    #[derive(Deserialize)]
+    struct Status {
+        conditions: Conditions,
+    }
+    let status = status.and_then(|status| serde_json::from_str::<Status>(status).ok());
+    status.map(|status| status.conditions).unwrap_or_default()
+}
+
+fn service_verdict(view: &View<'_>, name: &str) -> Verdict {
+    let namespace = view.key.namespace.clone();
+    let key = ObjectKey { resource: SERVICES.to_owned(), namespace, name: name.to_owned() };
+    let Some(service) = view.state.tables().objects.get(&key) else {
+        let message = format!("The InferenceService {name} does not exist in this namespace.");
+        return Verdict::Blocked { reason: "ServiceNotFound", message };
+    };
+    let conditions = conditions_in(service.status.as_deref());
+    let ready = conditions.get(ConditionType::Ready);
+    let why = ready.map_or("", |ready| ready.message.as_str());
+    let message = format!("The InferenceService {name} is not ready. {why}").trim_end().to_owned();
+    match ready.map(|ready| ready.status) {
+        Some(ConditionStatus::True) => Verdict::Ready,
+        Some(ConditionStatus::False) => Verdict::Blocked { reason: "ServiceNotReady", message },
+        Some(ConditionStatus::Unknown) | None => Verdict::Pending(message),
+    }
+}

@@ -1,0 +1,235 @@
+//! The controller of InferenceServices.
+
+use std::collections::BTreeMap;
+
+use muster_kinds::serving::{
+    Address, CLUSTER_RUNTIMES, Component, ComponentStatus, Condition, ConditionStatus,
+    ConditionType, Conditions, ROLLOUTS_FIELD, RUNTIMES, RuntimeName, SERVICES, Service,
+    ServiceStatus,
+};
+use muster_model::Severity;
+use muster_model::routes::{Route, Routing, Target};
+use muster_state::Notice;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::component::{self, Deployment, WantedSet, notice};
+use super::rollout::Rollout;
+use super::routes::{self, component_route};
+use super::verdict::Verdict;
+use super::{RETRY_INTERVAL, serving_runtimes};
+use crate::controller::{Controller, Outcome, View};
+use crate::replica_set::{self, Replacement, ReplicaSet};
+
+type Rollouts = BTreeMap<Component, Rollout>;
+
+/// Runs the revisions of each InferenceService, and routes requests to them.
+#[derive(Debug, Clone, Copy)]
+pub struct InferenceServices;
+
+impl Controller for InferenceServices {
+    fn resource(&self) -> &'static str {
+        SERVICES
+    }
+
+    fn dependencies(&self) -> &'static [&'static str] {
+        &[RUNTIMES, CLUSTER_RUNTIMES, "secrets", "serviceaccounts"]
+    }
+
+    fn reconcile(&self, view: &View<'_>) -> Outcome {
+        // Nothing is cached, so that an idle service costs no memory here.
+        let manifest = serde_json::from_str::<Value>(&view.object.json).ok();
+        let Some(manifest) = manifest.filter(|_| view.object.deleting.is_none()) else {
+            return Outcome::finished();
+        };
+        let service = Service::new(&manifest);
+        let stored = view.object.status.as_deref().map(serde_json::from_str::<Value>);
+        let stored = stored.and_then(Result::ok).unwrap_or_default();
+        let previous = ServiceStatus::deserialize(&stored).unwrap_or_default();
+        let mut rollouts = Rollouts::deserialize(&stored[ROLLOUTS_FIELD]).unwrap_or_default();
+        let mut outcome = Outcome::default();
+        let url = routes::url(view, &view.key.name);
+        let mut status = ServiceStatus {
+            observed_generation: view.object.generation,
+            address: url.clone().map(|url| Address { url }),
+            url,
+            deployment_mode: service.mode().as_str().to_owned(),
+            ..ServiceStatus::default()
+        };
+        let conditions = if service.is_stopped() {
+            stop(view, &service, &mut rollouts, &mut outcome)
+        } else {
+            run(view, &service, &mut rollouts, &mut status, &mut outcome)
+        };
+        status.conditions = Conditions::following(&previous.conditions, conditions, view.now);
+        outcome.step.events.extend(changes(&previous, &status));
+        let mut stored = serde_json::to_value(&status).unwrap_or_default();
+        stored[ROLLOUTS_FIELD] = serde_json::to_value(&rollouts).unwrap_or_default();
+        outcome.step.status = Some(stored.to_string());
+        outcome
+    }
+}
+
+/// Deletes all replicas and keeps the revisions. Returns the conditions.
+fn stop(
+    view: &View<'_>,
+    service: &Service<'_>,
+    rollouts: &mut Rollouts,
+    outcome: &mut Outcome,
+) -> Vec<Condition> {
+    replica_set::reconcile(view, &[], outcome);
+    rollouts.values_mut().for_each(component::stop);
+    let message =
+        "The service is stopped; remove its annotation serving.kserve.io/stop to start it.";
+    let components: Vec<Component> = service.components().iter().map(|spec| spec.kind).collect();
+    let names = components.iter().map(|kind| component_route(&view.key.name, *kind));
+    let mut routing = Routing::default();
+    for name in names.chain([view.key.name.clone()]) {
+        routing.routes.insert(name, Target::Unavailable(message.to_owned()).into());
+    }
+    outcome.step.routing = Some(routing);
+    let stopped = Verdict::Blocked { reason: "Stopped", message: message.to_owned() };
+    let shared =
+        [ConditionType::Ready, ConditionType::IngressReady, ConditionType::LatestDeploymentReady];
+    let kinds = components.into_iter().map(Component::condition).chain(shared);
+    let conditions = kinds.map(|kind| stopped.condition(kind));
+    conditions.chain([Verdict::Ready.condition(ConditionType::Stopped)]).collect()
+}
+
+/// Advances every component, and fills in `status`. Returns the conditions.
+fn run(
+    view: &View<'_>,
+    service: &Service<'_>,
+    rollouts: &mut Rollouts,
+    status: &mut ServiceStatus,
+    outcome: &mut Outcome,
+) -> Vec<Condition> {
+    let runtimes = serving_runtimes(view.state, &view.key.namespace, Vec::new());
+    let mut deployments = Vec::new();
+    for spec in service.components() {
+        let rollout = rollouts.remove(&spec.kind).unwrap_or_default();
+        deployments.push(Deployment::plan(view, service, &spec, &runtimes, rollout));
+    }
+    run_replicas(view, &mut deployments, outcome);
+    let routing = routing(view, &deployments);
+    let reachable = routes::verdict(view, &routing, outcome);
+    outcome.step.routing = Some(routing);
+    for deployment in &deployments {
+        status.components.insert(deployment.kind, deployment.status());
+        if deployment.kind == Component::Predictor {
+            status.model_status = deployment.model_status();
+            status.canary_statuses = deployment.canary_statuses();
+            match deployment.runtime().cloned() {
+                Some(RuntimeName::Namespaced(name)) => status.serving_runtime_name = Some(name),
+                Some(RuntimeName::Cluster(name)) => {
+                    status.cluster_serving_runtime_name = Some(name)
+                }
+                None => {}
+            }
+        }
+    }
+    let conditions = conditions(&deployments, &reachable);
+    *rollouts = deployments.into_iter().map(|it| (it.kind, it.rollout)).collect();
+    conditions
+}
+
+fn run_replicas(view: &View<'_>, deployments: &mut [Deployment<'_>], outcome: &mut Outcome) {
+    let owner_references = view.owner_references("serving.kserve.io/v1beta1", "InferenceService");
+    let wanted: Vec<WantedSet> = deployments.iter().flat_map(Deployment::wanted_sets).collect();
+    let sets: Vec<ReplicaSet<'_>> = wanted
+        .iter()
+        .map(|set| ReplicaSet {
+            name: &set.name,
+            replicas: set.replicas,
+            template: &set.pod,
+            endpoints: &set.endpoints,
+            upstreams: &set.upstreams,
+            models: &set.models,
+            owner_references: &owner_references,
+            replacement: Replacement::StartFirst,
+        })
+        .collect();
+    let mut statuses = replica_set::reconcile(view, &sets, outcome);
+    for deployment in deployments {
+        deployment.observe(&mut statuses);
+        outcome.step.events.append(&mut deployment.events);
+        if deployment.must_retry() {
+            outcome.wake_by(view.now.plus(RETRY_INTERVAL));
+        }
+    }
+}
+
+/// Returns the routes of the components, and the service's own, which leads to the transformer if there is one.
+fn routing(view: &View<'_>, deployments: &[Deployment<'_>]) -> Routing {
+    let mut routing = Routing::default();
+    let (mut entry, mut explainer) = (None, None);
+    for deployment in deployments {
+        let route = deployment.publish(&mut routing);
+        match deployment.kind {
+            Component::Predictor | Component::Transformer => entry = Some(route),
+            Component::Explainer => {
+                explainer = Some(component_route(&view.key.name, deployment.kind))
+            }
+        }
+    }
+    routing.routes.extend(entry.map(|route| (view.key.name.clone(), Route { explainer, ..route })));
+    routing
+}
+
+fn conditions(deployments: &[Deployment<'_>], reachable: &Verdict) -> Vec<Condition> {
+    let verdicts: Vec<Verdict> = deployments.iter().map(Deployment::verdict).collect();
+    let ready = Verdict::worst(verdicts.iter().chain([reachable]).cloned());
+    let canaries = deployments.iter().find_map(Deployment::canary_verdict);
+    let latest = deployments.iter().map(Deployment::latest_verdict).chain(canaries.clone());
+    let mut conditions = vec![
+        ready.condition(ConditionType::Ready),
+        ready.condition(ConditionType::IngressReady),
+        ready.condition(ConditionType::RoutesReady),
+        Verdict::worst(latest).condition(ConditionType::LatestDeploymentReady),
+        Condition {
+            status: ConditionStatus::False,
+            ..Verdict::Ready.condition(ConditionType::Stopped)
+        },
+    ];
+    let components = deployments.iter().zip(&verdicts);
+    conditions.extend(components.map(|(it, verdict)| verdict.condition(it.kind.condition())));
+    conditions.extend(canaries.map(|it| it.condition(ConditionType::CanaryPredictorReady)));
+    conditions
+}
+
+/// Returns the events for a change of the traffic or of readiness.
+fn changes(before: &ServiceStatus, after: &ServiceStatus) -> Vec<Notice> {
+    let mut events = Vec::new();
+    for (kind, component) in &after.components {
+        let (old, new) =
+            (before.components.get(kind).map(split).unwrap_or_default(), split(component));
+        if !old.is_empty() && old != new {
+            events.push(notice(
+                Severity::Normal,
+                "TrafficChanged",
+                format!("Requests go to {new}"),
+            ));
+        }
+    }
+    let [old, new] = [before, after].map(|status| status.conditions.get(ConditionType::Ready));
+    let Some(new) = new.filter(|new| old.is_none_or(|old| old.status != new.status)) else {
+        return events;
+    };
+    if new.status == ConditionStatus::True {
+        let message = format!("Ready at {}", after.url.as_deref().unwrap_or_default());
+        events.push(notice(Severity::Normal, "InferenceServiceReady", message));
+    } else if new.status == ConditionStatus::False
+        || before.conditions.is_true(ConditionType::Ready)
+    {
+        let message = new.message.lines().next().unwrap_or_default().to_owned();
+        events.push(notice(Severity::Warning, "InferenceServiceNotReady", message));
+    }
+    events
+}
+
+fn split(component: &ComponentStatus) -> String {
+    let targets = component.traffic.iter().filter(|target| target.percent > 0);
+    let parts: Vec<String> =
+        targets.map(|target| format!("{} ({}%)", target.revision_name, target.percent)).collect();
+    parts.join(", ")
+}
