@@ -62,6 +62,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-driver",
     "muster-sessions",
     "muster-apiserver",
+    "muster-gateway",
     "muster-katib",
     "muster-kfp-api",
     "muster-web",

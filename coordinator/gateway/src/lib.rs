@@ -1,0 +1,46 @@
+//! L2: the gateway, which passes the requests of clients to the replicas of services.
+//!
+//! ```text
+//!  connection -> request (caller, address) -> route -> graph
+//!                                               |
+//!                          backend (relay, logger, batcher) -> balancer -> pool -> tunnel
+//!                             |
+//!                           meter -> report -> leader (autoscaler, traffic) -> Scale
+//! ```
+//!
+//! Every member runs one. It takes its routes from the member's applied state, so requests depend on
+//! neither the leader nor the log. Only changes of a replica count are committed.
+
+mod address;
+mod autoscaler;
+mod backend;
+mod balancer;
+mod batcher;
+mod body;
+mod call;
+mod connection;
+mod egress;
+mod gateway;
+mod graph;
+mod grpc;
+mod leader;
+mod logger;
+mod meter;
+mod metrics;
+mod overload;
+mod pool;
+mod refusal;
+mod relay;
+mod report;
+mod request;
+mod route;
+mod table;
+mod traffic;
+mod usage;
+
+pub use egress::{AllowedHost, InvalidHost};
+pub use gateway::{Gateway, Parts};
+pub use leader::Scaler;
+pub use metrics::Meters;
+pub use report::GatewayService;
+pub use traffic::{Figures, Point, Traffic};

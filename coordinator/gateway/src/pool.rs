@@ -1,0 +1,282 @@
+//! The HTTP connections to one replica, or to the gateway of another member.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::stream;
+use http::uri::{Authority, Scheme};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header};
+use http_body_util::StreamBody;
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_sessions::{PeerDialer, Tunnel, Tunnels};
+use muster_state::ReadyReplica;
+use parking_lot::Mutex;
+use tokio::io::DuplexStream;
+use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use crate::body::{Body, Observer, read_failure, root_cause};
+use crate::call::{Call, remove_hop_headers};
+use crate::refusal::Refusal;
+use crate::relay;
+
+/// Requests in flight are finished at shutdown, so their connections are awaited.
+const CONNECTION_TASK: TaskKind =
+    TaskKind { name: "gateway-upstream", on_stop: OnStop::Wait, on_end: OnEnd::Log };
+/// Common servers close idle connections after 5 s, and a request sent at that moment would be lost.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a connection whose response has ended may take to accept the next request.
+const REUSE_TIMEOUT: Duration = Duration::from_millis(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A connection with a replica, or with another member.
+pub(crate) type Link = Either<Tunnel, DuplexStream>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Destination {
+    Replica {
+        replica: ReadyReplica,
+        endpoint: String,
+        grpc_endpoint: String,
+        is_http2: bool,
+    },
+    /// The `HOST:PORT` of a member.
+    Member(String),
+}
+
+/// Opens connections.
+pub(crate) struct Dialer {
+    pub(crate) tunnels: Tunnels,
+    pub(crate) peers: PeerDialer,
+    pub(crate) tasks: Tasks,
+}
+
+impl Dialer {
+    async fn open(&self, to: &Destination, is_grpc: bool) -> Result<Link, Failure> {
+        let open = async {
+            let stream: Link = match to {
+                Destination::Replica { replica, endpoint, grpc_endpoint, .. } => {
+                    let endpoint = if is_grpc { grpc_endpoint } else { endpoint };
+                    let tunnel = self.tunnels.open(replica, endpoint).await;
+                    Either::Left(tunnel.map_err(|error| Failure::Unsent(error.to_string()))?)
+                }
+                Destination::Member(address) => {
+                    let stream = relay::connect(&self.peers, &self.tasks, address).await;
+                    Either::Right(
+                        stream.map_err(|status| Failure::Unsent(status.message().into()))?,
+                    )
+                }
+            };
+            Ok::<_, Failure>(stream)
+        };
+        let opened = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(open)).await;
+        opened.unwrap_or_else(|_| Err(Failure::Unsent("the connection timed out".into())))
+    }
+
+    fn drive(&self, connection: impl Future<Output = hyper::Result<()>> + Send + 'static) {
+        self.tasks.spawn(CONNECTION_TASK, async move {
+            if let Err(error) = connection.await {
+                debug!(%error, "a connection of the gateway broke");
+            }
+            Ok::<(), Infallible>(())
+        });
+    }
+}
+
+/// Why there is no response.
+pub(crate) enum Failure {
+    /// No byte of the request has left the gateway.
+    Unsent(String),
+    /// The connection broke. The call can be sent again if its body had been read ahead.
+    Lost { cause: String, has_body: bool },
+    /// The request itself is at fault.
+    Refused(Refusal),
+}
+
+/// An extension of a response that switches protocols: it is cancelled when the replica is to stop.
+#[derive(Clone)]
+pub(crate) struct Draining(pub(crate) CancellationToken);
+
+pub(crate) struct Pool {
+    pub(crate) destination: Destination,
+    connections: Mutex<Connections>,
+    closed: CancellationToken,
+}
+
+#[derive(Default)]
+struct Connections {
+    /// Connections of HTTP/1.1 without a request, the most recently used last.
+    idle: Vec<Idle>,
+    http2: Option<http2::SendRequest<Body>>,
+    grpc: Option<http2::SendRequest<Body>>,
+}
+
+impl Connections {
+    fn shared(&mut self, is_grpc: bool) -> &mut Option<http2::SendRequest<Body>> {
+        if is_grpc { &mut self.grpc } else { &mut self.http2 }
+    }
+}
+
+struct Idle {
+    sender: http1::SendRequest<Body>,
+    since: Instant,
+}
+
+/// Returns a connection to its pool when the response has ended.
+struct Reuse {
+    pool: Arc<Pool>,
+    sender: http1::SendRequest<Body>,
+}
+
+impl Observer for Reuse {
+    fn end(self: Box<Self>) {
+        let Self { pool, sender } = *self;
+        let mut connections = pool.connections.lock();
+        if !pool.closed.is_cancelled() {
+            connections.idle.push(Idle { sender, since: Instant::now() });
+        }
+    }
+}
+
+impl Pool {
+    /// Creates a pool, which keeps no connections once `stop` is cancelled.
+    pub(crate) fn new(destination: Destination, stop: &CancellationToken) -> Arc<Self> {
+        Arc::new(Self { destination, connections: Mutex::default(), closed: stop.child_token() })
+    }
+
+    /// Closes each connection as soon as it has no request. An agent waits for that before it stops
+    /// a replica.
+    pub(crate) fn close(&self) {
+        self.closed.cancel();
+        *self.connections.lock() = Connections::default();
+    }
+
+    pub(crate) fn close_expired(&self) {
+        self.connections.lock().idle.retain(|idle| idle.since.elapsed() < IDLE_TIMEOUT);
+    }
+
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        dialer: &Dialer,
+        call: &mut Call,
+    ) -> Result<Response<Body>, Failure> {
+        let is_http2 = matches!(self.destination, Destination::Replica { is_http2: true, .. });
+        let has_body = call.body.bytes().is_some();
+        if call.is_grpc || is_http2 && !call.is_upgrade() {
+            let mut sender = self.shared_connection(dialer, call.is_grpc).await?;
+            let sent = sender.try_send_request(http2_request(call)).await;
+            return sent.map(convert).map_err(|error| failure(error, call, has_body));
+        }
+        let mut sender = self.exclusive_connection(dialer).await?;
+        let sent = sender.try_send_request(http1_request(call)).await;
+        let response = sent.map_err(|error| failure(error, call, has_body))?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            // This body never ends, so its observers last as long as the upgraded connection.
+            let pending = stream::pending::<Result<Frame<Bytes>, Infallible>>();
+            let mut response = response.map(|_| Body::streaming(StreamBody::new(pending)));
+            response.extensions_mut().insert(Draining(self.closed.clone()));
+            return Ok(response);
+        }
+        let mut response = convert(response);
+        response.body_mut().observe(Box::new(Reuse { pool: Arc::clone(self), sender }));
+        Ok(response)
+    }
+
+    async fn exclusive_connection(
+        &self,
+        dialer: &Dialer,
+    ) -> Result<http1::SendRequest<Body>, Failure> {
+        loop {
+            let idle = self.connections.lock().idle.pop();
+            let Some(Idle { mut sender, since }) = idle else { break };
+            if since.elapsed() >= IDLE_TIMEOUT {
+                continue;
+            }
+            if sender.is_ready()
+                || matches!(tokio::time::timeout(REUSE_TIMEOUT, sender.ready()).await, Ok(Ok(())))
+            {
+                return Ok(sender);
+            }
+        }
+        let stream = TokioIo::new(dialer.open(&self.destination, false).await?);
+        let (sender, connection) = http1::handshake(stream).await.map_err(unsent)?;
+        dialer.drive(connection.with_upgrades());
+        Ok(sender)
+    }
+
+    async fn shared_connection(
+        &self,
+        dialer: &Dialer,
+        is_grpc: bool,
+    ) -> Result<http2::SendRequest<Body>, Failure> {
+        let existing = self.connections.lock().shared(is_grpc).clone();
+        if let Some(sender) = existing.filter(|sender| !sender.is_closed()) {
+            return Ok(sender);
+        }
+        let stream = TokioIo::new(dialer.open(&self.destination, is_grpc).await?);
+        let (sender, connection) =
+            http2::handshake(TokioExecutor::new(), stream).await.map_err(unsent)?;
+        dialer.drive(connection);
+        let mut connections = self.connections.lock();
+        if !self.closed.is_cancelled() {
+            *connections.shared(is_grpc) = Some(sender.clone());
+        }
+        Ok(sender)
+    }
+}
+
+fn unsent(error: hyper::Error) -> Failure {
+    Failure::Unsent(root_cause(&error))
+}
+
+/// Builds the request. The call keeps its body if that has been read ahead.
+fn http1_request(call: &mut Call) -> Request<Body> {
+    let copy = call.body.bytes().cloned().map(Body::complete);
+    let mut request = Request::new(copy.unwrap_or_else(|| std::mem::take(&mut call.body)));
+    *request.method_mut() = call.method.clone();
+    *request.uri_mut() = Uri::from(call.target.clone());
+    *request.headers_mut() = call.headers.clone();
+    request.headers_mut().entry(header::HOST).or_insert(HeaderValue::from_static("localhost"));
+    request
+}
+
+fn http2_request(call: &mut Call) -> Request<Body> {
+    let mut request = http1_request(call);
+    let host = request.headers_mut().remove(header::HOST);
+    let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let uri = Uri::builder()
+        .scheme(Scheme::HTTP)
+        .authority(authority.unwrap_or_else(|| Authority::from_static("localhost")))
+        .path_and_query(call.target.clone());
+    *request.uri_mut() = uri.build().unwrap_or_default();
+    *request.version_mut() = Version::HTTP_2;
+    request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+    request
+}
+
+fn convert(response: Response<Incoming>) -> Response<Body> {
+    let mut response = response.map(Body::streaming);
+    *response.version_mut() = Version::HTTP_11;
+    remove_hop_headers(response.headers_mut());
+    response
+}
+
+/// Classifies an error, and gives the call its body back if that was not sent.
+fn failure(mut error: TrySendError<Request<Body>>, call: &mut Call, has_body: bool) -> Failure {
+    let returned = error.take_message();
+    let error = error.into_error();
+    match returned {
+        Some(request) => {
+            call.body = request.into_body();
+            unsent(error)
+        }
+        None if error.is_user() && !has_body => Failure::Refused(read_failure(&error)),
+        None => Failure::Lost { cause: root_cause(&error), has_body },
+    }
+}

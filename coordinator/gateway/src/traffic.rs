@@ -1,0 +1,177 @@
+//! The recent traffic of each service at all members, which the leader keeps for the web page.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use muster_driver::Clock;
+use muster_model::routes::BackendName;
+use muster_model::{ObjectKey, Timestamp};
+use muster_proto::v1::BackendLoad;
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::backend::BackendId;
+use crate::meter::{LATENCY_BOUNDS, LATENCY_BUCKETS};
+
+/// The time between two points of a history.
+const STEP_MILLIS: u64 = 10_000;
+/// The number of steps that are kept.
+const HISTORY_STEPS: u64 = 180;
+/// The number of steps that the current figures cover, besides the one under way.
+const CURRENT_STEPS: u64 = 5;
+
+/// The traffic during some time.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Figures {
+    pub requests_per_second: f64,
+    /// Responses with a status of 500 or above.
+    pub errors_per_second: f64,
+    /// The average number of requests that wait or are being handled.
+    pub in_flight: f64,
+    /// The median time until the start of a response, or `None` without responses.
+    pub p50_ms: Option<f64>,
+    pub p99_ms: Option<f64>,
+}
+
+/// The traffic during the ten seconds before `at`.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub struct Point {
+    pub at: Timestamp,
+    pub figures: Figures,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Sums {
+    requests: u32,
+    errors: u32,
+    busy_micros: u64,
+    latencies: [u32; LATENCY_BUCKETS],
+}
+
+impl Sums {
+    fn add(&mut self, other: &Self) {
+        self.requests += other.requests;
+        self.errors += other.errors;
+        self.busy_micros += other.busy_micros;
+        self.latencies.iter_mut().zip(other.latencies).for_each(|(sum, count)| *sum += count);
+    }
+
+    fn figures(&self, span_millis: u64) -> Figures {
+        let seconds = span_millis.max(1000) as f64 / 1e3;
+        Figures {
+            requests_per_second: f64::from(self.requests) / seconds,
+            errors_per_second: f64::from(self.errors) / seconds,
+            in_flight: self.busy_micros as f64 / 1e6 / seconds,
+            p50_ms: self.quantile_millis(0.5),
+            p99_ms: self.quantile_millis(0.99),
+        }
+    }
+
+    /// Interpolates within a bucket, as Prometheus does.
+    fn quantile_millis(&self, quantile: f64) -> Option<f64> {
+        let total = self.latencies.iter().map(|count| f64::from(*count)).sum::<f64>();
+        let (mut rank, mut lower) = (total * quantile, 0.0);
+        for (count, upper) in self.latencies.map(f64::from).into_iter().zip(LATENCY_BOUNDS) {
+            if count > 0.0 && rank <= count {
+                return Some(1e3 * (lower + (upper - lower) * rank / count));
+            }
+            (rank, lower) = (rank - count, upper);
+        }
+        (total > 0.0).then_some(1e3 * lower)
+    }
+}
+
+#[derive(Debug)]
+struct Bucket {
+    /// The number of the step since the epoch.
+    step: u64,
+    /// When the first load in it began.
+    start_millis: u64,
+    sums: Sums,
+}
+
+type Series = BTreeMap<BackendName, VecDeque<Bucket>>;
+
+/// The traffic of the last half hour. It is empty except on the leader, and cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Traffic(Arc<Mutex<BTreeMap<ObjectKey, Series>>>);
+
+impl Traffic {
+    /// Returns the figures of the last minute for each backend of an object that had requests. A
+    /// graph counts as a backend with the name of its route.
+    #[must_use]
+    pub fn figures(&self, object: &ObjectKey) -> BTreeMap<BackendName, Figures> {
+        let now = Clock.now().0;
+        let first = (now / STEP_MILLIS).saturating_sub(CURRENT_STEPS);
+        let of_backend = |(name, buckets): (&BackendName, &VecDeque<Bucket>)| {
+            let recent = buckets.iter().filter(|bucket| bucket.step >= first);
+            let start = recent.clone().next()?.start_millis;
+            let mut sums = Sums::default();
+            recent.for_each(|bucket| sums.add(&bucket.sums));
+            Some((name.clone(), sums.figures(now.saturating_sub(start))))
+        };
+        self.0.lock().get(object).into_iter().flatten().filter_map(of_backend).collect()
+    }
+
+    /// Returns the figures of all backends of an object together, from its first request on.
+    #[must_use]
+    pub fn history(&self, object: &ObjectKey) -> Vec<Point> {
+        let current = Clock.now().0 / STEP_MILLIS;
+        let mut steps: BTreeMap<u64, Sums> = BTreeMap::new();
+        for bucket in self.0.lock().get(object).into_iter().flat_map(Series::values).flatten() {
+            steps.entry(bucket.step).or_default().add(&bucket.sums);
+        }
+        let first = steps.keys().next().copied().unwrap_or(current);
+        let point = |step: u64| Point {
+            at: Timestamp((step + 1) * STEP_MILLIS),
+            figures: steps.get(&step).copied().unwrap_or_default().figures(STEP_MILLIS),
+        };
+        (first.max(current.saturating_sub(HISTORY_STEPS))..current).map(point).collect()
+    }
+
+    pub(crate) fn record(&self, id: &BackendId, load: &BackendLoad, now: Timestamp) {
+        let latencies =
+            std::array::from_fn(|index| load.latencies.get(index).copied().unwrap_or(0));
+        let BackendLoad { requests, errors, busy_micros, .. } = *load;
+        let sums = Sums { requests, errors, busy_micros, latencies };
+        let step = now.0 / STEP_MILLIS;
+        let mut objects = self.0.lock();
+        let series = objects.entry(id.object.clone()).or_default();
+        let buckets = series.entry(id.name.clone()).or_default();
+        match buckets.back_mut().filter(|bucket| bucket.step >= step) {
+            Some(bucket) => bucket.sums.add(&sums),
+            None => {
+                let start_millis = now.0.saturating_sub(load.span_micros / 1000);
+                buckets.push_back(Bucket { step, start_millis, sums });
+                series.retain(|_, buckets| {
+                    buckets.retain(|bucket| bucket.step + HISTORY_STEPS >= step);
+                    !buckets.is_empty()
+                });
+            }
+        }
+    }
+
+    pub(crate) fn forget(&self, object: &ObjectKey) {
+        self.0.lock().remove(object);
+    }
+
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantiles_are_interpolated_within_their_bucket() {
+        let mut sums = Sums::default();
+        assert_eq!(sums.quantile_millis(0.5), None);
+        sums.latencies[3] = 10;
+        assert!((sums.quantile_millis(0.5).unwrap() - 7.5).abs() < 1e-9);
+        sums.latencies[LATENCY_BUCKETS - 1] = 1;
+        assert_eq!(sums.quantile_millis(0.99), Some(300_000.0));
+    }
+}
