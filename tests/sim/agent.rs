@@ -141,7 +141,7 @@ impl Agent {
     pub(crate) fn start(&mut self, now: SimTime) {
         let mut replicas = Replicas::new();
         for shim in self.processes.shims.values() {
-            replicas.adopt(shim.spec.clone(), shim.seen(), Vec::new());
+            replicas.adopt(shim.spec.clone(), shim.seen(), shim.readiness().into_iter().collect());
         }
         self.replicas = Some(replicas);
         let (promise, members) = self.agreed.clone();
@@ -264,7 +264,7 @@ impl Agent {
             name: self.name.clone(),
             address: format!("10.0.0.{}", self.index),
             capacity: self.capacity.clone(),
-            labels: BTreeMap::new(),
+            labels: BTreeMap::from([(muster_model::annotations::SERVICES.into(), "true".into())]),
             version: "0".into(),
             agent: format!("agent {}", self.index),
             cut_off: match self.promise {
@@ -390,7 +390,10 @@ impl Agent {
         }
         let mut effects = self.catch_up(now);
         let Some(replicas) = &mut self.replicas else { return effects };
-        let actions = replicas.apply_observation(id, fence, seen);
+        let shim = self.processes.shims.get(&(id, fence)).filter(|_| seen == Observation::Running);
+        let readiness = shim.and_then(|shim| shim.readiness());
+        let mut actions = replicas.apply_observation(id, fence, seen);
+        actions.extend(readiness.and_then(|update| replicas.apply_update(id, fence, update)));
         effects.extend(self.perform(actions));
         effects.extend(self.update_deadlines(now));
         effects
@@ -432,7 +435,10 @@ impl Agent {
                 Action::Update(id, fence, Update::Training(report)) => {
                     reports.push(ReplicaReport { id, fence, change: Reported::Training(report) });
                 }
-                // Nothing here has probes or reports its progress.
+                Action::Update(id, fence, Update::Serving(serving)) => {
+                    reports.push(ReplicaReport { id, fence, change: Reported::Serving(serving) });
+                }
+                // Nothing here reports its progress.
                 Action::Update(..) => {}
                 Action::Report(id, fence, seen) => {
                     let what = match seen {

@@ -103,7 +103,8 @@ fn time(now: SimTime) -> Timestamp {
 impl Controllers {
     pub(crate) fn begin(&mut self) -> Option<ServiceAction> {
         let next = self.next;
-        let controllers: [Box<dyn Controller>; 5] = [
+        let controllers: [Box<dyn Controller>; 6] = [
+            Box::new(crate::replica_sets::Services),
             Box::new(Namespaces),
             Box::new(Series),
             Box::new(Experiments),

@@ -242,6 +242,9 @@ impl World {
         if let Some(reason) = self.members_unsettled() {
             return Some(reason);
         }
+        if let Some(reason) = crate::replica_sets::unsettled(state) {
+            return Some(reason);
+        }
         for (id, node) in state.tables().nodes.iter() {
             let agent = self.agents.iter().find(|agent| agent.name == node.name);
             let is_healthy = agent.is_some_and(|agent| !agent.destroyed) && node.phase.is_ready();

@@ -18,6 +18,7 @@ mod operators;
 mod plan;
 mod processes;
 mod queues;
+mod replica_sets;
 mod rng;
 mod run;
 mod scenarios;

@@ -400,6 +400,7 @@ impl World {
                 quotas::hold(&self.history.state)?;
                 held_room::holds(&self.history, applied.changes)?;
             }
+            crate::invariants::services::hold(&self.history)?;
             exactly_once::counts(&mut self.history, applied.changes)?;
             reports_are_true::hold(&self.facts, &self.history, &self.agents, applied.changes)?;
             self.trainings.files.hold(applied.changes)?;

@@ -82,6 +82,8 @@ pub(crate) struct Plan {
     pub(crate) trains: bool,
     /// Whether jobs compete for GPUs, with queues and priorities.
     pub(crate) competes: bool,
+    /// Whether services run beside the jobs.
+    pub(crate) serves: bool,
     /// Clients submit nothing but one gang of this size.
     pub(crate) one_gang: Option<u32>,
     /// The length of an agent's lease.
@@ -155,6 +157,7 @@ impl Plan {
             programs,
             trains: seed % 8 == 7,
             competes: seed % 3 == 1,
+            serves: seed % 4 == 2,
             one_gang: None,
             lease: rng.span(Span::millis(1500), Span::seconds(8)),
             longest_cut: match Rng::new(seed, "cuts").hits(3000) {
@@ -204,6 +207,7 @@ impl Plan {
             programs,
             trains: false,
             competes: false,
+            serves: false,
             one_gang: None,
             lease: Span::seconds(2),
             longest_cut: Span::seconds(15),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_agent_core::Observation;
+use muster_agent_core::{Observation, Update};
 use muster_model::{Exit, ExitStatus, Fence, LaunchSpec, Millis, Resources, TrainingOrder};
 
 use crate::plan::Programs;
@@ -102,6 +102,12 @@ impl Shim {
     /// Whether its program runs or is about to.
     pub(crate) fn runs(&self) -> bool {
         matches!(self.stage, Stage::Starting | Stage::Running)
+    }
+
+    /// The probes of a service's replica pass as soon as it runs.
+    pub(crate) fn readiness(&self) -> Option<Update> {
+        let serves = self.spec.role.pod.is_service() && self.stage == Stage::Running;
+        serves.then_some(Update::Serving(true))
     }
 
     /// Returns what the agent would observe now.
@@ -202,6 +208,10 @@ impl Processes {
                 shim.stage = Stage::Running;
                 let after = self.rng.span(programs.shortest, programs.longest);
                 let ending = match self.rng.hits(programs.fails) {
+                    // A server ends only by mistake, though possibly with code 0.
+                    false if shim.spec.role.pod.is_service() && !self.rng.hits(programs.fails) => {
+                        return (shim.seen(), None);
+                    }
                     false => Ending::Code(0),
                     true => {
                         let bad = [

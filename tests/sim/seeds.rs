@@ -52,6 +52,7 @@ fn assert_enough_activity(reports: &[Report]) {
         ("requests accepted", 8, sum(|r| r.counts.accepted)),
         ("reads", 8, sum(|r| r.counts.reads)),
         ("programs started", 8, sum(|r| r.counts.programs)),
+        ("replicas of services started", 1, sum(|r| r.counts.servers)),
         ("trials started", 1, sum(|r| r.trials)),
         ("jobs succeeded", 1, sum(|r| r.counts.jobs_succeeded)),
         ("members crashed", 2, sum(|r| r.counts.member_crashes)),

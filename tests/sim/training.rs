@@ -70,7 +70,9 @@ impl World {
         self.trainings.slowest.clear();
         for index in 0..self.agents.len() {
             let shims = self.agents[index].processes.shims.iter();
-            let running = shims.filter(|(_, shim)| shim.stage == Stage::Running);
+            let running = shims.filter(|(_, shim)| {
+                shim.stage == Stage::Running && !shim.spec.role.pod.is_service()
+            });
             for key in running.map(|(key, _)| *key).collect::<Vec<Key>>() {
                 self.train_one(index, key)?;
             }

@@ -63,6 +63,8 @@ pub(crate) struct Counts {
     pub(crate) unknown: u64,
     pub(crate) reads: u64,
     pub(crate) programs: u64,
+    /// Those of `programs` that are replicas of services.
+    pub(crate) servers: u64,
     pub(crate) jobs_succeeded: u64,
     pub(crate) member_crashes: u64,
     /// Leaders that died and were replaced, and how many of them before an election timeout.
@@ -153,6 +155,9 @@ impl World {
         }
         if world.plan.competes {
             world.operator_queue.push_back(Operation::Configure);
+        }
+        if world.plan.serves {
+            world.operator_queue.extend(crate::replica_sets::keys().map(Operation::Series));
         }
         for _ in 1..world.plan.members {
             world.request_new_member();

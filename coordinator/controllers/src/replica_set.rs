@@ -302,3 +302,70 @@ impl SetStatus {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ServiceHealth::{Ended, Lost, Queued, Ready, Starting, Stopping};
+
+    use super::*;
+
+    const OLD: bool = false;
+    const NEW: bool = true;
+
+    fn members(replicas: &[(ServiceHealth, bool)]) -> Vec<Member> {
+        let member = |(id, &(health, is_updated))| Member { job: JobId(id), health, is_updated };
+        (0..).zip(replicas).map(member).collect()
+    }
+
+    fn planned(
+        replicas: &[(ServiceHealth, bool)],
+        wanted: usize,
+        replacement: Replacement,
+    ) -> (usize, Vec<u64>) {
+        let plan = plan(&members(replicas), wanted, replacement);
+        (plan.create, plan.delete.into_iter().map(|job| job.0).collect())
+    }
+
+    #[test]
+    fn a_successor_is_ready_before_a_replica_stops() {
+        let planned = |replicas: &[_], wanted| planned(replicas, wanted, Replacement::StartFirst);
+        assert_eq!(planned(&[], 3), (3, vec![]));
+        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD)], 2), (1, vec![]));
+        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD), (Starting, NEW)], 2), (0, vec![]));
+        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD), (Ready, NEW)], 2), (1, vec![1]));
+        assert_eq!(planned(&[(Ready, OLD), (Starting, OLD)], 2), (2, vec![1]));
+        assert_eq!(planned(&[(Ready, NEW), (Queued, NEW), (Starting, NEW)], 2), (0, vec![1]));
+        assert_eq!(planned(&[(Ended, NEW), (Stopping, NEW)], 1), (1, vec![0]));
+        assert_eq!(planned(&[(Lost, NEW)], 1), (1, vec![]));
+        assert_eq!(planned(&[(Lost, NEW), (Ready, NEW)], 1), (0, vec![0]));
+    }
+
+    #[test]
+    fn an_exclusive_replica_has_stopped_before_its_successor_starts() {
+        let planned = |replicas: &[_], wanted| planned(replicas, wanted, Replacement::StopFirst);
+        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD)], 2), (0, vec![1]));
+        assert_eq!(planned(&[(Ready, OLD), (Stopping, OLD)], 2), (0, vec![]));
+        assert_eq!(planned(&[(Ready, OLD)], 2), (1, vec![]));
+        assert_eq!(planned(&[(Ready, OLD), (Starting, NEW)], 2), (0, vec![]));
+        assert_eq!(planned(&[(Lost, NEW)], 1), (0, vec![]));
+    }
+
+    #[test]
+    fn no_plan_stops_a_ready_replica_that_is_needed() {
+        let kinds: Vec<_> = [Ended, Stopping, Lost, Queued, Starting, Ready]
+            .into_iter()
+            .flat_map(|health| [(health, OLD), (health, NEW)])
+            .collect();
+        for number in 0..kinds.len().pow(4) {
+            let replicas =
+                [0, 1, 2, 3].map(|digit| kinds[number / kinds.len().pow(digit) % kinds.len()]);
+            let members = members(&replicas);
+            let ready = || members.iter().filter(|member| member.health == Ready);
+            for wanted in 0..5 {
+                let plan = plan(&members, wanted, Replacement::StartFirst);
+                let left = ready().filter(|member| !plan.delete.contains(&member.job)).count();
+                assert_eq!(left, ready().count().min(wanted), "{replicas:?}, {wanted}");
+            }
+        }
+    }
+}

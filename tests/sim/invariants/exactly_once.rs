@@ -18,6 +18,10 @@ pub(crate) fn counts(history: &mut History, changes: &Changes) -> Result<(), Vio
             history.manifests.remove(id);
             continue;
         };
+        // Replicas of a service follow each other with the same name and manifest.
+        if job.gang.is_service() {
+            continue;
+        }
         if history.manifests.insert(*id, job.manifest.clone()).as_ref() == Some(&job.manifest) {
             continue;
         }

@@ -11,5 +11,6 @@ pub(crate) mod quotas;
 pub(crate) mod reads;
 pub(crate) mod reports_are_true;
 pub(crate) mod room;
+pub(crate) mod services;
 pub(crate) mod state;
 pub(crate) mod whole_gangs_start;
