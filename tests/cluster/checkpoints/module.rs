@@ -19,7 +19,8 @@ fn it_passes_ruff_and_mypy() {
                  tests/scripts/random_saves.py \
                  worker/agent/src/runtime/process/warm cli/src/commands/run/list_packages.py";
     let all = format!(
-        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py tests/scripts/callbacks.py"
+        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py tests/scripts/callbacks.py \
+         examples/serving tests/scripts/make_models.py tests/scripts/model_clients.py"
     );
     let script = format!(
         "cd '{ROOT}' && python -m ruff check {all} && python -m ruff format --diff {all} && \
@@ -30,7 +31,7 @@ fn it_passes_ruff_and_mypy() {
         .restart_policy("Never")
         .each_template(|template| {
             template["metadata"]["annotations"] =
-                json!({"muster.dev/packages": "ruff==0.17.8, mypy==2.5.0"});
+                json!({"muster.dev/packages": "ruff==0.17.8, mypy==2.5.0, numpy, orjson"});
         });
     contains(
         &instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok().stdout,

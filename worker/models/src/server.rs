@@ -18,7 +18,8 @@ use crate::store::{Store, create_private};
 /// The prefix of the names under which the image map has an environment for each format.
 const ENVIRONMENTS: &str = "muster.dev/servers";
 const PACKAGE: &str = "muster_serving";
-const SERVER_MODULES: &str = "argparse, asyncio, httptools, numpy, orjson, uvloop";
+const SERVER_MODULES: &str =
+    "argparse, asyncio, concurrent.futures.thread, http, httptools, numpy, orjson, uvloop";
 
 macro_rules! sources {
     ($($name:literal),*) => {
@@ -26,7 +27,30 @@ macro_rules! sources {
     };
 }
 
-const SOURCES: &[(&str, &str)] = sources!["__init__.py"];
+const SOURCES: &[(&str, &str)] = sources![
+    "__init__.py",
+    "__main__.py",
+    "api.py",
+    "explainer.py",
+    "grpc_api.py",
+    "http1.py",
+    "http2.py",
+    "json_body.py",
+    "language.py",
+    "listener.py",
+    "mlflow_model.py",
+    "model.py",
+    "onnx_model.py",
+    "protobuf.py",
+    "runner.py",
+    "tabular.py",
+    "tensorflow_model.py",
+    "tensors.py",
+    "text_model.py",
+    "torch_model.py",
+    "v1.py",
+    "v2.py"
+];
 
 static VERSION: LazyLock<Digest> = LazyLock::new(|| {
     Digest::of(SOURCES.iter().map(|(_, text)| *text).collect::<String>().as_bytes())
@@ -139,14 +163,21 @@ impl Request {
                  library. The environment follows the model; the annotation {PACKAGES} changes it."
             )
         });
-        let uses_vllm = self.wants_vllm && model.libraries.generates_text;
-        let server = if uses_vllm { "vllm" } else { model.format.name() };
-        container.image = format!("{ENVIRONMENTS}/{server}:{}", version.unwrap_or("latest"));
+        let (environment, server) = match (model.libraries.generates_text, self.wants_vllm) {
+            (true, true) => ("vllm", "vllm"),
+            (true, false) => (model.format.name(), "transformers"),
+            (false, _) => (model.format.name(), model.format.name()),
+        };
+        container.image = format!("{ENVIRONMENTS}/{environment}:{}", version.unwrap_or("latest"));
         // With the node's own path, the server also runs where mounts are not permitted.
         container.mounts.retain(|mount| mount.volume != self.volume);
         let literal = |path: &Path| path.display().to_string().replace('$', "$$");
         container.args.push(format!("--format={server}"));
         container.args.push(format!("--model_dir={}", literal(&model.path)));
+        // For MLflow it is the version of Python.
+        let saved_with =
+            model.libraries.version.as_ref().filter(|_| model.format != Format::Mlflow);
+        container.args.extend(saved_with.map(|version| format!("--saved_with={version}")));
         let has_path = container.env.iter().any(|variable| variable.name == "PYTHONPATH");
         let path = format!("{}{}", if has_path { "$(PYTHONPATH):" } else { "" }, literal(package));
         container.env.push(EnvVar { name: "PYTHONPATH".into(), source: EnvSource::Value(path) });

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use muster_client::Client;
 use muster_model::ErrorCode;
-use muster_trust::{Identity, KeyAndRequest, SERVER_NAME, UserToken, write_private};
+use muster_trust::{Identity, KeyAndRequest, UserToken, write_private};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -19,6 +19,7 @@ use crate::output::{print_message, shell_line};
 #[derive(Deserialize)]
 struct Example {
     path: String,
+    /// Null if it is too long for a command line.
     body: Value,
 }
 
@@ -36,13 +37,9 @@ pub(super) async fn command(
     name: &str,
 ) -> Result<String, Failure> {
     let mut words = vec!["curl".to_owned()];
-    let url = match write_settings(client, global, url).await? {
-        Some((file, url)) => {
-            words.extend(["-K".to_owned(), file.display().to_string()]);
-            url
-        }
-        None => url.to_owned(),
-    };
+    if let Some(file) = write_settings(client, global, url).await? {
+        words.extend(["-K".to_owned(), file.display().to_string()]);
+    }
     let has_proxy = ["http_proxy", "all_proxy", "ALL_PROXY"]
         .iter()
         .any(|name| std::env::var_os(name).is_some());
@@ -66,22 +63,29 @@ pub(super) async fn command(
     let example = example.filter(|example| example.path.starts_with('/')).unwrap_or_else(|| {
         Example { path: format!("/v1/models/{name}:predict"), body: json!({"instances": [[0]]}) }
     });
-    words.extend([format!("{url}{}", example.path), "-d".to_owned(), example.body.to_string()]);
-    Ok(shell_line(&words))
+    let curl = |arguments: &[&str]| format!("{} {}", shell_line(&words), shell_line(arguments));
+    let target = format!("{url}{}", example.path);
+    Ok(match example.body {
+        Value::Null => {
+            let download = curl(&["-s", &format!("{url}/v1/models/{name}/example/body")]);
+            format!("{download} | {}", curl(&[&target, "-d", "@-"]))
+        }
+        body => curl(&[&target, "-d", &body.to_string()]),
+    })
 }
 
 /// Writes the credentials to a file of curl's options, which keeps them off the command line.
-/// Returns that file and the URL to use with it, or `None` if the gateway needs no credentials.
+/// Returns that file, or `None` if the gateway needs no credentials.
 async fn write_settings(
     client: &Client,
     global: &Global,
     url: &str,
-) -> Result<Option<(PathBuf, String)>, Failure> {
+) -> Result<Option<PathBuf>, Failure> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     if scheme == "http" && global.token_file.is_none() {
         return Ok(None);
     }
-    let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let address = rest.split('/').next().unwrap_or(rest);
     let folder = config_folder().map_or_else(|| data_dir(global), Ok)?;
     let stem = address.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
     let write = |ending: &str, text: &str| {
@@ -94,17 +98,12 @@ async fn write_settings(
         Proof::Token(token) => ("header", format!("Authorization: Bearer {token}")),
         Proof::Certificate(file) => ("cert", file.display().to_string()),
     }];
-    let mut url = url.to_owned();
     if scheme == "https" {
         let authority = write("ca.pem", &authority(client, &proof).await?)?;
         options.push(("cacert", authority.display().to_string()));
-        // The certificates of all members have this one name.
-        options.push(("connect-to", format!("{SERVER_NAME}:443:{address}")));
-        options.push(("noproxy", SERVER_NAME.to_owned()));
-        url = format!("https://{SERVER_NAME}/{path}");
     }
     let lines = options.iter().map(|(name, value)| format!("{name} = {}\n", json!(value)));
-    Ok(Some((write("curl", &lines.collect::<String>())?, url)))
+    write("curl", &lines.collect::<String>()).map(Some)
 }
 
 /// Chooses as [`crate::connect`] does.

@@ -1,0 +1,76 @@
+"""The data types of the V2 protocol, and tensors as bytes."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import numpy as np
+
+from .model import Array, RequestError, to_array
+
+_TYPES: dict[str, np.dtype[Any]] = {
+    "BOOL": np.dtype("?"),
+    **{f"INT{8 * size}": np.dtype(f"<i{size}") for size in (1, 2, 4, 8)},
+    **{f"UINT{8 * size}": np.dtype(f"<u{size}") for size in (1, 2, 4, 8)},
+    **{f"FP{8 * size}": np.dtype(f"<f{size}") for size in (2, 4, 8)},
+    "BYTES": np.dtype(object),
+}
+_NAMES = {dtype: name for name, dtype in _TYPES.items()}
+_MAX_DIMENSIONS = 32
+
+
+def datatype(dtype: np.dtype[Any]) -> str:
+    return _NAMES.get(dtype, "BYTES")
+
+
+def dtype_of(type_name: str) -> np.dtype[Any]:
+    return _TYPES[type_name]
+
+
+def _layout(name: str, type_name: Any, shape: Any) -> tuple[np.dtype[Any], int]:
+    if not isinstance(type_name, str) or type_name not in _TYPES:
+        raise RequestError(f"the datatype of input {name} must be one of {', '.join(_TYPES)}")
+    if (
+        not isinstance(shape, list)
+        or len(shape) > _MAX_DIMENSIONS
+        or not all(type(size) is int and 0 < size < 2**63 for size in shape)
+    ):
+        raise RequestError(f"the shape of input {name} must be a list of positive integers")
+    return _TYPES[type_name], math.prod(shape)
+
+
+def from_items(name: str, type_name: Any, shape: Any, items: Any) -> Array:
+    dtype, count = _layout(name, type_name, shape)
+    array = to_array(name, items, dtype)
+    if array.size != count:
+        raise RequestError(f"input {name} has {array.size} values, but its shape is {shape}")
+    return array.reshape(shape)
+
+
+def from_bytes(name: str, type_name: Any, shape: Any, data: memoryview) -> Array:
+    dtype, count = _layout(name, type_name, shape)
+    if dtype.kind != "O":
+        if len(data) != count * dtype.itemsize:
+            raise RequestError(
+                f"input {name} has {len(data)} bytes, but {type_name} in the shape {shape} "
+                f"needs {count * dtype.itemsize}"
+            )
+        # The copy is aligned and writable.
+        return np.frombuffer(data, dtype).reshape(shape).copy()
+    items: list[bytes] = []
+    start = 0
+    while start < len(data) and len(items) <= count:
+        end = start + 4 + int.from_bytes(data[start : start + 4], "little")
+        if end > len(data):
+            raise RequestError(f"input {name} ends in the middle of a string")
+        items.append(bytes(data[start + 4 : end]))
+        start = end
+    return from_items(name, type_name, shape, items)
+
+
+def to_bytes(array: Array) -> bytes:
+    if array.dtype in _NAMES and array.dtype.kind != "O":
+        return array.tobytes()
+    items = (item if isinstance(item, bytes) else str(item).encode() for item in array.flat)
+    return b"".join(len(item).to_bytes(4, "little") + item for item in items)
