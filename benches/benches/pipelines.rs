@@ -48,6 +48,12 @@ fn main() {
         }
         compare(what, &ours, peer, &theirs);
     }
+    // The difference between two lengths leaves out the start of the command and of the run.
+    let mut step = Samples::default();
+    for _ in 0..rounds(5) {
+        step.add(run("long", &[]).saturating_sub(run("chain", &[])) / 20);
+    }
+    println!("one more warm step: {step}");
     let (tasks, runs) = if is_measurement() { (1_000, 100) } else { (10, 3) };
     let took = run("wide", &["-p", &format!("numbers={:?}", Vec::from_iter(0..tasks))]);
     println!("{tasks} tasks fanned out: {:.1} s", took.as_secs_f64());

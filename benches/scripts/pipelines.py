@@ -26,19 +26,19 @@ def nothing(number: int):  # type: ignore[no-untyped-def]  # The SDK would take 
     return dsl.ContainerSpec(image="busybox", command=["true"], args=[number])
 
 
-def chain(installs: bool, warm: bool) -> Any:
+def chain(installs: bool, warm: bool, length: int = 5) -> Any:
     step = dsl.component(add, base_image="python", install_kfp_package=installs)
 
     @dsl.pipeline
-    def five() -> None:
+    def steps() -> None:
         number = 0
-        for _ in range(5):
+        for _ in range(length):
             task = step(number=number)
             if not warm:
                 kubernetes.add_pod_annotation(task, "muster.dev/warm", "false")
             number = task.output
 
-    return five
+    return steps
 
 
 def loop(step: Any, count: int) -> Any:
@@ -53,6 +53,7 @@ def loop(step: Any, count: int) -> Any:
 COMPILES = sys.argv[1] == "compile"
 PIPELINES = {
     "chain": chain(installs=True, warm=True),
+    "long": chain(installs=True, warm=True, length=25),
     "cold": chain(installs=True, warm=False),
     "bare": chain(installs=False, warm=True),
     "naps": loop(dsl.component(nap, base_image="python", install_kfp_package=COMPILES), 8),

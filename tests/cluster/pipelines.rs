@@ -71,6 +71,49 @@ fn every_construct_of_the_sdk_gives_what_it_should() {
 }
 
 #[test]
+fn runs_are_compiled_explained_compared_and_scheduled_on_the_command_line() {
+    let Some(bin) = clients("pipelines-clients") else { return };
+    let instance = Instance::up();
+    let source = script("pipelines_source.py");
+    let with_source = |verb: &str, more: &[&str]| {
+        let mut command = instance.command(&["pipeline", verb]);
+        let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
+        let done = command.arg(&source).args(more).env("PATH", path).output();
+        Outcome::of(done.expect("muster runs"))
+    };
+    let printed = |arguments: &[&str], parts: &[&str]| {
+        let done = instance.muster(arguments).ok();
+        let text = done.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(parts.iter().all(|part| text.contains(part)), "{parts:?}: {done:#?}");
+        text
+    };
+    with_source("run", &["--function=overdue", "--name=late", "--detach"]).ok();
+    let marker = format!("-pmarker={}", instance.data().join("marker").display());
+    let first = with_source("run", &["--function=training", "--name=first", &marker]);
+    assert_eq!(first.ok().stdout, "Output=3.20.3\n");
+    let attempt = printed(&["pipeline", "logs", "first", "--attempt=1"], &["first attempt fails"]);
+    assert!(!attempt.contains("executor_input"), "{attempt}");
+
+    with_source("run", &["--function=training", "--name=again", &marker, "-prate=2"]).ok();
+    printed(&["pipeline", "compare", "first", "again"], &["* rate 0.25 2", "* train.loss 0.5 4"]);
+    printed(&["pipeline", "runs", "-o", "wide"], &["rate=2", "train.loss=4"]);
+    printed(&["describe", "pipelinerun", "first"], &["Metrics: train.loss 0.5", "train succeeded"]);
+    printed(&["pipeline", "logs", "late", "--follow"], &["hanging", "cleaned"]);
+    assert!(instance.muster(&["pipeline", "follow", "late"]).stderr.contains("activeDeadline"));
+
+    with_source("schedule", &["--function=training", "--cron=30 2 * * *", &marker]).ok();
+    printed(&["pipeline", "schedules"], &["training 0 30 2 * * *", "T02:30:00Z"]);
+
+    let file = instance.data().join("fields.json");
+    let Some(fields) = sdk("pipelines_fields.py", &[], instance.data()) else { return };
+    std::fs::write(&file, fields.ok().stdout).expect("the file system is writable");
+    let refusal = instance.muster(&["apply", "-f", &file.to_string_lossy()]).stderr;
+    let unknown: Vec<&str> =
+        refusal.lines().filter(|line| line.contains("unknown field")).collect();
+    assert!(unknown.len() == 1 && unknown[0].contains("invented"), "{refusal}");
+}
+
+#[test]
 fn pipelines_of_upstream_succeed() {
     let Some(corpus) = std::env::var_os("MUSTER_CORPUS").map(PathBuf::from) else {
         skip!(LongRun, "MUSTER_CORPUS names no folder with pipelines");

@@ -26,7 +26,7 @@ PACKAGES = {
         "optuna==5.1.0",
     ],
     # kfp needs older versions of some of the packages above.
-    "pipelines-clients": ["kfp==2.17.0", "kfp-kubernetes==2.17.0"],
+    "pipelines-clients": ["kfp==2.18.2", "kfp-kubernetes==2.18.2"],
 }
 # Katib's client pins an older kubeflow-training, but works with the newest.
 ALONE = {"kubernetes-clients": ["kubeflow-katib==0.19.0"]}

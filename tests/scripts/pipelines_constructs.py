@@ -309,6 +309,42 @@ def odd_artifacts(folder: str):
     note(folder=folder, name="all", value=gather(**elsewhere().outputs).output)
 
 
+@dsl.component
+def spoil(data: Input[Dataset], kept: Output[Dataset]):
+    import shutil
+
+    with open(data.path, "a") as file:
+        file.write("more")
+    shutil.move(data.path, kept.path)
+
+
+@dsl.pipeline
+def changed_input(folder: str):
+    data = write(rows=1).outputs["data"]
+    spoiled = spoil(data=data)
+    both = [read(artifact=artifact).after(spoiled).output for artifact in (data, spoiled.output)]
+    note(folder=folder, name="both", value=f"{both[0]}{both[1]}")
+
+
+@dsl.component
+def many_numbers() -> List[int]:
+    return [1000] * 30_000
+
+
+@dsl.pipeline
+def long_input(folder: str):
+    note(folder=folder, name="total", value=f"{total(numbers=many_numbers().output).output}")
+
+
+@dsl.pipeline
+def not_handed_down(folder: str, items: List[str] = ["a"], memory: str = "300M"):
+    with dsl.ExitHandler(choose(what="end")):
+        with dsl.ParallelFor(items) as item:
+            task = shell(script=f"echo {item} $LIMIT").set_memory_limit(memory)
+            task.set_env_variable("LIMIT", "{{$.inputs.parameters['memory_limit']}}")
+            note(folder=folder, name="seen", value=task.output)
+
+
 TEXT = 'a "quoted" \\ $HOME $(HOME) $$\n{{$}}'
 # Each pipeline's expected notes and whether it succeeds. `None` means that the note must be absent.
 PIPELINES = {
@@ -330,13 +366,16 @@ PIPELINES = {
     claims: ({"first": "first", "second": "second"}, True),
     workspace: ({"read": "shared"}, True),
     timeout: ({}, False),
+    changed_input: ({"both": "0\n0\nmore"}, True),
+    long_input: ({"total": "30000000"}, True),
+    not_handed_down: ({"seen": "a 300M"}, True),
     handed_on: ({"config": "{'cpu': '4000'} {'zone': 'far'}"}, True),
     odd_artifacts: ({"all": "moved 9000000 " + str([7, "NaN", '"NaN\\'])}, True),
 }
 # kfp.local 2.17 starts no containers as processes, and fails at the inputs of the others.
 ONLY_HERE = [placeholders, types, loops, nested_loops, defaults]
 # kfp.local has no platform features, and leaves artifacts where they were written.
-ONLY_HERE += [secrets, claims, workspace, timeout, handed_on, odd_artifacts]
+ONLY_HERE += [secrets, claims, workspace, timeout, handed_on, odd_artifacts, changed_input, long_input, not_handed_down]
 
 
 def notes(folder, expected):

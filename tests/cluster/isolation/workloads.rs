@@ -58,6 +58,12 @@ fn the_steps_of_a_pipeline_pass_artifacts_within_their_namespace() {
         (node.as_user("bob", &["get", "-n", "ada"]).code == 0).then_some(())
     });
     assert_has(&run("bob", "ada"), &["written by 61002"]);
+
+    let runs = node.instance.data().join("agent/claims/ada/pipeline-artifacts/steps");
+    let count = || fs::read_dir(&runs).expect("it holds the runs").count();
+    assert_eq!(count(), 2);
+    node.as_user("ada", &["delete", "pipelinerun", "ada", "-n", "ada"]).ok();
+    until("the artifacts of the deleted run are gone", || (count() == 1).then_some(()));
 }
 
 /// Saves once and fails, so that the second generation resumes.

@@ -7,7 +7,7 @@ import sys
 import tempfile
 import threading
 
-from kfp.dsl import executor_main
+from kfp.dsl import executor_main  # type: ignore
 
 source, *arguments = sys.argv[1:]
 while "--continued" in arguments:
