@@ -79,6 +79,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             "priority": summary.priority,
             "position": summary.position,
             "ahead": ahead.collect::<Vec<_>>(),
+            "idleNotebooks": reply.idle_notebooks.iter().map(|idle| json!({"name": idle.name, "idleSeconds": idle.idle_ms / 1000})).collect::<Vec<_>>(),
             "estimatedStart": summary.estimated_start_ms.map(|at| rfc3339(at.div_ceil(1000))),
         });
         print_value(&value, args.output.output)?;
@@ -97,6 +98,11 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         line(format!("  {}", summary.detail));
     }
     print_outlook(&summary, &reply.ahead);
+    for api::IdleNotebook { name, idle_ms } in &reply.idle_notebooks {
+        let name = if name.is_empty() { "of another team" } else { name };
+        let idle_for = crate::output::elapsed(std::time::Duration::from_millis(*idle_ms));
+        line(format!("  Idle notebook:   {name} holds GPUs, and has not been used for {idle_for}"));
+    }
     if !reply.replicas.is_empty() {
         let rows = reply
             .replicas

@@ -7,7 +7,7 @@ use muster_model::{NameError, Namespace};
 use serde_json::Value;
 
 use crate::controller::View;
-use crate::jobs::{has_default_queue, known_pod_groups, known_runtimes};
+use crate::jobs::{has_default_queue, known_pod_defaults, known_pod_groups, known_runtimes};
 
 /// Why a manifest that a controller built is not admitted.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +53,7 @@ pub(crate) fn admit_in(
         runtimes: known_runtimes(view.state),
         serving_runtimes: Default::default(),
         pod_groups: known_pod_groups(view.state, &view.key.namespace),
+        pod_defaults: known_pod_defaults(view.state, namespace.as_str()),
         services: BTreeSet::new(),
     };
     Ok(resource.admit(manifest, &context)?)

@@ -25,6 +25,13 @@ pub fn known_pod_groups(state: &State, namespace: &str) -> PodGroups {
     groups.map(|(key, group)| (key.name.clone(), group.spec().unwrap_or_default())).collect()
 }
 
+/// Returns the manifests of the PodDefaults of a namespace.
+#[must_use]
+pub fn known_pod_defaults(state: &State, namespace: &str) -> Vec<Value> {
+    let defaults = state.objects_in(muster_kinds::pod_default::POD_DEFAULTS, namespace);
+    defaults.filter_map(|(_, default)| serde_json::from_str(&default.json).ok()).collect()
+}
+
 /// Whether a namespace has the LocalQueue to which jobs go if they name none.
 #[must_use]
 pub fn has_default_queue(state: &State, namespace: &str) -> bool {

@@ -146,7 +146,7 @@ fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<Put
 }
 
 /// Returns a uid that an earlier object with this key cannot have had.
-fn new_uid(view: &View<'_>, key: &ObjectKey) -> Uid {
+pub(crate) fn new_uid(view: &View<'_>, key: &ObjectKey) -> Uid {
     let seed = format!("{} {key} {}", view.object.uid, view.state.applied());
     let hex = format!("{:032x}", xxh3_128(seed.as_bytes()));
     Uid([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))

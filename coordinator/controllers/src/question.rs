@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::experiment::{Setting, StoppingRule};
+use muster_model::{JobId, Timestamp};
+
+use crate::notebooks::Activity;
 
 /// A request for information from outside the state. Equal questions of one object are asked once.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,6 +19,14 @@ pub enum Question {
     StoppingRules {
         /// The name of the experiment.
         experiment: String,
+    },
+    /// Asks the server of a notebook about its kernels and terminals.
+    Activity {
+        job: JobId,
+        /// The path below which the server answers, with a trailing slash.
+        base_path: String,
+        /// The time of the previous check, which distinguishes one request from the next.
+        previous: Option<Timestamp>,
     },
     /// Asks whether every one of these files exists on a node or in its bucket.
     FilesExist {
@@ -31,6 +42,8 @@ pub enum Answer {
     Suggestions(Reply),
     /// The rules for the trial.
     StoppingRules(Vec<StoppingRule>),
+    /// What the notebook's server has reported.
+    Activity(Activity),
     /// Whether all of the files exist.
     FilesExist(bool),
     /// There is no answer, for this reason. The question is asked again at the object's next [`wake`](crate::Outcome::wake).

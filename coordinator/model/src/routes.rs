@@ -1,6 +1,7 @@
 //! What the gateway serves. A controller publishes one [`Routing`] for each of its objects.
 
 mod graph;
+pub mod notebook;
 mod scaling;
 
 use std::collections::BTreeMap;
@@ -9,6 +10,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use graph::{Graph, GraphNode, GraphStep, NodeKind, ROOT_NODE, StepTarget, check_condition};
+pub use notebook::NotebookRoute;
 pub use scaling::{InvalidAnnotation, ScaleMetric, Scaling};
 
 use crate::ids::JobId;
@@ -45,13 +47,16 @@ pub struct Routing {
     pub routes: BTreeMap<String, Route>,
     /// A backend is scaled even if no route leads to it.
     pub backends: BTreeMap<BackendName, Backend>,
+    /// The notebook that has the name of the object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notebook: Option<NotebookRoute>,
 }
 
 impl Routing {
     /// Whether there is nothing to serve or to scale.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.routes.is_empty() && self.backends.is_empty()
+        self.routes.is_empty() && self.backends.is_empty() && self.notebook.is_none()
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use muster_controllers::{
     Answer, Concern, Controller, Experiments, InferenceGraphs, InferenceServices, Manager,
-    Namespaces, Profiles, Question, Recurring, Runs, Task, Trials,
+    Namespaces, Notebooks, Profiles, Question, Recurring, Runs, Task, Trials,
 };
 use muster_driver::{Clock, Driver, DriverError};
 use muster_katib::{stopping_rules, suggest};
@@ -38,6 +38,7 @@ fn controllers(runs: Runs) -> Vec<Box<dyn Controller>> {
         Box::new(Recurring),
         Box::new(InferenceServices),
         Box::new(InferenceGraphs),
+        Box::new(Notebooks),
     ]
 }
 
@@ -134,6 +135,7 @@ async fn ask(
                 .await
                 .map_or_else(unavailable, Answer::StoppingRules)
         }
+        Question::Activity { .. } => Answer::Unavailable("the gateway is not running".into()),
         Question::FilesExist { uris } => {
             Answer::FilesExist(all_exist(&agents, &state, namespace, uris).await)
         }

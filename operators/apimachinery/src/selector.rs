@@ -241,6 +241,26 @@ fn values(set: &str) -> Result<Vec<String>, SelectorError> {
     Ok(inner.split(',').map(|value| value.trim().to_owned()).collect())
 }
 
+/// Whether a `LabelSelector` object selects these labels.
+#[must_use]
+pub fn selects(selector: &Value, labels: &Value) -> bool {
+    let mut equal = selector["matchLabels"].as_object().into_iter().flatten();
+    let mut expressions = selector["matchExpressions"].as_array().into_iter().flatten();
+    equal.all(|(name, value)| labels[name] == *value)
+        && expressions.all(|expression| {
+            let value = &labels[expression["key"].as_str().unwrap_or_default()];
+            let is_listed =
+                expression["values"].as_array().is_some_and(|values| values.contains(value));
+            match expression["operator"].as_str() {
+                Some("In") => is_listed,
+                Some("NotIn") => !is_listed,
+                Some("Exists") => value.is_string(),
+                Some("DoesNotExist") => value.is_null(),
+                _ => false,
+            }
+        })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

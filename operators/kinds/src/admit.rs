@@ -36,6 +36,8 @@ pub struct AdmitContext {
     pub serving_runtimes: ServingRuntimes,
     /// The PodGroups of the manifest's namespace.
     pub pod_groups: group::PodGroups,
+    /// The manifests of the PodDefaults in the manifest's namespace.
+    pub pod_defaults: Vec<Value>,
     /// The algorithms that external services provide, as `algorithm/NAME` or `earlyStopping/NAME`.
     pub services: BTreeSet<String>,
 }
@@ -231,6 +233,10 @@ fn admit_job(
         &[used("spec", Type::Object(kind.spec()))],
         &mut findings,
     );
+    // The stored manifest stays as it was written. Only a well-formed one can be added to.
+    let with_defaults = (!context.pod_defaults.is_empty() && findings.errors() == 0)
+        .then(|| crate::pod_default::apply(manifest, &context.pod_defaults, &mut findings));
+    let root = with_defaults.as_ref().map_or(root, Node::root);
     let spec = root.field("spec");
     if !spec.is_set() {
         findings.required(spec.path(), "describe the job");

@@ -15,6 +15,7 @@ pub(crate) fn context() -> AdmitContext {
         runtimes: Runtimes::shipped(),
         serving_runtimes: Default::default(),
         pod_groups: [].into(),
+        pod_defaults: Vec::new(),
         services: [].into(),
     }
 }

@@ -47,6 +47,7 @@ pub mod watch;
 
 pub use failure::Failure;
 pub use image::names_file_in;
+pub use mounts::is_shared as is_shared_file_system;
 pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
 pub use remote_shell::{AGENT_SOCKET, BINARY_VARIABLE};

@@ -31,6 +31,7 @@ use muster_model::{ContainerSpec, VolumeMount};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
+pub use self::claims::is_shared;
 use crate::failure::Failure;
 use crate::files::Folders;
 use crate::hosts;

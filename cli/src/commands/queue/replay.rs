@@ -136,6 +136,7 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
         runtimes: muster_kinds::Runtimes::shipped(),
         serving_runtimes: Default::default(),
         pod_groups: Default::default(),
+        pod_defaults: Vec::new(),
         services: BTreeSet::new(),
     };
     let (mut manifests, mut errors) = (Vec::new(), Vec::new());

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_apimachinery::selects;
 use muster_model::{AccessRole, Grant, Namespace, ObjectKey};
 use muster_state::State;
 use serde_json::Value;
@@ -73,25 +74,6 @@ pub(crate) struct Rbac {
 fn strings(value: &Value) -> Vec<String> {
     let strings = value.as_array().into_iter().flatten().filter_map(Value::as_str);
     strings.map(ToOwned::to_owned).collect()
-}
-
-/// Whether a `LabelSelector` object selects these labels.
-fn selects(selector: &Value, labels: &Value) -> bool {
-    let mut equal = selector["matchLabels"].as_object().into_iter().flatten();
-    let mut expressions = selector["matchExpressions"].as_array().into_iter().flatten();
-    equal.all(|(name, value)| labels[name] == *value)
-        && expressions.all(|expression| {
-            let value = &labels[expression["key"].as_str().unwrap_or_default()];
-            let is_listed =
-                expression["values"].as_array().is_some_and(|values| values.contains(value));
-            match expression["operator"].as_str() {
-                Some("In") => is_listed,
-                Some("NotIn") => !is_listed,
-                Some("Exists") => value.is_string(),
-                Some("DoesNotExist") => value.is_null(),
-                _ => false,
-            }
-        })
 }
 
 fn list_matches(list: &[String], wanted: &str) -> bool {

@@ -73,6 +73,7 @@ impl World {
         let context = AdmitContext {
             serving_runtimes: Default::default(),
             pod_groups: [].into(),
+            pod_defaults: Vec::new(),
             namespace: Namespace::default_namespace(),
             name_suffix: String::new(),
             runtimes: Runtimes::shipped(),

@@ -17,6 +17,8 @@ pub enum Scope {
     Experiment,
     /// An annotation of a `Namespace`.
     Namespace,
+    /// An annotation of a `Notebook`.
+    Notebook,
     /// An annotation of a `ClusterQueue`.
     ClusterQueue,
     /// An annotation of a `LocalQueue`.
@@ -43,6 +45,7 @@ impl fmt::Display for Scope {
             Self::PyTorchJob => "an annotation of a PyTorchJob",
             Self::Experiment => "an annotation of an Experiment",
             Self::Namespace => "an annotation of a Namespace",
+            Self::Notebook => "an annotation of a Notebook",
             Self::ClusterQueue => "an annotation of a ClusterQueue",
             Self::LocalQueue => "an annotation of a LocalQueue",
             Self::PipelineRun => "an annotation of a PipelineRun",
@@ -413,6 +416,20 @@ keys! {
         default: "`own-account`",
         description: "Which [accounts](teams.md#other-accounts) the namespace's jobs may ask for on nodes that isolate \
             users. `muster account allow` sets it.",
+    }
+    IDLE_TIMEOUT = "muster.dev/idle-timeout" {
+        scopes: &[Scope::Namespace, Scope::LocalQueue, Scope::ClusterQueue, Scope::Notebook],
+        value_type: ValueType::Duration,
+        default: "never",
+        description: "Notebooks are [stopped](notebooks.md#idle-stop) after this long without activity. It may also be on a \
+            LocalQueue, a ClusterQueue or a Notebook; the shortest applies.",
+    }
+    SHARED_CLAIMS = "muster.dev/shared-claims" {
+        scopes: &[Scope::NodeLabel],
+        value_type: ValueType::Text,
+        default: "",
+        description: "The agent sets it to `true` if its `--claims-dir` is on a network file system. A notebook then need \
+            not return to [the node of its home](notebooks.md#what-is-kept).",
     }
     ISOLATES_USERS = "muster.dev/isolates-users" {
         scopes: &[Scope::NodeLabel],

@@ -54,7 +54,25 @@ fn describe(
         if state.is_pending(id) && !gang.is_under_repair() {
             summary.detail.clone_from(&reply.wait);
             summary.outlook = outlook_text(state, &pending, reader);
+            if job.gang.request().iter().any(|(name, _)| name.is_nvidia_device()) {
+                reply.idle_notebooks = idle_notebooks(state, reader);
+            }
         }
     }
     Some(wire::ExplainReply { summary: Some(summary), ..reply })
+}
+
+/// Describes the idle notebooks that hold GPUs, the longest idle first.
+fn idle_notebooks(state: &State, reader: Reader<'_>) -> Vec<wire::IdleNotebook> {
+    const MAX_LISTED: usize = 10;
+    let mut idle: Vec<_> = muster_controllers::idle_notebooks(state).collect();
+    idle.sort_by_key(|notebook| std::cmp::Reverse(notebook.idle_for));
+    let describe = |notebook: muster_controllers::IdleNotebook<'_>| wire::IdleNotebook {
+        name: match reader.may_list(notebook.job) {
+            true => format!("{}/{}", notebook.key.namespace, notebook.key.name),
+            false => String::new(),
+        },
+        idle_ms: notebook.idle_for.0,
+    };
+    idle.into_iter().take(MAX_LISTED).map(describe).collect()
 }

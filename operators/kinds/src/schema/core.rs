@@ -66,11 +66,12 @@ pub(crate) static POD_TEMPLATE: Object = Object {
     fields: &[used("metadata", Obj(&TEMPLATE_METADATA)), used("spec", Obj(&POD))],
 };
 
-/// `activeDeadlineSeconds` must come first; see [`with_deadline`]. Services replace the first three.
+/// `activeDeadlineSeconds` must come first; see [`with_deadline`]. Services replace the first three, and notebooks the first four.
 static POD_FIELDS: [Field; 43] = [
     ignored_with_advice("activeDeadlineSeconds", Int64, "use spec.runPolicy.activeDeadlineSeconds"),
     ignored_unless("serviceAccount", Text, &["default"]),
     ignored_unless("serviceAccountName", Text, &["default"]),
+    ignored_unless("automountServiceAccountToken", Flag, &["false"]),
     used("containers", List(&Obj(&CONTAINER))),
     used("initContainers", List(&Obj(&CONTAINER))),
     used("volumes", List(&Obj(&VOLUME))),
@@ -105,7 +106,6 @@ static POD_FIELDS: [Field; 43] = [
     ignored("subdomain", Text),
     ignored("topologySpreadConstraints", List(&Obj(&SPREAD))),
     ignored("workloadRef", Any),
-    ignored_unless("automountServiceAccountToken", Flag, &["false"]),
     ignored_unless("dnsPolicy", Text, &["Default", "ClusterFirst", "ClusterFirstWithHostNet"]),
     ignored_unless("enableServiceLinks", Flag, &["false"]),
     ignored_unless("hostNetwork", Flag, &["true"]),
@@ -130,6 +130,19 @@ const fn with_deadline(mut fields: [Field; 43]) -> [Field; 43] {
     fields[0] = used("activeDeadlineSeconds", Int64);
     fields
 }
+
+pub(crate) static NOTEBOOK_POD: Object =
+    Object { name: "NotebookPodSpec", fields: &NOTEBOOK_POD_FIELDS };
+
+static NOTEBOOK_POD_FIELDS: [Field; 43] = {
+    let mut fields = POD_FIELDS;
+    fields[0] =
+        unsupported("activeDeadlineSeconds", Int64, "use the annotation muster.dev/idle-timeout");
+    // A notebook is always an editor of its namespace.
+    fields[2] = ignored_unless("serviceAccountName", Text, &["default", "default-editor"]);
+    fields[3] = used("automountServiceAccountToken", Flag);
+    fields
+};
 
 pub(crate) static CONTAINER: Object = Object {
     name: "Container",
@@ -213,7 +226,7 @@ static KEY_REF: Object = Object {
     fields: &[used("name", Text), used("key", Text), used("optional", Flag)],
 };
 
-static ENV_FROM: Object = Object {
+pub(crate) static ENV_FROM: Object = Object {
     name: "EnvFromSource",
     fields: &[
         used("prefix", Text),
@@ -228,7 +241,7 @@ pub(crate) static NAME_REF: Object =
 pub(crate) static LOCAL_REF: Object =
     Object { name: "LocalObjectReference", fields: &[used("name", Text)] };
 
-static MOUNT: Object = Object {
+pub(crate) static MOUNT: Object = Object {
     name: "VolumeMount",
     fields: &[
         used("name", Text),

@@ -181,6 +181,9 @@ impl Agent {
         if config.isolates_users {
             machine.labels.insert(ISOLATION_LABEL.into(), "true".into());
         }
+        if config.claims.as_deref().is_some_and(muster_shim::is_shared_file_system) {
+            machine.labels.insert(muster_model::annotations::SHARED_CLAIMS.into(), "true".into());
+        }
         let link = Link::new(&config.coordinator, credentials)?;
         let caches = NodeCaches {
             data: config.data.clone(),

@@ -84,13 +84,13 @@ rules:
       - "**/huggingface/transformers-pytorch-{gpu,cpu}"
     packages: [torch, numpy, "transformers=={version}", datasets, accelerate]
 
-  # --- Notebooks (github.com/jupyter/docker-stacks): the libraries, without the notebook server --------------
+  # --- Notebooks (github.com/jupyter/docker-stacks): the libraries; a Notebook adds the server ---------------
   - name: pytorch-notebook
     image:
       - "{quay.io/,}jupyter/pytorch-notebook:python-{python}"
       - "{quay.io/,}jupyter/pytorch-notebook:pytorch-{version}"
       - "{quay.io/,}jupyter/pytorch-notebook"
-      - "**/notebook-servers/jupyter-pytorch*"
+      - "**/{notebook-servers,kubeflownotebookswg}/jupyter-pytorch*"
     python: "{python}"
     packages: ["torch=={version}", torchvision, numpy, pandas, scipy, scikit-learn, matplotlib]
   - name: tensorflow-notebook
@@ -98,21 +98,22 @@ rules:
       - "{quay.io/,}jupyter/tensorflow-notebook:python-{python}"
       - "{quay.io/,}jupyter/tensorflow-notebook:tensorflow-{version}"
       - "{quay.io/,}jupyter/tensorflow-notebook"
-      - "**/notebook-servers/jupyter-tensorflow*"
+      - "**/{notebook-servers,kubeflownotebookswg}/jupyter-tensorflow*"
+      - "**/kubeflow-images-public/tensorflow-*-notebook-*"
     python: "{python}"
     packages: ["tensorflow=={version}", numpy, pandas, scipy, scikit-learn, matplotlib]
   - name: scipy-notebook
     image:
       - "{quay.io/,}jupyter/{scipy,datascience}-notebook:python-{python}"
       - "{quay.io/,}jupyter/{scipy,datascience}-notebook"
-      - "**/notebook-servers/jupyter-scipy"
+      - "**/{notebook-servers,kubeflownotebookswg}/jupyter-scipy"
     python: "{python}"
     packages: [numpy, pandas, scipy, scikit-learn, scikit-image, matplotlib, seaborn, statsmodels, sympy]
   - name: minimal-notebook
     image:
       - "{quay.io/,}jupyter/{base,minimal}-notebook:python-{python}"
       - "{quay.io/,}jupyter/{base,minimal}-notebook"
-      - "**/notebook-servers/jupyter"
+      - "**/{notebook-servers,kubeflownotebookswg}/jupyter"
     python: "{python}"
     packages: []
 

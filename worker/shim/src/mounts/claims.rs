@@ -65,7 +65,9 @@ pub(super) fn directory(
     Ok((path, notice))
 }
 
-fn is_shared(path: &Path) -> bool {
+/// Whether a path is on a network file system.
+#[must_use]
+pub fn is_shared(path: &Path) -> bool {
     // The numbers have 32 bits, in a field whose width and sign differ between machines.
     statfs(path).is_ok_and(|found| SHARED_FILE_SYSTEMS.contains(&(found.f_type as u32)))
 }

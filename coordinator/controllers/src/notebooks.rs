@@ -1,0 +1,149 @@
+//! The controller of Kubeflow's notebooks. It keeps one replica running until the notebook is stopped.
+
+mod idle;
+mod status;
+
+use muster_kinds::notebook::{self, NOTEBOOKS, NotebookPod, REQUEST_HEADERS, REWRITE_URI};
+use muster_model::annotations::SHARED_CLAIMS;
+use muster_model::routes::{NotebookRoute, Routing};
+use muster_model::{JobId, Millis, ObjectKey, Rank, ReplicaId};
+use muster_state::{Node, PutObject, PutOwned, ServiceHealth};
+use serde_json::{Value, json};
+
+pub use self::idle::{Activity, IdleNotebook, idle_notebooks};
+use self::status::{Phase, Status};
+use crate::controller::{Controller, Outcome, View};
+use crate::profiles::new_uid;
+use crate::replica_set::{self, Replacement, ReplicaSet};
+
+const CLAIMS: &str = "persistentvolumeclaims";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// How often a notebook that waits looks at things that do not wake it, such as claims and nodes.
+const RETRY_INTERVAL: Millis = Millis(2_000);
+
+/// The controller of notebooks.
+#[derive(Debug)]
+pub struct Notebooks;
+
+impl Controller for Notebooks {
+    fn resource(&self) -> &'static str {
+        NOTEBOOKS
+    }
+
+    fn reconcile(&self, view: &View<'_>) -> Outcome {
+        let Some(manifest) = view.manifest() else { return Outcome::finished() };
+        let manifest = &manifest.0;
+        let is_stopped = notebook::is_stopped(manifest) || view.object.deleting.is_some();
+        let before = Status::read(view.object);
+        let mut outcome = Outcome::default();
+
+        let mut pod = NotebookPod::of(manifest);
+        let home_node = before.node.clone().filter(|name| view.state.node_id(name).is_some());
+        if let Some(node) = home_node.as_deref().filter(|node| must_return_to(view, &pod, node)) {
+            pod.template["spec"]["nodeSelector"][HOSTNAME_LABEL] = node.into();
+        }
+        if let Some(claim) = pod.implicit_claim.as_deref().filter(|_| !is_stopped) {
+            outcome.step.put.extend(create_claim(view, claim));
+        }
+        let set = ReplicaSet {
+            name: &view.key.name,
+            replicas: u32::from(!is_stopped),
+            template: &pod.template,
+            endpoints: std::slice::from_ref(&pod.endpoint),
+            upstreams: &pod.upstreams,
+            models: &[],
+            owner_references: &view.owner_references("kubeflow.org/v1", "Notebook"),
+            replacement: Replacement::StopFirst,
+        };
+        let replicas = replica_set::reconcile(view, &[set], &mut outcome).into_values().next();
+        let replicas = replicas.unwrap_or_default();
+        let job = replicas.jobs.first().copied();
+
+        let mut status = before.next(view, &replicas, is_stopped, &pod);
+        // The home is where the server has first run.
+        let current = job.filter(|_| status.phase == Phase::Ready).and_then(|job| node_of(view, job));
+        status.node = current.map(|node| node.name.to_string()).or(home_node);
+        outcome.step.events.extend(status.event_since(&before));
+        if status.phase == Phase::Waiting {
+            outcome.wake = Some(view.now.plus(RETRY_INTERVAL));
+        }
+        let route = route(manifest, &status, job, is_stopped);
+        if let Some(job) = job.filter(|_| status.phase == Phase::Ready) {
+            let base_path = route.rewrite.clone().unwrap_or_else(|| {
+                muster_model::routes::notebook::path(&view.key.namespace, &view.key.name)
+            });
+            let base_path = format!("{}/", base_path.trim_end_matches('/'));
+            if let Some(timeout) = idle::check(view, job, base_path, &mut status, &mut outcome) {
+                return idle::stop(view, manifest, timeout);
+            }
+        }
+        outcome.step.routing = Some(Routing { notebook: Some(route), ..Routing::default() });
+        outcome.step.phase = format!("{:?}", status.phase);
+        outcome.step.status = Some(json!(status).to_string());
+        outcome
+    }
+}
+
+fn node_of<'v>(view: &View<'v>, job: JobId) -> Option<&'v Node> {
+    view.state.node(view.state.replica(ReplicaId { job, rank: Rank(0) })?.node)
+}
+
+/// Whether the pod has to be held to the node that has its claims.
+///
+/// A replica that has found that node by itself is left as it is, because a changed template would restart it.
+fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
+    let spec = &pod.template["spec"];
+    let mut volumes = spec["volumes"].as_array().into_iter().flatten();
+    let node = view.state.node_id(home).and_then(|id| view.state.node(id));
+    let label = |node: &Node| match node.set_labels.get(SHARED_CLAIMS) {
+        Some(set) => set.clone(),
+        None => node.labels.get(SHARED_CLAIMS).cloned(),
+    };
+    if !volumes.any(|volume| volume["persistentVolumeClaim"].is_object())
+        || node.and_then(label).is_some_and(|value| value == "true")
+        || !spec["nodeSelector"][HOSTNAME_LABEL].is_null()
+    {
+        return false;
+    }
+    !view.state.service_replicas(&view.object.uid).any(|replica| {
+        let is_free = !replica.job.gang.roles[0].pod.node_selector.contains_key(HOSTNAME_LABEL);
+        let is_home = node_of(view, replica.job.id).is_some_and(|node| node.name.as_str() == home);
+        is_free && is_home && replica.health != ServiceHealth::Stopping
+    })
+}
+
+/// Creates the claim of the home directory if it is missing. It has no owner, because it outlives the notebook.
+fn create_claim(view: &View<'_>, name: &str) -> Option<PutOwned> {
+    let namespace = view.key.namespace.clone();
+    let key = ObjectKey { resource: CLAIMS.into(), namespace, name: name.into() };
+    if view.state.tables().objects.get(&key).is_some() {
+        return None;
+    }
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": key.namespace},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "5Gi"}}},
+    });
+    let object = PutObject {
+        based_on: None,
+        uid: new_uid(view, &key),
+        json: claim.to_string(),
+        held: false,
+        quota: None,
+        owner: None,
+        key,
+    };
+    Some(PutOwned { object, status: None })
+}
+
+fn route(manifest: &Value, status: &Status, job: Option<JobId>, is_stopped: bool) -> NotebookRoute {
+    let annotation = |key: &str| {
+        manifest["metadata"]["annotations"][key].as_str().filter(|text| !text.is_empty())
+    };
+    NotebookRoute {
+        job,
+        is_stopped,
+        message: status.message.clone(),
+        rewrite: annotation(REWRITE_URI).map(str::to_owned),
+        headers: annotation(REQUEST_HEADERS).and_then(notebook::request_headers).unwrap_or_default(),
+    }
+}
