@@ -70,8 +70,8 @@ impl Training {
     }
 
     /// Creates the socket and the Python module in the replica's directory.
-    pub(crate) fn listen(&mut self, directory: &Path) -> io::Result<()> {
-        self.listener = Some(module::install(directory)?);
+    pub(crate) fn listen(&mut self, directory: &Path, command: &[String]) -> io::Result<()> {
+        self.listener = Some(module::install(directory, command)?);
         Ok(())
     }
 

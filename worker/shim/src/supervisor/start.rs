@@ -42,7 +42,8 @@ impl Supervisor {
             Some((index, parse_signal(plan.image.as_ref()?.stop_signal.as_deref()?)?))
         });
         self.children.stop_signals = signals.collect();
-        if let Err(error) = self.training.listen(&self.directory) {
+        let command = &self.launch.spec.role.pod.main_container().command;
+        if let Err(error) = self.training.listen(&self.directory, command) {
             return self.fail(Failure::transient(format!(
                 "cannot create the socket for checkpoints: {error}"
             )));

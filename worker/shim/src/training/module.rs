@@ -15,12 +15,13 @@ use crate::record::{ContainerPlan, TRAINING_DIR, TRAINING_SOCKET};
 const MOUNT_DIR: &str = "/.muster/training";
 
 macro_rules! sources {
-    ($($name:literal),*) => {
-        [$(($name, include_str!(concat!("../../../../python/muster/", $name)))),*]
+    ($package:literal: $($name:literal),*) => {
+        [$(($name, include_str!(concat!("../../../../python/", $package, "/", $name)))),*]
     };
 }
 
 const MODULE_SOURCES: [(&str, &str); 18] = sources![
+    "muster":
     "__init__.py",
     "_background.py",
     "_callbacks.py",
@@ -41,19 +42,30 @@ const MODULE_SOURCES: [(&str, &str); 18] = sources![
     "transformers.py"
 ];
 
+/// The server of a notebook, which only a replica that runs it gets.
+const NOTEBOOK_PACKAGE: &str = "muster_notebook";
+const NOTEBOOK_SOURCES: [(&str, &str); 5] =
+    sources!["muster_notebook": "__init__.py", "__main__.py", "_home.py", "_kernels.py", "_server.py"];
+
 /// Creates the directory with the module and the socket. The replica's directory keeps other host
 /// users out.
-pub(super) fn install(directory: &Path) -> io::Result<UnixListener> {
+pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixListener> {
     let set_mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     let folder = directory.join(TRAINING_DIR);
-    let package = folder.join("muster");
-    fs::create_dir_all(&package)?;
-    set_mode(&folder, 0o755)?;
-    set_mode(&package, 0o755)?;
-    for (name, text) in MODULE_SOURCES {
-        fs::write(package.join(name), text)?;
-        set_mode(&package.join(name), 0o644)?;
+    let write_package = |name: &str, sources: &[(&str, &str)]| {
+        let package = folder.join(name);
+        fs::create_dir_all(&package)?;
+        for (name, text) in sources {
+            fs::write(package.join(name), text)?;
+            set_mode(&package.join(name), 0o644)?;
+        }
+        set_mode(&package, 0o755)
+    };
+    write_package("muster", &MODULE_SOURCES)?;
+    if command.iter().any(|word| word == NOTEBOOK_PACKAGE) {
+        write_package(NOTEBOOK_PACKAGE, &NOTEBOOK_SOURCES)?;
     }
+    set_mode(&folder, 0o755)?;
     let listener = socket::listen(&folder, TRAINING_SOCKET)?;
     set_mode(&folder.join(TRAINING_SOCKET), 0o666)?;
     listener.set_nonblocking(true)?;
