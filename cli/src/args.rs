@@ -14,6 +14,7 @@ use crate::target::Target;
 mod argument_order;
 mod checkpoints;
 mod nodes;
+mod notebook;
 mod objects;
 mod pipeline;
 mod queue;
@@ -29,6 +30,7 @@ mod web;
 
 pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand, NamedPin};
 pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCommand};
+pub(crate) use notebook::{CreateNotebook, Notebook, NotebookCommand, OpenNotebook};
 pub(crate) use objects::{Cascade, Delete, Get, Period, Retention};
 pub(crate) use pipeline::{
     ComparePipelineRuns, Mlflow, PipelineArtifacts, PipelineCommand, PipelineFile, PipelineLogs,
@@ -168,6 +170,8 @@ pub(crate) enum Command {
     Wait(Wait),
     /// Explain why a job is waiting, or what an error code means.
     Explain(Explain),
+    /// Create, open, stop and start JupyterLab notebooks.
+    Notebook(Notebook),
     /// List example manifests, or write them to a directory.
     Examples(Examples),
     /// List, check, cordon, drain, label, taint or remove nodes.

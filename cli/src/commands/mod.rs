@@ -31,6 +31,7 @@ mod logs;
 mod members;
 mod node_options;
 mod nodes;
+mod notebook;
 mod objects;
 mod pipeline;
 mod printed;
@@ -122,6 +123,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Retention(args) => client(retention::run(&global, &args)),
         Command::Backup(args) => client(backup::backup(&global, &args)),
         Command::Restore(args) => backup::restore(&global, &args),
+        Command::Notebook(args) => client(notebook::run(&global, &args)),
         Command::Team(args) => client(team::run(&global, &args)),
         Command::Account(args) => client(account::run(&global, &args)),
         Command::Token(args) => client(token::run(&global, &args)),

@@ -70,13 +70,23 @@ pub(super) async fn update(
     subject: &str,
     change: impl AsyncFn() -> Result<Vec<Value>, Failure>,
 ) -> Result<(), Failure> {
+    update_with(client, subject, ApplyOptions::default(), change).await
+}
+
+/// Like [`update`], with options.
+pub(super) async fn update_with(
+    client: &Client,
+    subject: &str,
+    options: ApplyOptions,
+    change: impl AsyncFn() -> Result<Vec<Value>, Failure>,
+) -> Result<(), Failure> {
     let mut attempts = 1;
     loop {
         let objects = change().await?;
         if objects.is_empty() {
             return Ok(());
         }
-        match write(client, subject, &objects, ApplyOptions::default()).await {
+        match write(client, subject, &objects, options).await {
             Err(failure)
                 if failure.code() == Some(ErrorCode::CONFLICT) && attempts < MAX_ATTEMPTS =>
             {

@@ -14,6 +14,7 @@ use crate::output::print_message;
 pub(crate) struct ApplyOptions {
     pub(crate) create_only: bool,
     pub(crate) update_only: bool,
+    pub(crate) replace: bool,
     pub(crate) dry_run: bool,
 }
 
@@ -29,6 +30,7 @@ pub(crate) async fn submit(
         namespace: namespace.to_owned(),
         create_only: options.create_only,
         update_only: options.update_only,
+        replace: options.replace,
         dry_run: options.dry_run,
         submit_dir: manifest.directory.to_string_lossy().into_owned(),
         virtual_environment: virtual_environment(),

@@ -215,7 +215,10 @@ fn plan(
             runtimes: runtimes.clone(),
             serving_runtimes: serving_runtimes(state, writes, write),
             pod_groups: pod_groups(state, writes, write),
-            pod_defaults: muster_controllers::known_pod_defaults(state, write.namespace_and_name().0),
+            pod_defaults: muster_controllers::known_pod_defaults(
+                state,
+                write.namespace_and_name().0,
+            ),
             services: services.clone().unwrap_or_default(),
         };
         match planner.plan(write, &context) {

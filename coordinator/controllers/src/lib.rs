@@ -41,7 +41,10 @@ mod wakes;
 pub use controller::{Controller, Outcome, View, owner_reference};
 pub use experiment_results::{ExperimentResults, Measured, Trial};
 pub use experiments::Experiments;
-pub use jobs::{creation, has_default_queue, is_held, known_pod_defaults, known_pod_groups, known_runtimes, shown_job};
+pub use jobs::{
+    creation, has_default_queue, is_held, known_pod_defaults, known_pod_groups, known_runtimes,
+    shown_job,
+};
 pub use manager::{Concern, Manager, Task};
 pub use models::{ModelAddress, ModelError, ModelRequest, resolve_model};
 pub use namespaces::Namespaces;

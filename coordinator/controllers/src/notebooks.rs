@@ -61,7 +61,8 @@ impl Controller for Notebooks {
 
         let mut status = before.next(view, &replicas, is_stopped, &pod);
         // The home is where the server has first run.
-        let current = job.filter(|_| status.phase == Phase::Ready).and_then(|job| node_of(view, job));
+        let current =
+            job.filter(|_| status.phase == Phase::Ready).and_then(|job| node_of(view, job));
         status.node = current.map(|node| node.name.to_string()).or(home_node);
         outcome.step.events.extend(status.event_since(&before));
         if status.phase == Phase::Waiting {
@@ -144,6 +145,8 @@ fn route(manifest: &Value, status: &Status, job: Option<JobId>, is_stopped: bool
         is_stopped,
         message: status.message.clone(),
         rewrite: annotation(REWRITE_URI).map(str::to_owned),
-        headers: annotation(REQUEST_HEADERS).and_then(notebook::request_headers).unwrap_or_default(),
+        headers: annotation(REQUEST_HEADERS)
+            .and_then(notebook::request_headers)
+            .unwrap_or_default(),
     }
 }

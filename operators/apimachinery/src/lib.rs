@@ -38,7 +38,7 @@ pub use patch::{PatchError, json_patch, merge_patch};
 pub use protobuf::{ProtobufError, decode_protobuf, message_schemas};
 pub use query::{NotANumber, Query};
 pub use resource::{ResourceInfo, Subresource, Verb};
-pub use selector::{selects, FieldSelector, LabelSelector, SelectorError};
+pub use selector::{FieldSelector, LabelSelector, SelectorError, selects};
 pub use status::{ApiStatus, Cause, Details, StatusReason};
 pub use strategic::strategic_patch;
 pub use table::{Column, Include, render_table};

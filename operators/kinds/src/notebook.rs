@@ -90,14 +90,16 @@ impl Definition for Notebook {
         let template = notebook.field("spec").field("template");
         let spec = template.field("spec");
         if spec.field("containers").items().next().is_none() {
-            let advice = format!("add a container with a name and an image, such as {DEFAULT_IMAGE}");
+            let advice =
+                format!("add a container with a name and an image, such as {DEFAULT_IMAGE}");
             findings.required(spec.field("containers").path(), advice);
         } else {
             crate::pod::read(&template, PodRules::PLAIN, findings);
         }
         let policy = spec.field("restartPolicy");
         if let Some(given) = policy.nonempty().filter(|policy| *policy != "Always") {
-            let advice = "a notebook runs until it is stopped; remove the field, or set it to Always";
+            let advice =
+                "a notebook runs until it is stopped; remove the field, or set it to Always";
             findings.invalid(policy.path(), given, advice);
         }
         let deadline = spec.field("activeDeadlineSeconds");
@@ -141,7 +143,8 @@ pub fn is_stopped(notebook: &Value) -> bool {
 pub fn request_headers(annotation: &str) -> Option<BTreeMap<String, String>> {
     let headers: BTreeMap<String, String> = serde_json::from_str(annotation).ok()?;
     let is_name = |name: &String| {
-        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        !name.is_empty()
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     let is_value = |value: &String| !value.contains(char::is_control);
     (headers.keys().all(is_name) && headers.values().all(is_value)).then_some(headers)
@@ -150,11 +153,13 @@ pub fn request_headers(annotation: &str) -> Option<BTreeMap<String, String>> {
 fn check_routing(annotations: &Node<'_>, findings: &mut Findings) {
     let headers = annotations.field(REQUEST_HEADERS);
     if let Some(text) = headers.nonempty().filter(|text| request_headers(text).is_none()) {
-        let advice = r#"write a JSON object of header names and values, such as {"X-Name": "value"}"#;
+        let advice =
+            r#"write a JSON object of header names and values, such as {"X-Name": "value"}"#;
         findings.invalid(headers.path(), text, advice);
     }
     let rewrite = annotations.field(REWRITE_URI);
-    let is_path = |text: &str| text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_path =
+        |text: &str| text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic());
     if let Some(text) = rewrite.nonempty().filter(|text| !is_path(text)) {
         findings.invalid(rewrite.path(), text, "write a path that starts with /");
     }

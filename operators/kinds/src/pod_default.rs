@@ -75,10 +75,16 @@ impl Definition for PodDefault {
     fn check(&self, object: &Node<'_>, findings: &mut Findings) {
         let spec = object.field("spec");
         if !spec.field("selector").is_set() {
-            findings.required(spec.field("selector").path(), "select pods by their labels; {} selects all");
+            findings.required(
+                spec.field("selector").path(),
+                "select pods by their labels; {} selects all",
+            );
         }
-        for volume in spec.field("volumes").items().filter(|volume| volume.value().is_some_and(is_token)) {
-            findings.note(volume.path(), "is left out; the clients in a notebook need no token file");
+        for volume in
+            spec.field("volumes").items().filter(|volume| volume.value().is_some_and(is_token))
+        {
+            findings
+                .note(volume.path(), "is left out; the clients in a notebook need no token file");
         }
     }
 }
@@ -113,7 +119,8 @@ fn apply_to_pod(pod: &mut Value, path: &FieldPath, defaults: &[Value], findings:
         return;
     }
     let labels = pod["metadata"]["labels"].clone();
-    for default in defaults.iter().filter(|default| selects(&default["spec"]["selector"], &labels)) {
+    for default in defaults.iter().filter(|default| selects(&default["spec"]["selector"], &labels))
+    {
         let name = default["metadata"]["name"].as_str().unwrap_or_default();
         let mut additions = without_tokens(&default["spec"]);
         additions["annotations"][format!("{APPLIED_ANNOTATION_PREFIX}{name}")] = "applied".into();
@@ -127,8 +134,10 @@ fn apply_to_pod(pod: &mut Value, path: &FieldPath, defaults: &[Value], findings:
 }
 
 fn without_tokens(spec: &Value) -> Value {
-    let tokens: Vec<&Value> =
-        items(&spec["volumes"]).filter(|volume| is_token(volume)).map(|volume| &volume["name"]).collect();
+    let tokens: Vec<&Value> = items(&spec["volumes"])
+        .filter(|volume| is_token(volume))
+        .map(|volume| &volume["name"])
+        .collect();
     let mut spec = spec.clone();
     for list in ["volumes", "volumeMounts"] {
         if let Some(Value::Array(entries)) = spec.get_mut(list) {
@@ -153,9 +162,12 @@ fn merge(pod: &mut Value, additions: &Value) -> Vec<String> {
     let mut extend = |target: &mut Value, list: &str, added: &Value, key: Option<&str>| {
         for item in items(added) {
             let has_same_key = |own: &&Value| key.map_or(*own == item, |key| own[key] == item[key]);
-            match items(&target[list]).find(has_same_key).map(|own| own == item) {
+            let is_equal = items(&target[list]).find(has_same_key).map(|own| own == item);
+            match is_equal {
                 Some(true) => {}
-                Some(false) => conflicts.push(format!("{} in {list}", item[key.unwrap_or_default()])),
+                Some(false) => {
+                    conflicts.push(format!("{} in {list}", item[key.unwrap_or_default()]))
+                }
                 None => match &mut target[list] {
                     Value::Array(own) => own.push(item.clone()),
                     own => *own = json!([item]),
@@ -204,7 +216,11 @@ mod tests {
         });
         let context = AdmitContext { pod_defaults: vec![default], ..context() };
         let admission = Resource::of_manifest(&job).unwrap().admit(&job, &context)?;
-        assert_eq!(admission.manifest()["spec"], job["spec"], "the manifest stays as it was written");
+        assert_eq!(
+            admission.manifest()["spec"],
+            job["spec"],
+            "the manifest stays as it was written"
+        );
         Ok(admission)
     }
 
@@ -219,10 +235,16 @@ mod tests {
         assert_eq!((pod.containers.len(), pod.volumes.len()), (2, 1));
         assert_eq!(pod.containers[0].command, ["train"]);
         assert_eq!(pod.containers[0].env[0].name, "DATA");
-        for other in [json!({}), json!({"labels": labels, "annotations": {EXCLUDE_ANNOTATION: "true"}})] {
+        for other in
+            [json!({}), json!({"labels": labels, "annotations": {EXCLUDE_ANNOTATION: "true"}})]
+        {
             assert_eq!(pod_of(other).containers.len(), 1);
         }
-        let conflict = admit(json!({"labels": labels}), json!([{"name": "DATA", "value": "mine"}])).unwrap_err();
-        assert!(conflict.to_string().contains(r#"PodDefault data sets "DATA" in env"#), "{conflict}");
+        let conflict = admit(json!({"labels": labels}), json!([{"name": "DATA", "value": "mine"}]))
+            .unwrap_err();
+        assert!(
+            conflict.to_string().contains(r#"PodDefault data sets "DATA" in env"#),
+            "{conflict}"
+        );
     }
 }

@@ -126,7 +126,8 @@ impl EarlierRun {
     }
 }
 
-const UPDATE: ApplyOptions = ApplyOptions { create_only: false, update_only: true, dry_run: false };
+const UPDATE: ApplyOptions =
+    ApplyOptions { create_only: false, update_only: true, replace: false, dry_run: false };
 
 fn program_job(global: &Global, name: String) -> api::Ref {
     let namespace = global.namespace.clone();

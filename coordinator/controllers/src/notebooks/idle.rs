@@ -56,7 +56,11 @@ pub fn idle_notebooks(state: &State) -> impl Iterator<Item = IdleNotebook<'_>> {
         let checked = timestamp(&status.last_activity_check?)?;
         let idle_for = checked.since(timestamp(&status.last_activity?)?);
         let job = state.service_replicas(&object.uid).next()?.job;
-        (idle_for >= IDLE_THRESHOLD && holds_gpus(job)).then_some(IdleNotebook { key, job, idle_for })
+        (idle_for >= IDLE_THRESHOLD && holds_gpus(job)).then_some(IdleNotebook {
+            key,
+            job,
+            idle_for,
+        })
     })
 }
 
@@ -103,17 +107,23 @@ pub(super) fn check(
 /// Returns the shortest timeout of the notebook, its namespace and its queues.
 fn timeout(view: &View<'_>, job: &Job) -> Option<Millis> {
     let find = |resource: &str, namespace: &str, name: &str| {
-        let key = ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() };
+        let key =
+            ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() };
         serde_json::from_str::<Value>(&view.state.tables().objects.get(&key)?.json).ok()
     };
     let namespace = &view.key.namespace;
     let queue = job.gang.scheduling.queue.as_deref().unwrap_or("default");
     let local_queue = find("localqueues.kueue.x-k8s.io", namespace, queue);
     // A job may also name the ClusterQueue.
-    let cluster_queue = local_queue.as_ref().and_then(|local| local["spec"]["clusterQueue"].as_str());
+    let cluster_queue =
+        local_queue.as_ref().and_then(|local| local["spec"]["clusterQueue"].as_str());
     let cluster_queue = find("clusterqueues.kueue.x-k8s.io", "", cluster_queue.unwrap_or(queue));
-    let objects =
-        [find(NOTEBOOKS, namespace, &view.key.name), find("namespaces", "", namespace), local_queue, cluster_queue];
+    let objects = [
+        find(NOTEBOOKS, namespace, &view.key.name),
+        find("namespaces", "", namespace),
+        local_queue,
+        cluster_queue,
+    ];
     let timeout_of = |object: Value| {
         duration(&object["metadata"]["annotations"][IDLE_TIMEOUT].as_str()?.trim().to_lowercase())
     };
@@ -136,8 +146,14 @@ pub(super) fn stop(view: &View<'_>, manifest: &Value, timeout: Millis) -> Outcom
     let event = Notice {
         severity: Severity::Normal,
         reason: "Culled".into(),
-        message: format!("No kernel or terminal was active for {timeout}, so the notebook is stopped."),
+        message: format!(
+            "No kernel or terminal was active for {timeout}, so the notebook is stopped."
+        ),
     };
-    let step = Step { put: vec![PutOwned { object, status: None }], events: vec![event], ..Step::default() };
+    let step = Step {
+        put: vec![PutOwned { object, status: None }],
+        events: vec![event],
+        ..Step::default()
+    };
     Outcome { step, ..Outcome::default() }
 }

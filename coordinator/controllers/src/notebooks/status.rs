@@ -58,7 +58,11 @@ struct Condition {
 
 impl Status {
     pub(super) fn read(object: &Object) -> Self {
-        object.status.as_deref().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
+        object
+            .status
+            .as_deref()
+            .and_then(|json| serde_json::from_str(json).ok())
+            .unwrap_or_default()
     }
 
     /// Returns the status that follows this one.
@@ -79,7 +83,8 @@ impl Status {
         let was_ready = self.phase == Phase::Ready;
         let condition = |(kind, is_true): (&str, bool)| {
             let status = if is_true { "True" } else { "False" };
-            let same = self.conditions.iter().find(|old| old.r#type == kind && old.status == status);
+            let same =
+                self.conditions.iter().find(|old| old.r#type == kind && old.status == status);
             Condition {
                 r#type: kind.into(),
                 status: status.into(),
@@ -98,8 +103,12 @@ impl Status {
         let container_state = match phase {
             Phase::Ready if was_ready => self.container_state.clone(),
             Phase::Ready => json!({"running": {"startedAt": now}}),
-            Phase::Starting => json!({"waiting": {"reason": "ContainerCreating", "message": message}}),
-            Phase::Failing => json!({"waiting": {"reason": "CrashLoopBackOff", "message": message}}),
+            Phase::Starting => {
+                json!({"waiting": {"reason": "ContainerCreating", "message": message}})
+            }
+            Phase::Failing => {
+                json!({"waiting": {"reason": "CrashLoopBackOff", "message": message}})
+            }
             Phase::Waiting | Phase::Stopping | Phase::Stopped => json!({}),
         };
         // The time in which the notebook could not be used does not count as idle.
@@ -129,7 +138,8 @@ impl Status {
             Phase::Failing => (Severity::Warning, "BackOff"),
             Phase::Stopped => (Severity::Normal, "Stopped"),
         };
-        let message = if self.message.is_empty() { "The notebook is ready." } else { &self.message };
+        let message =
+            if self.message.is_empty() { "The notebook is ready." } else { &self.message };
         Some(Notice { severity, reason: reason.into(), message: message.into() })
     }
 }
@@ -139,17 +149,21 @@ fn describe(view: &View<'_>, replicas: &SetStatus, pod: &NotebookPod) -> (Phase,
     if replicas.ready > 0 {
         return (Phase::Ready, String::new());
     }
-    if let Some(problem) = replicas.invalid.clone().or_else(|| view.refused.map(ToString::to_string)) {
+    if let Some(problem) =
+        replicas.invalid.clone().or_else(|| view.refused.map(ToString::to_string))
+    {
         return (Phase::Waiting, format!("The pod cannot be created: {problem}"));
     }
     if let Some(failure) = &replicas.failure {
-        let mut message = format!("The server has failed to start: {}.", failure.cause.trim_end_matches('.'));
+        let mut message =
+            format!("The server has failed to start: {}.", failure.cause.trim_end_matches('.'));
         message.extend(pod.requirement.iter().map(|requirement| format!(" {requirement}")));
         message.extend(failure.log.iter().map(|log| format!("\nIts last lines:\n{log}")));
         return (Phase::Failing, message);
     }
     let replica = replicas.jobs.first().and_then(|job| view.state.service_replica(*job));
-    let waiting = replicas.waiting.clone().unwrap_or_else(|| "The previous server is stopping.".into());
+    let waiting =
+        replicas.waiting.clone().unwrap_or_else(|| "The previous server is stopping.".into());
     match replica.map(|replica| replica.health) {
         Some(ServiceHealth::Starting) => (Phase::Starting, waiting),
         _ => (Phase::Waiting, missing_claim(view, pod).unwrap_or(waiting)),
@@ -158,11 +172,15 @@ fn describe(view: &View<'_>, replicas: &SetStatus, pod: &NotebookPod) -> (Phase,
 
 fn missing_claim(view: &View<'_>, pod: &NotebookPod) -> Option<String> {
     let volumes = pod.template["spec"]["volumes"].as_array()?.iter();
-    let mut claims = volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
+    let mut claims =
+        volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
     let missing = claims.find(|name| {
         let namespace = view.key.namespace.clone();
         let key = ObjectKey { resource: CLAIMS.into(), namespace, name: (*name).into() };
-        Some(*name) != pod.implicit_claim.as_deref() && view.state.tables().objects.get(&key).is_none()
+        Some(*name) != pod.implicit_claim.as_deref()
+            && view.state.tables().objects.get(&key).is_none()
     })?;
-    Some(format!("PersistentVolumeClaim {missing} does not exist; create it, or remove its volume from the notebook."))
+    Some(format!(
+        "PersistentVolumeClaim {missing} does not exist; create it, or remove its volume from the notebook."
+    ))
 }

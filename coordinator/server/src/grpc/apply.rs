@@ -98,6 +98,8 @@ fn write(
     let object = document.value.clone();
     let change = if request.create_only {
         Change::Create(object)
+    } else if request.replace {
+        Change::Replace(object)
     } else {
         // A manifest applied with `muster` takes ownership of every field that it sets.
         Change::Apply { config: object, force: true, allow_create: !request.update_only }

@@ -20,10 +20,12 @@ const DEFAULT_PORT: u16 = 8888;
 /// The pod's own ports that lead to the coordinator.
 const GRPC_API_PORT: u16 = 7460;
 const HTTP_API_PORT: u16 = 7461;
-const CLIENT_CONFIG_DIR: &str = "/var/run/muster-notebook";
+const CLIENT_CONFIG_DIR: &str = "/.muster/notebook";
 const KUBECONFIG_ANNOTATION: &str = "notebooks.kubeflow.org/kubeconfig";
 /// A server that has not answered after this long is restarted, and its last lines are shown.
 const START_TIMEOUT_SECS: u32 = 120;
+/// Muster's own server cannot have a wrong port or path, so it is only slow.
+const BUILT_IN_START_TIMEOUT_SECS: u32 = 900;
 
 /// What runs a notebook.
 #[derive(Debug, Clone, PartialEq)]
@@ -45,12 +47,12 @@ impl NotebookPod {
         let metadata = &notebook["metadata"];
         let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
         let prefix = route::path(namespace, name);
-        let mut template =
-            json!({"metadata": pod_metadata(metadata), "spec": notebook["spec"]["template"]["spec"]});
+        let mut template = json!({"metadata": pod_metadata(metadata), "spec": notebook["spec"]["template"]["spec"]});
         let is_built_in = use_built_in_server(&mut template);
         let implicit_claim = mount_home(&mut template, name);
         let has_api = template["spec"]["automountServiceAccountToken"] != false;
-        let upstreams = if has_api { connect_clients(&mut template, namespace) } else { Vec::new() };
+        let upstreams =
+            if has_api { connect_clients(&mut template, namespace) } else { Vec::new() };
 
         let container = &mut template["spec"]["containers"][0];
         set_default_variable(container, "NB_PREFIX", &prefix);
@@ -58,17 +60,18 @@ impl NotebookPod {
             container["workingDir"] = HOME.into();
         }
         if container["ports"][0].is_null() {
-            container["ports"] =
-                json!([{"name": "notebook-port", "containerPort": DEFAULT_PORT, "protocol": "TCP"}]);
+            container["ports"] = json!([{"name": "notebook-port", "containerPort": DEFAULT_PORT, "protocol": "TCP"}]);
         }
-        let port = container["ports"][0]["containerPort"].as_u64().and_then(|port| port.try_into().ok());
+        let port =
+            container["ports"][0]["containerPort"].as_u64().and_then(|port| port.try_into().ok());
         let port = port.unwrap_or(DEFAULT_PORT);
         let path = match text(&metadata["annotations"][REWRITE_URI]) {
             "" if is_built_in => format!("{prefix}/api"),
             "" => format!("{prefix}/"),
             rewritten => rewritten.to_owned(),
         };
-        add_probes(container, &json!({"path": path, "port": port}));
+        let timeout = if is_built_in { BUILT_IN_START_TIMEOUT_SECS } else { START_TIMEOUT_SECS };
+        add_probes(container, &json!({"path": path, "port": port}), timeout);
         let requirement = (!is_built_in).then(|| {
             format!(
                 "The image must start a server on port {port} that answers at {path}. Give the server $NB_PREFIX as its base \
@@ -103,12 +106,16 @@ fn set_default_variable(container: &mut Value, name: &str, value: &str) {
 
 fn pod_metadata(metadata: &Value) -> Value {
     let entries = |field: &str| metadata[field].as_object().cloned().unwrap_or_default();
-    let (mut labels, mut annotations): (Map<_, _>, Map<_, _>) = (entries("labels"), entries("annotations"));
+    let (mut labels, mut annotations): (Map<_, _>, Map<_, _>) =
+        (entries("labels"), entries("annotations"));
     for label in ["statefulset", "notebook-name"] {
         labels.insert(label.into(), metadata["name"].clone());
     }
     annotations.retain(|key, _| {
-        !key.contains("kubectl") && !key.contains("notebook") && key != STOPPED && key != IDLE_TIMEOUT
+        !key.contains("kubectl")
+            && !key.contains("notebook")
+            && key != STOPPED
+            && key != IDLE_TIMEOUT
     });
     json!({"labels": labels, "annotations": annotations})
 }
@@ -126,14 +133,18 @@ fn is_known_image(image: &str) -> bool {
         Some("jupyter") => name.strip_suffix("-notebook").is_some_and(|stack| {
             ["base", "minimal", "scipy", "datascience", "pytorch", "tensorflow"].contains(&stack)
         }),
-        Some("kubeflow-images-public") => name.starts_with("tensorflow-") && name.contains("-notebook-"),
+        Some("kubeflow-images-public") => {
+            name.starts_with("tensorflow-") && name.contains("-notebook-")
+        }
         _ => false,
     }
 }
 
 /// Sets the command and the packages of Muster's own server where it applies, and returns whether it does.
 fn use_built_in_server(template: &mut Value) -> bool {
-    let wants_image = text(&template["metadata"]["annotations"][RUNTIME]).trim().eq_ignore_ascii_case("container");
+    let wants_image = text(&template["metadata"]["annotations"][RUNTIME])
+        .trim()
+        .eq_ignore_ascii_case("container");
     let container = &mut template["spec"]["containers"][0];
     let image = text(&container["image"]).to_owned();
     if container["command"][0].is_null() && is_known_image(&image) && !wants_image {
@@ -151,7 +162,8 @@ fn use_built_in_server(template: &mut Value) -> bool {
     let own = text(&annotations[PACKAGES]).trim().to_owned();
     let is_listed = |package: &str| {
         let name = package.split('>').next();
-        own.split(|letter: char| !letter.is_alphanumeric() && letter != '-').any(|word| Some(word) == name)
+        own.split(|letter: char| !letter.is_alphanumeric() && letter != '-')
+            .any(|word| Some(word) == name)
     };
     let clients = CLIENT_PACKAGES.into_iter().filter(|_| has_clients);
     let added = [SERVER_PACKAGE].into_iter().chain(clients).filter(|package| !is_listed(package));
@@ -172,7 +184,10 @@ fn mount_home(template: &mut Value, name: &str) -> Option<String> {
     // Other volumes may be mounted below the home.
     all.extend(items(mounts).cloned());
     *mounts = all.into();
-    push(&mut spec["volumes"], json!({"name": "muster-home", "persistentVolumeClaim": {"claimName": claim}}));
+    push(
+        &mut spec["volumes"],
+        json!({"name": "muster-home", "persistentVolumeClaim": {"claimName": claim}}),
+    );
     Some(claim)
 }
 
@@ -196,7 +211,10 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
     ]);
     push(&mut spec["volumes"], json!({"name": "muster-clients", "downwardAPI": {"items": files}}));
     let container = &mut spec["containers"][0];
-    push(&mut container["volumeMounts"], json!({"name": "muster-clients", "mountPath": CLIENT_CONFIG_DIR}));
+    push(
+        &mut container["volumeMounts"],
+        json!({"name": "muster-clients", "mountPath": CLIENT_CONFIG_DIR}),
+    );
     for (name, value) in [
         ("KUBECONFIG", format!("{CLIENT_CONFIG_DIR}/kubeconfig")),
         ("KF_PIPELINES_ENDPOINT", server),
@@ -213,11 +231,11 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
 }
 
 /// Makes the container ready only once its page answers, unless it has probes of its own.
-fn add_probes(container: &mut Value, request: &Value) {
+fn add_probes(container: &mut Value, request: &Value, start_timeout_secs: u32) {
     if !container["readinessProbe"].is_null() || !container["startupProbe"].is_null() {
         return;
     }
-    container["startupProbe"] =
-        json!({"httpGet": request, "periodSeconds": 1, "timeoutSeconds": 10, "failureThreshold": START_TIMEOUT_SECS});
-    container["readinessProbe"] = json!({"httpGet": request, "periodSeconds": 10, "timeoutSeconds": 10});
+    container["startupProbe"] = json!({"httpGet": request, "periodSeconds": 1, "timeoutSeconds": 10, "failureThreshold": start_timeout_secs});
+    container["readinessProbe"] =
+        json!({"httpGet": request, "periodSeconds": 10, "timeoutSeconds": 10});
 }

@@ -25,14 +25,24 @@ fn admit(manifest: &Value) -> Result<Vec<String>, String> {
 fn known_images_need_no_command_and_others_keep_their_own() {
     for (image, packages) in [
         ("ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter:latest", Some("jupyterlab>=4.2")),
-        ("kubeflownotebookswg/jupyter-pytorch-cuda-full:v1.9.0", Some("jupyterlab>=4.2, kfp, kubeflow")),
+        (
+            "kubeflownotebookswg/jupyter-pytorch-cuda-full:v1.9.0",
+            Some("jupyterlab>=4.2, kfp, kubeflow"),
+        ),
         ("quay.io/jupyter/tensorflow-notebook", Some("jupyterlab>=4.2")),
-        ("gcr.io/kubeflow-images-public/tensorflow-1.14.0-notebook-cpu:v1.0.0", Some("jupyterlab>=4.2")),
+        (
+            "gcr.io/kubeflow-images-public/tensorflow-1.14.0-notebook-cpu:v1.0.0",
+            Some("jupyterlab>=4.2"),
+        ),
         ("ghcr.io/kubeflow/kubeflow/notebook-servers/rstudio", None),
         ("example.org:5000/jupyter", None),
     ] {
         let mut pod = NotebookPod::of(&with_image(image));
-        assert_eq!(pod.template["metadata"]["annotations"]["muster.dev/packages"].as_str(), packages, "{image}");
+        assert_eq!(
+            pod.template["metadata"]["annotations"]["muster.dev/packages"].as_str(),
+            packages,
+            "{image}"
+        );
         assert_eq!(pod.endpoint.is_socket, packages.is_some(), "{image}");
         assert_eq!(pod.implicit_claim.as_deref(), Some("lab-workspace"));
         pod.template["metadata"]["name"] = "lab-0".into();
@@ -48,13 +58,15 @@ fn the_settings_of_a_manifest_take_precedence() {
         "name": "lab", "image": DEFAULT_IMAGE, "ports": [{"containerPort": 9000}],
         "env": [{"name": "NB_PREFIX", "value": "/mine"}], "volumeMounts": [{"name": "home", "mountPath": "/home/jovyan/"}],
     }));
-    manifest["metadata"]["annotations"] = json!({"muster.dev/packages": "kfp==2.7.0", STOPPED: "now"});
+    manifest["metadata"]["annotations"] =
+        json!({"muster.dev/packages": "kfp==2.7.0", STOPPED: "now"});
     manifest["spec"]["template"]["spec"]["automountServiceAccountToken"] = false.into();
     let pod = NotebookPod::of(&manifest);
     assert_eq!((pod.endpoint.port, pod.implicit_claim, pod.upstreams), (9000, None, Vec::new()));
     let annotations = json!({"muster.dev/packages": "jupyterlab>=4.2, kubeflow, kfp==2.7.0", "muster.dev/runtime": "process"});
     assert_eq!(pod.template["metadata"]["annotations"], annotations);
-    let variables = json!([{"name": "NB_PREFIX", "value": "/mine"}, {"name": "HOME", "value": HOME}]);
+    let variables =
+        json!([{"name": "NB_PREFIX", "value": "/mine"}, {"name": "HOME", "value": HOME}]);
     assert_eq!(pod.template["spec"]["containers"][0]["env"], variables);
 }
 

@@ -44,8 +44,7 @@ const MODULE_SOURCES: [(&str, &str); 18] = sources![
 
 /// The server of a notebook, which only a replica that runs it gets.
 const NOTEBOOK_PACKAGE: &str = "muster_notebook";
-const NOTEBOOK_SOURCES: [(&str, &str); 5] =
-    sources!["muster_notebook": "__init__.py", "__main__.py", "_home.py", "_kernels.py", "_server.py"];
+const NOTEBOOK_SOURCES: [(&str, &str); 5] = sources!["muster_notebook": "__init__.py", "__main__.py", "_home.py", "_kernels.py", "_server.py"];
 
 /// Creates the directory with the module and the socket. The replica's directory keeps other host
 /// users out.

@@ -1,0 +1,233 @@
+//! `muster notebook`
+
+mod open;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use muster_client::{Client, api};
+use muster_kinds::QUEUE_LABEL;
+use muster_kinds::notebook::{self, DEFAULT_IMAGE, GPU_IMAGE, NOTEBOOKS, SERVER_COMMAND};
+use muster_model::ErrorCode;
+use muster_model::annotations::{IDLE_TIMEOUT, PACKAGES};
+use serde_json::{Value, json};
+
+use super::delete::{self, DeleteOptions};
+use super::objects::{self, parse, report};
+use super::submit::ApplyOptions;
+use crate::args::{CreateNotebook, Format, Global, Notebook, NotebookCommand, OpenNotebook};
+use crate::connect::{connect, connect_or_start};
+use crate::exit::{EXIT_JOB_FAILED, Failure};
+use crate::output::{Spinner, TableOptions, line, print_list, print_message, print_value};
+use crate::target::Target;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Failure> {
+    let client = match args.command {
+        NotebookCommand::Create(_) | NotebookCommand::Start(_) => connect_or_start(global)?,
+        _ => connect(global)?,
+    };
+    let notebooks = Notebooks { global, client };
+    match &args.command {
+        NotebookCommand::Create(args) => notebooks.create(args).await?,
+        NotebookCommand::Open(args) => {
+            // The page of a stopped notebook offers to start it.
+            match notebook::is_stopped(&notebooks.get(&args.notebook.name).await?) {
+                true => open::open(global, &notebooks.client, args).await?,
+                false => notebooks.open_when_ready(args).await?,
+            }
+        }
+        NotebookCommand::Start(args) => {
+            notebooks.set_stopped(&args.notebook.name, false).await?;
+            notebooks.open_when_ready(args).await?;
+        }
+        NotebookCommand::Stop(args) => {
+            notebooks.set_stopped(&args.name, true).await?;
+            notebooks.wait_for(&args.name, "Stopped").await?;
+            let summary = format!("notebook/{} stopped", args.name);
+            report(&notebooks.client, notebooks.request(&args.name), &summary, args.output.output)
+                .await?;
+        }
+        NotebookCommand::List(output) => {
+            let items = objects::list(&notebooks.client, NOTEBOOKS, notebooks.namespace()).await?;
+            print_list(&items, TableOptions::of(output.output))?;
+        }
+        NotebookCommand::Delete(args) => {
+            let deleted = notebooks.get(&args.name).await?;
+            let target = Target { kind: NOTEBOOKS.into(), name: args.name.clone() };
+            delete::delete(
+                &notebooks.client,
+                notebooks.namespace(),
+                &target,
+                DeleteOptions::default(),
+            )
+            .await?;
+            match args.output.output {
+                format @ (Format::Json | Format::Yaml) => print_value(&deleted, format)?,
+                _ => line(format!("notebook/{} deleted", args.name)),
+            }
+            if let Some(claim) = notebook::NotebookPod::of(&deleted).implicit_claim {
+                print_message(format!(
+                    "Its files stay in the claim {claim}; a notebook of the same name gets them back."
+                ));
+            }
+        }
+        NotebookCommand::IdleTimeout { timeout, queue, output } => {
+            let object = match queue {
+                Some(queue) => objects::request("clusterqueues", queue),
+                None => objects::request("namespaces", notebooks.namespace()),
+            };
+            let value = (timeout != "never").then_some(timeout.as_str());
+            notebooks.annotate(&object, IDLE_TIMEOUT, value).await?;
+            let summary = format!("idle timeout of the notebooks in {}: {timeout}", object.name);
+            report(&notebooks.client, object, &summary, output.output).await?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The notebooks of the selected namespace.
+struct Notebooks<'g> {
+    global: &'g Global,
+    client: Client,
+}
+
+impl Notebooks<'_> {
+    fn namespace(&self) -> &str {
+        &self.global.namespace
+    }
+
+    fn request(&self, name: &str) -> api::GetRequest {
+        api::GetRequest { namespace: self.namespace().into(), ..objects::request(NOTEBOOKS, name) }
+    }
+
+    async fn get(&self, name: &str) -> Result<Value, Failure> {
+        Ok(parse(&self.client.get(self.request(name)).await?))
+    }
+
+    async fn create(&self, args: &CreateNotebook) -> Result<(), Failure> {
+        let name = &args.open.notebook.name;
+        if self.client.get(self.request(name)).await.is_ok() {
+            let message = format!(
+                "notebook {name} exists; open it with `muster notebook open {name}`, or give the new one another name"
+            );
+            return Err(Failure::refused(ErrorCode::CONFLICT, message));
+        }
+        let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
+        let manifest = manifest(self.namespace(), args);
+        objects::write(&self.client, &format!("notebook {name}"), &[manifest], options).await?;
+        let summary = format!("notebook/{name} created");
+        if args.detach {
+            return report(
+                &self.client,
+                self.request(name),
+                &summary,
+                args.open.notebook.output.output,
+            )
+            .await;
+        }
+        print_message(summary);
+        self.open_when_ready(&args.open).await
+    }
+
+    async fn open_when_ready(&self, args: &OpenNotebook) -> Result<(), Failure> {
+        self.wait_for(&args.notebook.name, "Ready").await?;
+        open::open(self.global, &self.client, args).await
+    }
+
+    async fn set_stopped(&self, name: &str, is_stopped: bool) -> Result<(), Failure> {
+        let now = jiff::Timestamp::now().strftime("%FT%TZ").to_string();
+        self.annotate(&self.request(name), notebook::STOPPED, is_stopped.then_some(&*now)).await
+    }
+
+    /// Sets or removes an annotation.
+    async fn annotate(
+        &self,
+        object: &api::GetRequest,
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<(), Failure> {
+        let change = async || {
+            let mut manifest = parse(&self.client.get(object.clone()).await?);
+            let annotations = &mut manifest["metadata"]["annotations"];
+            let mut changed = annotations.as_object().cloned().unwrap_or_default();
+            match value {
+                Some(value) => changed.insert(key.into(), value.into()),
+                None => changed.shift_remove(key),
+            };
+            *annotations = changed.into();
+            Ok::<_, Failure>(vec![manifest])
+        };
+        let options = ApplyOptions { replace: true, ..ApplyOptions::default() };
+        objects::update_with(&self.client, &object.name, options, change).await
+    }
+
+    /// Waits for a phase, and meanwhile shows what the notebook is waiting for.
+    async fn wait_for(&self, name: &str, phase: &str) -> Result<(), Failure> {
+        let mut spinner: Option<Spinner> = None;
+        let mut shown = String::new();
+        loop {
+            let notebook = self.get(name).await?;
+            let status = &notebook["status"];
+            let message = status["message"].as_str().unwrap_or("The notebook is starting.");
+            if status["phase"] == phase {
+                return Ok(());
+            }
+            if notebook::is_stopped(&notebook) != (phase == "Stopped") {
+                let message = format!("somebody else has stopped or started notebook {name}");
+                return Err(Failure::refused(ErrorCode::CONFLICT, message));
+            }
+            if status["phase"] == "Failing" && phase == "Ready" {
+                let message = format!("notebook {name} keeps being restarted. {message}");
+                return Err(Failure::usage(message).with_exit(EXIT_JOB_FAILED));
+            }
+            let message = self.pod_detail(name).await.unwrap_or_else(|| message.to_owned());
+            if message != shown {
+                match &spinner {
+                    Some(spinner) => spinner.set_message(&message),
+                    None => spinner = Some(Spinner::start(&message)),
+                }
+                shown = message;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns why the notebook's pod waits, or the progress of its environment.
+    async fn pod_detail(&self, name: &str) -> Option<String> {
+        let (namespace, name) = (self.namespace().to_owned(), format!("{name}-0"));
+        let request = api::ExplainRequest { kind: "Pod".into(), namespace, name };
+        let reply = self.client.explain(request).await.ok()?;
+        let details = reply.replicas.into_iter().map(|replica| replica.detail);
+        [reply.wait].into_iter().chain(details).find(|detail| !detail.is_empty())
+    }
+}
+
+fn manifest(namespace: &str, args: &CreateNotebook) -> Value {
+    let name = &args.open.notebook.name;
+    let image =
+        args.image.as_deref().unwrap_or(if args.gpus > 0 { GPU_IMAGE } else { DEFAULT_IMAGE });
+    let mut container = json!({
+        "name": name, "image": image, "command": SERVER_COMMAND,
+        "resources": {"requests": {"cpu": args.cpus, "memory": args.memory}},
+    });
+    if args.gpus > 0 {
+        container["resources"]["limits"] = json!({"nvidia.com/gpu": args.gpus});
+    }
+    let mut metadata = json!({"name": name, "namespace": namespace});
+    let idle_timeout = args.idle_timeout.as_ref().filter(|timeout| *timeout != "never");
+    for (map, key, value) in [
+        ("annotations", PACKAGES, args.packages.as_ref()),
+        ("annotations", IDLE_TIMEOUT, idle_timeout),
+        ("labels", QUEUE_LABEL, args.queue.as_ref()),
+    ] {
+        if let Some(value) = value {
+            metadata[map][key] = value.as_str().into();
+        }
+    }
+    json!({
+        "apiVersion": "kubeflow.org/v1", "kind": "Notebook", "metadata": metadata,
+        "spec": {"template": {"spec": {"containers": [container]}}},
+    })
+}
