@@ -13,6 +13,7 @@ use crate::target::Target;
 
 mod argument_order;
 mod checkpoints;
+mod gateway;
 mod nodes;
 mod notebook;
 mod objects;
@@ -272,6 +273,8 @@ pub(crate) struct Listeners {
     /// The address of the HTTP API: Kubernetes API, /healthz, /readyz, /metrics.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7451")]
     pub(crate) http_listen: SocketAddr,
+    #[command(flatten)]
+    pub(crate) gateway: gateway::Gateway,
     /// Mark a node as unreachable after this time without contact to its agent.
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "10")]
     pub(crate) lease: Duration,

@@ -48,6 +48,9 @@ pub(crate) struct Endpoint {
     pub(crate) grpc: String,
     /// The HTTP API.
     pub(crate) http: String,
+    /// The URL of the gateway. It is empty for a daemon of an older version.
+    #[serde(default)]
+    pub(crate) gateway: String,
     /// The arguments after `up` on the daemon's command line.
     #[serde(default)]
     pub(crate) arguments: Vec<String>,
@@ -356,6 +359,7 @@ mod tests {
             pid: 1,
             grpc: "http://127.0.0.1:1".into(),
             http: "http://127.0.0.1:2".into(),
+            gateway: String::new(),
             arguments: Vec::new(),
         };
         endpoint.publish(data.path()).unwrap();

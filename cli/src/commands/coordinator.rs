@@ -19,6 +19,7 @@ pub(super) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config 
     Config {
         grpc: listeners.listen,
         http: listeners.http_listen,
+        gateway: listeners.gateway.config(),
         lease: listeners.lease,
         tls: listeners.tls,
         advertise: listeners.advertise.clone(),
@@ -61,6 +62,7 @@ pub(super) fn endpoint(addresses: &Addresses, advertised: Option<&str>) -> Endpo
         pid: std::process::id(),
         grpc: format!("{scheme}://{grpc}"),
         http: format!("{http}://{}", addresses.http),
+        gateway: addresses.gateway.clone(),
         arguments: Vec::new(),
     }
 }

@@ -101,6 +101,7 @@ fn announce(endpoint: &Endpoint, data: &std::path::Path, stop: &str) {
     print_message(format!("  data     {}", data.display()));
     print_message(format!("  gRPC     {}", endpoint.grpc));
     print_message(format!("  HTTP     {}/healthz /readyz /metrics", endpoint.http));
+    print_message(format!("  gateway  {}", endpoint.gateway));
     print_message("  web      muster web");
     print_message(format!("  next     muster run FILE, or {stop} (running jobs continue)"));
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 use muster_trust::JoinToken;
 use thiserror::Error;
 
+use crate::gateway::GatewayConfig;
+
 /// The default port of the gRPC API.
 pub const GRPC_PORT: u16 = 7450;
 /// The default port of the HTTP API.
@@ -44,6 +46,8 @@ pub struct Config {
     pub grpc: SocketAddr,
     /// The listen address of the HTTP API.
     pub http: SocketAddr,
+    /// The settings of the gateway.
+    pub gateway: GatewayConfig,
     /// How long an agent may be silent before its node counts as unreachable.
     pub lease: Duration,
     /// The `HOST:PORT` at which others reach the gRPC API, if it differs from the listen address.
@@ -86,6 +90,7 @@ impl Config {
             data,
             grpc: ([127, 0, 0, 1], GRPC_PORT).into(),
             http: ([127, 0, 0, 1], HTTP_PORT).into(),
+            gateway: GatewayConfig::default(),
             lease: Duration::from_secs(10),
             advertise: None,
             join: None,

@@ -16,11 +16,13 @@ use muster_driver::{
     AddressBook, Driver, DriverConfig, DriverError, Fatal, Opened, Origin, Outbox, Parts,
 };
 use muster_folders::{Arrivals, FolderSource, Store as FolderStore};
-use muster_model::Uid;
+use muster_gateway::{GatewayService, Parts as GatewayParts, Scaler, Traffic};
+use muster_model::{MemberId, Uid};
 use muster_proto::v1::agents_server::AgentsServer;
 use muster_proto::v1::blobs_server::BlobsServer;
 use muster_proto::v1::folder_parts_server::FolderPartsServer;
 use muster_proto::v1::folders_server::FoldersServer;
+use muster_proto::v1::gateways_server::GatewaysServer;
 use muster_proto::v1::members_server::MembersServer;
 use muster_proto::v1::muster_server::MusterServer;
 use muster_proto::v1::peers_server::PeersServer;
@@ -41,6 +43,7 @@ use crate::artifacts::{Artifacts, former_roots, sweep_claims};
 use crate::caches;
 use crate::commits::CommitSubscriber;
 use crate::config::{Config, Error as ConfigError, JoinCredential};
+use crate::gateway::BoundGateway;
 use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi};
 use crate::http::{HttpContext, router, serve_connections};
 use crate::leader::Leader;
@@ -141,6 +144,7 @@ pub struct Coordinator {
     config: Config,
     grpc: TcpListener,
     http: TcpListener,
+    gateway: BoundGateway,
     /// The token from the data directory, or `None` with TLS.
     token: Option<String>,
     /// The advertised `HOST:PORT`.
@@ -160,6 +164,7 @@ struct Apis {
     folders: FolderStore,
     arrivals: Arrivals,
     tunnels: Tunnels,
+    gateway: GatewayParts,
 }
 
 /// A coordinator that has been started.
@@ -218,6 +223,8 @@ pub struct Addresses {
     pub grpc: SocketAddr,
     /// The address of the HTTP API.
     pub http: SocketAddr,
+    /// The URL of the gateway.
+    pub gateway: String,
     /// The token that the gRPC API requires, or `None` with TLS.
     pub token: Option<String>,
     /// Whether the gRPC API uses TLS.
@@ -248,7 +255,8 @@ impl Coordinator {
         let address = config.advertise.clone().unwrap_or_else(|| local_address.to_string());
         let browsers = BrowserGuard::open(&config.data, http.local_addr().map_err(data_error)?);
         let browsers = Arc::new(browsers.map_err(data_error)?);
-        Ok(Self { config, grpc, http, token, address, browsers })
+        let gateway = BoundGateway::bind(&config).await?;
+        Ok(Self { config, grpc, http, gateway, token, address, browsers })
     }
 
     /// Returns the bound addresses.
@@ -259,6 +267,7 @@ impl Coordinator {
         Ok(Addresses {
             grpc: self.grpc.local_addr()?,
             http: self.http.local_addr()?,
+            gateway: self.gateway.url.clone(),
             token: self.token.clone(),
             tls: self.config.is_tls(),
         })
@@ -326,7 +335,8 @@ impl Coordinator {
         }
         let is_only_member = driver.read_applied(|state| state.tables().members.len() <= 1);
         let is_only_member = is_only_member && self.config.join.is_none();
-        let opened = Trust::open(&self.config.data, cluster, member, is_only_member);
+        let opened =
+            Trust::open(&self.config.data, cluster, member, &self.gateway.host, is_only_member);
         opened.map(Some).map_err(|error: TrustError| Error::Trust(error.to_string()))
     }
 
@@ -371,7 +381,7 @@ impl Coordinator {
         // If gRPC runs without TLS, the HTTP API has a certificate authority of its own.
         let https = match &trust {
             Some(trust) => trust.clone(),
-            None => Trust::open_https(&self.config.data, &cluster, member)
+            None => Trust::open_https(&self.config.data, &cluster, member, &self.gateway.host)
                 .map_err(|error: TrustError| Error::Trust(error.to_string()))?,
         };
         let renewer = https.clone();
@@ -439,6 +449,7 @@ impl Coordinator {
             folders::replicate(driver.clone(), dialer.clone(), folders.clone(), arrivals.clone());
         tasks.spawn(FOLDERS_TASK, run_with_driver(replicate));
         let writer = Writer::new(driver.clone(), Arc::clone(&hub), cluster.clone());
+        let traffic = Traffic::default();
         let streams =
             Arc::new(WebStreams::new(Arc::clone(&pending_reasons), Arc::clone(&preparation)));
         let api = ApiContext {
@@ -480,6 +491,18 @@ impl Coordinator {
             dial: dialer,
             tasks: tasks.clone(),
         };
+        let gateway = GatewayParts {
+            member: MemberId(member),
+            url: self.gateway.url.clone(),
+            allowed_hosts: self.config.gateway.allowed_hosts.clone(),
+            driver: driver.clone(),
+            guard: Arc::clone(&context.guard),
+            tunnels: tunnels.clone(),
+            peers: context.dial.clone(),
+            meters: metrics.gateway.clone(),
+            scaler: Scaler::new(traffic),
+            tasks: tasks.clone(),
+        };
         let browsers = Arc::clone(&self.browsers);
         let web = WebService { context: context.clone(), browsers, streams };
         tasks.spawn(UTILIZATION_TASK, run_with_driver(web.clone().record_utilization()));
@@ -496,8 +519,18 @@ impl Coordinator {
             pending_reasons,
         };
         let https = https.identity().clone();
-        let apis =
-            Apis { native: api, sessions, peers, http, rest, https, folders, arrivals, tunnels };
+        let apis = Apis {
+            native: api,
+            sessions,
+            peers,
+            http,
+            rest,
+            https,
+            folders,
+            arrivals,
+            tunnels,
+            gateway,
+        };
         self.serve(apis, &started, tasks, driver_stopped);
         Ok(started)
     }
@@ -510,7 +543,19 @@ impl Coordinator {
         tasks: &Tasks,
         driver_stopped: CancellationToken,
     ) {
-        let Apis { native, sessions, peers, http, rest, https, folders, arrivals, tunnels } = apis;
+        let Apis {
+            native,
+            sessions,
+            peers,
+            http,
+            rest,
+            https,
+            folders,
+            arrivals,
+            tunnels,
+            gateway,
+        } = apis;
+        let gateway = self.gateway.start(gateway, Arc::clone(&http.calls), &https, &http.metrics);
         let guard = Arc::clone(&rest.context.guard);
         let trust = TrustApi::new(started.driver.clone(), started.trust.clone());
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
@@ -551,6 +596,7 @@ impl Coordinator {
             .add_service(parts)
             .add_service(agents)
             .add_service(peers)
+            .add_service(GatewaysServer::new(GatewayService(gateway)))
             .add_service(WitnessServer::new(WitnessService(started.driver.clone())))
             .add_service(MembersServer::new(members))
             .add_service(TrustServer::new(trust));
@@ -616,7 +662,7 @@ fn is_member(config: &Config) -> bool {
 
 /// Runs a task that depends on the driver. If the driver stops, this never returns, so that the
 /// supervisor reports the driver's exit rather than this task's.
-async fn run_with_driver<F>(task: F) -> Result<(), DriverError>
+pub(crate) async fn run_with_driver<F>(task: F) -> Result<(), DriverError>
 where
     F: Future<Output = Result<Infallible, DriverError>>,
 {
@@ -627,7 +673,7 @@ where
     }
 }
 
-async fn listen(address: SocketAddr, flag: &'static str) -> Result<TcpListener, Error> {
+pub(crate) async fn listen(address: SocketAddr, flag: &'static str) -> Result<TcpListener, Error> {
     let bound = TcpListener::bind(address).await;
     bound.map_err(|source| Error::Listen { address, flag, source })
 }

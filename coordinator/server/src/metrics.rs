@@ -10,6 +10,7 @@ use std::time::UNIX_EPOCH;
 
 use muster_apiserver::PendingReasons;
 use muster_driver::Clock;
+use muster_gateway::Meters;
 use muster_state::State;
 use muster_trust::{ConnectionCounts, Identity};
 use parking_lot::{Mutex, MutexGuard};
@@ -60,6 +61,7 @@ pub(crate) struct Metrics {
     /// The metrics of the Raft driver.
     pub(crate) driver: muster_driver::Metrics,
     pub(crate) queues: QueueMetrics,
+    pub(crate) gateway: Meters,
     /// Agents with a session.
     pub(crate) sessions: Gauge,
     /// Open watches.
@@ -88,6 +90,7 @@ impl Metrics {
             registry: Arc::new(Registry::default()),
             driver,
             queues: QueueMetrics::register(&mut registry),
+            gateway: Meters::register(&mut registry),
             sessions: Gauge::default(),
             watchers: Gauge::default(),
             log_readers: Gauge::default(),

@@ -59,6 +59,8 @@ pub struct Authority {
     certificate: CaCertificate,
     cluster: String,
     key_pem: String,
+    /// Further names of this machine, for the certificates of members.
+    hosts: Vec<String>,
 }
 
 impl std::fmt::Debug for Authority {
@@ -96,7 +98,16 @@ impl Authority {
         let key = KeyPair::from_pem(key_pem).map_err(crypto("the authority's key"))?;
         let issuer = Issuer::from_ca_cert_der(certificate.der(), key)
             .map_err(crypto("the authority's certificate"))?;
-        Ok(Self { issuer, certificate, cluster: cluster.into(), key_pem: key_pem.into() })
+        let (cluster, key_pem) = (cluster.into(), key_pem.into());
+        Ok(Self { issuer, certificate, cluster, key_pem, hosts: Vec::new() })
+    }
+
+    /// Makes the certificates of members valid for a host name or an IP address, for clients that
+    /// check the host of a URL.
+    #[must_use]
+    pub fn with_host(mut self, host: &str) -> Self {
+        self.hosts.push(host.to_owned());
+        self
     }
 
     /// Reads `ca.crt` and `ca.key`; `None` if there is no authority.
@@ -174,6 +185,14 @@ impl Authority {
         if let Some(name) = server_name {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             params.subject_alt_names.push(SanType::DnsName(text(name.into())?));
+        }
+        if matches!(subject, Subject::Member { .. }) {
+            params.subject_alt_names.extend(self.hosts.iter().filter_map(
+                |host| match host.parse() {
+                    Ok(address) => Some(SanType::IpAddress(address)),
+                    Err(_) => host.clone().try_into().ok().map(SanType::DnsName),
+                },
+            ));
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.is_ca = IsCa::ExplicitNoCa;

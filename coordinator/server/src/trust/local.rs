@@ -87,24 +87,32 @@ impl Trust {
 
     /// Like [`Trust::open`], for the HTTP API of a member that otherwise has no TLS. Kubernetes
     /// clients do not send tokens in plaintext.
-    pub(crate) fn open_https(data: &Path, cluster: &str, member: u64) -> Result<Self, Error> {
-        Self::open_in(https_directory(data), cluster, member, true)
+    pub(crate) fn open_https(
+        data: &Path,
+        cluster: &str,
+        member: u64,
+        host: &str,
+    ) -> Result<Self, Error> {
+        Self::open_in(https_directory(data), cluster, member, host, true)
     }
 
     /// Loads the certificate authority, or creates it if there is none and this is the only member.
+    /// The member's certificate is also valid for `host`.
     pub(crate) fn open(
         data: &Path,
         cluster: &str,
         member: u64,
+        host: &str,
         is_alone: bool,
     ) -> Result<Self, Error> {
-        Self::open_in(Self::directory(data), cluster, member, is_alone)
+        Self::open_in(Self::directory(data), cluster, member, host, is_alone)
     }
 
     fn open_in(
         directory: PathBuf,
         cluster: &str,
         member: u64,
+        host: &str,
         is_alone: bool,
     ) -> Result<Self, Error> {
         let now = SystemTime::now();
@@ -118,6 +126,7 @@ impl Trust {
             }
             None => return Err(Error::NoKey(directory.join("ca.key").display().to_string())),
         };
+        let authority = authority.with_host(host);
         let identity = certify(&authority, &Subject::Member { id: member })?;
         let trust = Self { authority: Arc::new(authority), identity, directory };
         trust.write_operator()?;

@@ -1,0 +1,46 @@
+//! The flags of a coordinator's gateway.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+use hyper::Uri;
+use muster_coordinator::{AllowedHost, GatewayConfig};
+
+/// The settings of the gateway.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Gateway {
+    /// The address of the gateway to services. It uses TLS except on loopback. [default: the IP
+    /// address of --listen, and port 7447 or else any free one]
+    #[arg(long, value_name = "ADDR")]
+    gateway_listen: Option<SocketAddr>,
+    /// The URL to show for services, if clients reach the gateway through a load balancer.
+    #[arg(long, value_name = "URL", value_parser = base_url)]
+    gateway_url: Option<String>,
+    /// Private hosts or networks that the loggers and graphs of all users may call.
+    #[arg(long, value_name = "HOST|CIDR,..", value_delimiter = ',')]
+    gateway_allow: Vec<AllowedHost>,
+}
+
+impl Gateway {
+    pub(crate) fn config(&self) -> GatewayConfig {
+        GatewayConfig {
+            listen: self.gateway_listen,
+            url: self.gateway_url.clone(),
+            allowed_hosts: self.gateway_allow.clone(),
+        }
+    }
+}
+
+fn base_url(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.parse::<Uri>().is_ok_and(|url| {
+        matches!(url.scheme_str(), Some("http" | "https"))
+            && url.path() == "/"
+            && !text.contains(['?', '#', '@'])
+    });
+    match is_valid {
+        true => Ok(text.to_owned()),
+        false => {
+            Err("write a scheme and a host without a path, such as https://models.example.com")
+        }
+    }
+}
