@@ -6,11 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_kinds::QUEUE_LABEL;
-use muster_kinds::notebook::{self, DEFAULT_IMAGE, GPU_IMAGE, NOTEBOOKS, SERVER_COMMAND};
+use muster_kinds::notebook::{self, NOTEBOOKS, NotebookRequest};
 use muster_model::ErrorCode;
-use muster_model::annotations::{IDLE_TIMEOUT, PACKAGES};
-use serde_json::{Value, json};
+use muster_model::annotations::IDLE_TIMEOUT;
+use serde_json::Value;
 
 use super::delete::{self, DeleteOptions};
 use super::objects::{self, parse, report};
@@ -205,29 +204,15 @@ impl Notebooks<'_> {
 }
 
 fn manifest(namespace: &str, args: &CreateNotebook) -> Value {
-    let name = &args.open.notebook.name;
-    let image =
-        args.image.as_deref().unwrap_or(if args.gpus > 0 { GPU_IMAGE } else { DEFAULT_IMAGE });
-    let mut container = json!({
-        "name": name, "image": image, "command": SERVER_COMMAND,
-        "resources": {"requests": {"cpu": args.cpus, "memory": args.memory}},
-    });
-    if args.gpus > 0 {
-        container["resources"]["limits"] = json!({"nvidia.com/gpu": args.gpus});
-    }
-    let mut metadata = json!({"name": name, "namespace": namespace});
-    let idle_timeout = args.idle_timeout.as_ref().filter(|timeout| *timeout != "never");
-    for (map, key, value) in [
-        ("annotations", PACKAGES, args.packages.as_ref()),
-        ("annotations", IDLE_TIMEOUT, idle_timeout),
-        ("labels", QUEUE_LABEL, args.queue.as_ref()),
-    ] {
-        if let Some(value) = value {
-            metadata[map][key] = value.as_str().into();
-        }
-    }
-    json!({
-        "apiVersion": "kubeflow.org/v1", "kind": "Notebook", "metadata": metadata,
-        "spec": {"template": {"spec": {"containers": [container]}}},
-    })
+    let request = NotebookRequest {
+        name: args.open.notebook.name.clone(),
+        gpus: args.gpus,
+        cpus: args.cpus.clone(),
+        memory: args.memory.clone(),
+        image: args.image.clone(),
+        packages: args.packages.clone(),
+        queue: args.queue.clone(),
+        idle_timeout: args.idle_timeout.clone(),
+    };
+    request.manifest(namespace)
 }

@@ -91,6 +91,17 @@ struct Bucket {
     sums: Sums,
 }
 
+/// Returns the figures of the last minute, or `None` if no bucket is that recent.
+fn recent_figures<'b>(buckets: impl Iterator<Item = &'b Bucket>, now: u64) -> Option<Figures> {
+    let first = (now / STEP_MILLIS).saturating_sub(CURRENT_STEPS);
+    let (mut sums, mut start) = (Sums::default(), u64::MAX);
+    for bucket in buckets.filter(|bucket| bucket.step >= first) {
+        sums.add(&bucket.sums);
+        start = start.min(bucket.start_millis);
+    }
+    (start != u64::MAX).then(|| sums.figures(now.saturating_sub(start)))
+}
+
 type Series = BTreeMap<BackendName, VecDeque<Bucket>>;
 
 /// The traffic of the last half hour. It is empty except on the leader, and cheap to clone.
@@ -103,23 +114,32 @@ impl Traffic {
     #[must_use]
     pub fn figures(&self, object: &ObjectKey) -> BTreeMap<BackendName, Figures> {
         let now = Clock.now().0;
-        let first = (now / STEP_MILLIS).saturating_sub(CURRENT_STEPS);
         let of_backend = |(name, buckets): (&BackendName, &VecDeque<Bucket>)| {
-            let recent = buckets.iter().filter(|bucket| bucket.step >= first);
-            let start = recent.clone().next()?.start_millis;
-            let mut sums = Sums::default();
-            recent.for_each(|bucket| sums.add(&bucket.sums));
-            Some((name.clone(), sums.figures(now.saturating_sub(start))))
+            Some((name.clone(), recent_figures(buckets.iter(), now)?))
         };
         self.0.lock().get(object).into_iter().flatten().filter_map(of_backend).collect()
     }
 
-    /// Returns the figures of all backends of an object together, from its first request on.
+    /// Returns the figures of the last minute for some backends of an object together.
     #[must_use]
-    pub fn history(&self, object: &ObjectKey) -> Vec<Point> {
+    pub fn total(
+        &self,
+        object: &ObjectKey,
+        counts: impl Fn(&BackendName) -> bool,
+    ) -> Option<Figures> {
+        let objects = self.0.lock();
+        let backends = objects.get(object)?.iter().filter(|(name, _)| counts(name));
+        recent_figures(backends.flat_map(|(_, buckets)| buckets), Clock.now().0)
+    }
+
+    /// Returns the figures of some backends of an object together, from its first request on.
+    #[must_use]
+    pub fn history(&self, object: &ObjectKey, counts: impl Fn(&BackendName) -> bool) -> Vec<Point> {
         let current = Clock.now().0 / STEP_MILLIS;
         let mut steps: BTreeMap<u64, Sums> = BTreeMap::new();
-        for bucket in self.0.lock().get(object).into_iter().flat_map(Series::values).flatten() {
+        let objects = self.0.lock();
+        let backends = objects.get(object).into_iter().flatten().filter(|(name, _)| counts(name));
+        for bucket in backends.flat_map(|(_, buckets)| buckets) {
             steps.entry(bucket.step).or_default().add(&bucket.sums);
         }
         let first = steps.keys().next().copied().unwrap_or(current);

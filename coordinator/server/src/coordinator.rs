@@ -450,8 +450,11 @@ impl Coordinator {
         tasks.spawn(FOLDERS_TASK, run_with_driver(replicate));
         let writer = Writer::new(driver.clone(), Arc::clone(&hub), cluster.clone());
         let traffic = Traffic::default();
-        let streams =
-            Arc::new(WebStreams::new(Arc::clone(&pending_reasons), Arc::clone(&preparation)));
+        let streams = Arc::new(WebStreams::new(
+            Arc::clone(&pending_reasons),
+            Arc::clone(&preparation),
+            traffic.clone(),
+        ));
         let api = ApiContext {
             driver: driver.clone(),
             writer: writer.clone(),

@@ -12,7 +12,7 @@ use muster_state::{Body, CordonNode, EvictGang};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject};
-use super::{nodes, submit};
+use super::{nodes, notebook, submit};
 
 pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Query) -> Result {
     let action = query.get("action").unwrap_or_default();
@@ -66,6 +66,10 @@ async fn request_checkpoint(context: &RestContext, subject: &Subject, uid: &str)
 
 /// Adds the fields that an action sets to a merge patch.
 fn add_action(patch: &mut Value, subject: &Subject, name: &str, query: &Query) -> Result<()> {
+    if subject.kind() == "Notebook" && matches!(name, "stop" | "start") {
+        notebook::set_stopped(patch, name == "stop");
+        return Ok(());
+    }
     let action = subject.resource.action(name).ok_or_else(|| {
         ApiStatus::bad_request(format!("a {} has no action {name:?}", subject.kind()))
     })?;

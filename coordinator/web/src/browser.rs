@@ -44,6 +44,7 @@ pub(crate) enum Call {
     Manifest,
     Submit,
     Start,
+    Notebook,
     Action,
 }
 
@@ -56,6 +57,7 @@ impl Call {
             ("GET", "/web/manifest") => Ok(Self::Manifest),
             ("POST", "/web/submit") => Ok(Self::Submit),
             ("POST", "/web/start") => Ok(Self::Start),
+            ("POST", "/web/notebook") => Ok(Self::Notebook),
             ("POST", "/web/action") => Ok(Self::Action),
             _ => Err(forbidden("is not one that the web page makes")),
         }

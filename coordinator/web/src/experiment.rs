@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
 use super::training::{MAX_OVERLAID, metric_curves};
-use super::view::{View, truncate_text};
+use super::view::{View, parse_object, truncate_text};
 use super::{jobs, log};
 
 /// With more trials than this, the charts show an even sample plus each trial that set a new
@@ -44,17 +44,6 @@ struct ListedTrial<'t> {
 enum SortKey<'t> {
     Number(f64),
     Text(&'t str),
-}
-
-fn parse_object(object: &Object) -> Value {
-    let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
-    value["metadata"]["uid"] = json!(object.uid);
-    value["status"] = object
-        .status
-        .as_deref()
-        .and_then(|text| serde_json::from_str(text).ok())
-        .unwrap_or_default();
-    value
 }
 
 fn last_condition(object: &Value) -> &Value {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Subject, is_allowed, resource};
 use super::view::{PAGE_ROWS, View, milli_gpus, truncate_text};
-use super::{experiment, nodes, run, service, usage};
+use super::{experiment, nodes, notebook, run, service, usage};
 
 /// The length to which lists shorten a command.
 const MAX_COMMAND_CHARS: usize = 120;
@@ -202,7 +202,7 @@ pub(super) fn cluster(view: View<'_>) -> Value {
     })
 }
 
-/// Lists jobs, with one row in place of all jobs of a run, an experiment or a service.
+/// Lists jobs, with one row in place of all jobs of a run, experiment, service or notebook.
 /// `is_listed` selects among the rows of such owners.
 fn folded(
     view: View<'_>,
@@ -223,6 +223,7 @@ fn folded(
                 "Experiment" => experiment::row,
                 "PipelineRun" => run::row,
                 "InferenceService" => service::row,
+                "Notebook" => notebook::row,
                 _ => return None,
             };
             Some((owner, owner.object(view.state).ok()?, render))

@@ -12,6 +12,7 @@ mod job;
 mod jobs;
 mod log;
 mod nodes;
+mod notebook;
 mod pages;
 mod pipelines;
 mod proxy;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed, not_found};
 use super::view::{View, truncate_text};
-use super::{experiment, job, jobs, nodes, pipelines, run, service, usage};
+use super::{experiment, job, jobs, nodes, notebook, pipelines, run, service, usage};
 
 impl View<'_> {
     /// Renders the page as an object of sections. A missing or forbidden page is rendered as a
@@ -21,6 +21,7 @@ impl View<'_> {
             "seesRuns": self.objects("PipelineRun").next().is_some(),
             "seesPipelines": self.objects("Pipeline").next().is_some(),
             "seesServices": self.objects("InferenceService").next().is_some(),
+            "seesNotebooks": self.objects("Notebook").next().is_some(),
             "seesSchedules": self.objects("RecurringRun").next().is_some(),
         });
         view
@@ -48,6 +49,8 @@ impl View<'_> {
             }
             "services" => Ok(service::list(self)),
             "service" => service::page(self, &self.subject()?),
+            "notebooks" => Ok(notebook::list(self)),
+            "notebook" => notebook::page(self, &self.subject()?),
             "submit" => Ok(json!({})),
             _ => Err(not_found("There is no such page. The link may be incomplete.")),
         }

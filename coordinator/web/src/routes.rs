@@ -18,7 +18,7 @@ use super::browser::{BrowserGuard, Call};
 use super::proxy::MEMBERS_HEADER;
 use super::streams::{self, WebStreams};
 use super::subject::Result;
-use super::{actions, artifact, log, pipelines, site, submit};
+use super::{actions, artifact, log, notebook, pipelines, site, submit};
 
 /// Returns whether a path belongs to the page, its files or its calls.
 #[must_use]
@@ -89,6 +89,7 @@ impl WebService {
             Call::Log => return log::open(context, &caller, &query).await,
             Call::Artifact => return artifact::open(context, &caller, &query).await,
             Call::Start => pipelines::start(context, &caller, &query, &bytes).await,
+            Call::Notebook => notebook::create(context, &caller, &query, &bytes).await,
             Call::Manifest => submit::manifest(context, &caller, &query).await,
             Call::Submit => submit::submit(context, &caller, &query, &bytes).await,
             Call::Action => actions::perform(context, &caller, &query).await,

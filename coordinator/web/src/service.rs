@@ -1,13 +1,14 @@
 //! The list of InferenceServices and the page of one.
 
 use muster_apiserver::Reader;
-use muster_kinds::serving::{ConditionStatus, ConditionType, ServiceStatus};
-use muster_model::{EventId, ObjectKey, Rank, ReplicaId, Severity};
+use muster_kinds::serving::{Component, ConditionStatus, ConditionType, ServiceStatus};
+use muster_model::routes::BackendName;
+use muster_model::{ObjectKey, Rank, ReplicaId};
 use muster_state::{Object, ServiceReplica};
 use serde_json::{Value, json};
 
 use super::jobs;
-use super::subject::{Result, Subject, is_allowed};
+use super::subject::{Result, Subject};
 use super::view::{View, truncate_text};
 
 fn status_of(object: &Object) -> ServiceStatus {
@@ -23,6 +24,20 @@ fn phase(status: &ServiceStatus) -> &'static str {
         (Some(ConditionStatus::True), _) => "Ready",
         (Some(ConditionStatus::False), _) | (_, Some(ConditionStatus::False)) => "Failed",
         _ => "Starting",
+    }
+}
+
+/// Selects the backends that clients call. A request passes a transformer and then the predictor, and
+/// must count once.
+fn faces_clients(key: &ObjectKey, status: &ServiceStatus) -> impl Fn(&BackendName) -> bool + use<> {
+    let has_transformer = status.components.contains_key(&Component::Transformer);
+    let predictor = status.components.get(&Component::Predictor).into_iter();
+    let revisions = predictor.flat_map(|predictor| &predictor.revisions);
+    let current: Vec<String> = revisions.map(|revision| revision.name.clone()).collect();
+    // The history also has revisions that the status no longer lists.
+    let prefix = format!("{}-{}-", key.name, Component::Predictor);
+    move |BackendName(name)| {
+        !has_transformer || !(current.contains(name) || name.starts_with(&prefix))
     }
 }
 
@@ -42,6 +57,7 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "phase": phase(&status),
         "detail": messages.next().map(truncate_text),
         "url": status.url,
+        "traffic": view.traffic.total(key, faces_clients(key, &status)),
         "runtime": status.serving_runtime_name.as_ref().or(status.cluster_serving_runtime_name.as_ref()),
         "replicas": revisions().map(|revision| revision.replicas).sum::<u32>(),
         "ready": revisions().map(|revision| revision.ready_replicas).sum::<u32>(),
@@ -58,7 +74,7 @@ pub(super) fn list(view: View<'_>) -> Value {
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let (key, object) = (subject.key(), subject.object(view.state)?);
     let status = status_of(object);
-    let mut revisions = Vec::new();
+    let (mut revisions, traffic) = (Vec::new(), view.traffic.figures(&key));
     for (component, of_component) in &status.components {
         for revision in of_component.revisions.iter().rev() {
             let targets =
@@ -72,6 +88,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
                 "ready": revision.ready_replicas,
                 "percent": targets().map(|target| target.percent).sum::<u32>(),
                 "tags": targets().filter(|target| target.tag.is_some()).collect::<Vec<_>>(),
+                "traffic": traffic.get(&BackendName(revision.name.clone())),
                 "isLatest": is(&of_component.latest_created_revision),
                 "isStable": is(&of_component.latest_rolledout_revision),
             }));
@@ -81,24 +98,13 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let mut replicas: Vec<_> =
         replicas.filter(|replica| Reader::Caller(view.caller).may_list(replica.job)).collect();
     replicas.sort_by_key(|replica| (replica.failure.is_none(), replica.health, replica.job.id));
-    let may_list_events = is_allowed(view.caller, "list", "Event", Some(&subject.namespace));
-    let range = (key.clone(), EventId(0))..=(key.clone(), EventId(u64::MAX));
-    let events = view.state.tables().object_events.range(range).map(|(_, event)| event);
-    let events = events.filter(|event| may_list_events && event.uid == object.uid).map(|event| {
-        json!({
-            "at": event.last,
-            "warns": event.severity == Severity::Warning,
-            "message": truncate_text(&event.message),
-            "count": event.count,
-        })
-    });
-    let events: Vec<Value> = events.collect();
     Ok(json!({
         "service": row(view, &key, object),
         "failure": status.model_status.last_failure_info,
         "revisions": revisions,
         "replicas": view.rows(&replicas, |replica| replica_row(view, replica)),
-        "events": events,
+        "events": view.events(subject, object),
+        "history": view.traffic.history(&key, faces_clients(&key, &status)),
     }))
 }
 

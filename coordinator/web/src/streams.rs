@@ -17,6 +17,7 @@ use muster_apimachinery::Query;
 use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{Caller, LeaderView, PendingReasons, RestContext};
 use muster_driver::Clock;
+use muster_gateway::Traffic;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_sessions::PreparationProgress;
 use parking_lot::Mutex;
@@ -43,6 +44,7 @@ type Sections = Arc<BTreeMap<String, String>>;
 pub struct WebStreams {
     waits: Arc<PendingReasons>,
     details: Arc<PreparationProgress>,
+    traffic: Traffic,
     pub(super) utilization: Utilization,
     open: Mutex<Vec<Weak<Subscription>>>,
     /// Held while a view is rendered, and then for twice as long again.
@@ -74,10 +76,15 @@ struct Reader {
 impl WebStreams {
     /// Creates the registry of views from the information that only the leader has.
     #[must_use]
-    pub fn new(waits: Arc<PendingReasons>, details: Arc<PreparationProgress>) -> Self {
+    pub fn new(
+        waits: Arc<PendingReasons>,
+        details: Arc<PreparationProgress>,
+        traffic: Traffic,
+    ) -> Self {
         Self {
             waits,
             details,
+            traffic,
             utilization: Utilization::default(),
             open: Mutex::default(),
             rendering: Arc::default(),
@@ -148,7 +155,7 @@ async fn keep_rendered(
     let mut readings = streams.utilization.changes();
     let shows_readings = matches!(
         key.query.get("page"),
-        Some("cluster" | "jobs" | "job" | "nodes" | "node" | "services" | "service")
+        Some("cluster" | "jobs" | "job" | "nodes" | "node" | "services" | "service" | "notebook")
     );
     while permissions() == initial_permissions {
         let render_guard = Arc::clone(rendering).lock_owned().await;
@@ -156,9 +163,16 @@ async fn keep_rendered(
         let (pages, ViewKey { caller, query }) = (Arc::clone(streams), key.clone());
         let rendered = tokio::task::spawn_blocking(move || {
             let leader = LeaderView { waits: &pages.waits, details: &pages.details };
-            let utilization = &pages.utilization;
-            let view = View { state: &state, leader, utilization, caller: &caller, query: &query }
-                .render();
+            let (utilization, traffic) = (&pages.utilization, &pages.traffic);
+            let view = View {
+                state: &state,
+                leader,
+                utilization,
+                traffic,
+                caller: &caller,
+                query: &query,
+            }
+            .render();
             let sections = view.as_object().into_iter().flatten();
             let sections: Sections =
                 Arc::new(sections.map(|(name, value)| (name.clone(), value.to_string())).collect());

@@ -23,8 +23,15 @@ pub(super) fn resource(kind: &str) -> Option<Resource> {
 /// Returns whether a resource has a page. Calls are limited to these, so that no page can read
 /// Secrets or change roles.
 pub(super) fn has_page(resource: Resource) -> bool {
-    const KINDS: [&str; 6] =
-        ["Experiment", "Trial", "PipelineRun", "Pipeline", "RecurringRun", "InferenceService"];
+    const KINDS: [&str; 7] = [
+        "Experiment",
+        "Trial",
+        "PipelineRun",
+        "Pipeline",
+        "RecurringRun",
+        "InferenceService",
+        "Notebook",
+    ];
     resource.is_job() || KINDS.contains(&resource.info().kind)
 }
 

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
-use muster_model::{Namespace, ObjectKey, Resources, RoleSpec, Uid};
+use muster_gateway::Traffic;
+use muster_model::{EventId, Namespace, ObjectKey, Resources, RoleSpec, Severity, Uid};
 use muster_state::{Object, Owned, State};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::subject::{Subject, is_allowed, resource};
 use super::utilization::Utilization;
@@ -24,6 +26,7 @@ pub(super) struct View<'v> {
     pub(super) state: &'v State,
     pub(super) leader: LeaderView<'v>,
     pub(super) utilization: &'v Utilization,
+    pub(super) traffic: &'v Traffic,
     pub(super) caller: &'v Caller,
     pub(super) query: &'v Query,
 }
@@ -94,6 +97,22 @@ impl<'v> View<'v> {
         (is_of_kind && is_allowed(self.caller, "get", kind, Some(&namespace))).then_some(key)
     }
 
+    /// Returns the events of an object, if the user may list them.
+    pub(super) fn events(self, subject: &Subject, object: &Object) -> Vec<Value> {
+        let may_list = is_allowed(self.caller, "list", "Event", Some(&subject.namespace));
+        let range = (subject.key(), EventId(0))..=(subject.key(), EventId(u64::MAX));
+        let events = self.state.tables().object_events.range(range).map(|(_, event)| event);
+        let rows = events.filter(|event| may_list && event.uid == object.uid).map(|event| {
+            json!({
+                "at": event.last,
+                "warns": event.severity == Severity::Warning,
+                "message": truncate_text(&event.message),
+                "count": event.count,
+            })
+        });
+        rows.collect()
+    }
+
     /// Returns the object that a job or object is part of, if the user may see it. For the job of a
     /// trial, that is the experiment.
     pub(super) fn owner(self, owned: Owned) -> Option<Subject> {
@@ -104,6 +123,18 @@ impl<'v> View<'v> {
         }
         Subject::of_object(key).filter(|owner| owner.require(self.caller, "get").is_ok())
     }
+}
+
+/// Returns an object with its uid and status.
+pub(super) fn parse_object(object: &Object) -> Value {
+    let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
+    value["metadata"]["uid"] = json!(object.uid);
+    value["status"] = object
+        .status
+        .as_deref()
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default();
+    value
 }
 
 /// Counts the GPUs of any vendor, including MIG slices.

@@ -8,6 +8,7 @@ import { age, heading, sentence } from './format.js';
 import { job } from './job.js';
 import { experiments, jobs, runs } from './lists.js';
 import { node, nodes } from './nodes.js';
+import { notebook, notebooks } from './notebook.js';
 import { pipeline, pipelines, schedule, schedules } from './pipelines.js';
 import { route } from './route.js';
 import { run } from './run.js';
@@ -34,6 +35,8 @@ const PAGES = {
   schedule,
   services,
   service,
+  notebooks,
+  notebook,
   submit,
 };
 const STATUS = {
@@ -73,6 +76,7 @@ function navigation() {
     Pipelines: user.seesPipelines,
     Schedules: user.seesSchedules,
     Services: user.seesServices,
+    Notebooks: user.seesNotebooks || user.submitsTo,
     Submit: user.submitsTo,
   };
   return Object.entries(offered).map(([name, isOffered]) => {

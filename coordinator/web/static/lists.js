@@ -123,13 +123,14 @@ function jobState(job) {
 const OWNERS = {
   Experiment: ['experiment', 'trial'],
   PipelineRun: ['pipeline run', 'step'],
+  Notebook: ['notebook'],
   InferenceService: ['service', 'replica'],
 };
 
 /** A row with `jobs` stands for that many jobs of one owner. */
 function jobName(job) {
   const [owner, part] = OWNERS[job.kind] ?? [];
-  const folded = job.ended ? owner : `${owner}, ${count(job.jobs, part)}`;
+  const folded = job.ended || !part ? owner : `${owner}, ${count(job.jobs, part)}`;
   return html`${link(job, job.title || job.name)}
     <small class="detail clipped" title=${job.command ?? ''}
       >${job.jobs ? folded : job.command}</small
@@ -142,7 +143,7 @@ export const NAMESPACE_COLUMN = {
   cell: (one) => one.namespace,
   look: 'short wide',
 };
-const USER_COLUMN = { title: 'User', cell: (one) => one.user || '–', look: 'short wide' };
+export const USER_COLUMN = { title: 'User', cell: (one) => one.user || '–', look: 'short wide' };
 const DURATION_COLUMN = {
   title: 'Duration',
   cell: (one) => took(one) ?? '–',

@@ -1,7 +1,7 @@
 // Uploaded pipelines and schedules, and the form that starts a run.
 import { html } from './vendor/lit-html.js';
 import { button, deleteButton } from './actions.js';
-import { call, now, printable, redraw } from './connection.js';
+import { now } from './connection.js';
 import {
   age,
   count,
@@ -14,6 +14,7 @@ import {
   sentence,
   timeLeft,
 } from './format.js';
+import { form } from './forms.js';
 import { graphView } from './graph.js';
 import { NAME_COLUMN, NAMESPACE_COLUMN, objectList, pager, runTable } from './lists.js';
 import { pageOf } from './route.js';
@@ -26,57 +27,19 @@ const TYPE_NAMES = {
   Struct: 'object in JSON',
 };
 
-let problems = [];
-let isSending = false;
-
-addEventListener('hashchange', () => (problems = []));
-
 const asText = (value) =>
   typeof value === 'string' ? value : value === null ? '' : JSON.stringify(value);
 
-async function start(event, { pipeline, version, inputs }) {
-  event.preventDefault();
-  if (isSending) return;
-  isSending = true;
-  const fields = new FormData(event.target);
-  const entered = inputs.map((input) => [input, fields.get(`parameters.${input.name}`)]);
+function runRequest({ pipeline: { kind, namespace, name }, version, inputs }, data) {
+  const entered = inputs.map((input) => [input, data.get(`parameters.${input.name}`)]);
   const changed = entered.filter(([input, text]) => text !== asText(input.default));
-  const body = JSON.stringify({
-    title: fields.get('title'),
-    cron: fields.get('cron')?.trim(),
+  const body = {
+    title: data.get('title'),
+    cron: data.get('cron')?.trim(),
     parameters: Object.fromEntries(changed.map(([input, text]) => [input.name, text])),
-  });
-  const { kind, namespace, name } = pipeline;
-  try {
-    const answer = await call(
-      'start',
-      { kind, namespace, name, version },
-      { method: 'POST', body },
-    );
-    const result = await answer.json();
-    problems = result.problems ?? [];
-    if (result.objects) location.hash = pageOf(result.objects[0]);
-  } catch (error) {
-    problems = [{ field: '', message: error.message }];
-  }
-  isSending = false;
-  redraw();
+  };
+  return { name: 'start', query: { kind, namespace, name, version }, body };
 }
-
-const problemsOf = (name) => problems.filter(({ field }) => field === `spec.${name}`);
-
-const problemText = ({ field, message }) =>
-  html`<small class="detail phase Failed" role="alert"
-    >${sentence(printable(message.replace(`${field}: `, '')))}</small
-  >`;
-
-const field = (name, title, hint, control) =>
-  html`<label
-    ><span>${title}</span>
-    <div>
-      ${control}<small class="detail">${hint}</small>${problemsOf(name).map(problemText)}
-    </div></label
-  >`;
 
 function parameterField(input) {
   const [name, text] = [`parameters.${input.name}`, asText(input.default)];
@@ -90,21 +53,25 @@ function parameterField(input) {
       ${[...new Set([text, ...choices])].map(option)}
     </select>`;
   }
-  return field(name, input.name, hint.filter(Boolean).join(' · '), control);
+  return { title: input.name, path: name, hint: hint.filter(Boolean).join(' · '), control };
 }
 
 function runForm(view) {
-  const { inputs, maySchedule } = view;
-  const placed = ['cron', ...inputs.map(({ name }) => `parameters.${name}`)].flatMap(problemsOf);
-  const cron = html`<input name="cron" placeholder="0 0 3 * * *" />`;
-  const cronHint = 'Optional. A cron expression in UTC creates a schedule instead of a single run.';
-  return html`<form class="fields" @submit=${(event) => start(event, view)}>
-    ${inputs.map(parameterField)}
-    ${field('displayName', 'Name of the run', 'Optional', html`<input name="title" />`)}
-    ${maySchedule ? field('cron', 'Repeat', cronHint, cron) : null}
-    ${problems.filter((problem) => !placed.includes(problem)).map(problemText)}
-    <p class="actions"><button class="primary">Start</button></p>
-  </form>`;
+  const title = {
+    title: 'Name of the run',
+    path: 'spec.displayName',
+    hint: 'Optional',
+    control: html`<input name="title" />`,
+  };
+  const cron = {
+    title: 'Repeat',
+    path: 'spec.cron',
+    hint: html`Optional. A cron expression in UTC, such as <code>0 0 3 * * *</code> for 03:00 each
+      day, creates a schedule instead of one run.`,
+    control: html`<input name="cron" />`,
+  };
+  const fields = [...view.inputs.map(parameterField), title, ...(view.maySchedule ? [cron] : [])];
+  return form(fields, 'Start', (data) => runRequest(view, data));
 }
 
 function versionChoice({ pipeline, versions, version }) {

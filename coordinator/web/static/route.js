@@ -2,7 +2,9 @@
 
 const PAGES = [
   [/^\/?$/, 'cluster'],
-  [/^\/(?<page>queue|usage|jobs|nodes|experiments|runs|pipelines|schedules|services|submit)$/],
+  [
+    /^\/(?<page>queue|usage|jobs|nodes|experiments|runs|pipelines|schedules|services|notebooks|submit)$/,
+  ],
   [/^\/nodes\/(?<name>[^/]+)$/, 'node'],
   // kfp.Client prints these routes. Its experiments are groups of runs.
   [/^\/runs\/details\/(?<id>[^/]+)$/, 'run'],
@@ -19,6 +21,7 @@ const KINDS = new Map([
   ['Trial', 'trial'],
   ['PipelineRun', 'run'],
   ['Pipeline', 'pipeline'],
+  ['Notebook', 'notebook'],
   ['RecurringRun', 'schedule'],
   ['InferenceService', 'service'],
 ]);

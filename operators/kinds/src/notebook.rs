@@ -1,6 +1,7 @@
 //! Notebook (`kubeflow.org/v1`, `v1beta1` and `v1alpha1`): a pod with a notebook server that runs until it is stopped.
 
 mod pod;
+mod request;
 #[cfg(test)]
 mod tests;
 
@@ -12,13 +13,14 @@ use muster_model::{NameError, is_dns1035_label};
 use serde_json::Value;
 
 pub use self::pod::{DEFAULT_IMAGE, GPU_IMAGE, HOME, NotebookPod, SERVER_COMMAND};
+pub use self::request::NotebookRequest;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::object::ObjectView;
 use crate::pod::PodRules;
 use crate::resource::{Definition, InvalidName};
 use crate::schema::Type::Object as Obj;
-use crate::schema::core::BARE_POD;
+use crate::schema::core::NOTEBOOK_POD;
 use crate::schema::{Object, used};
 
 /// The resource, as the keys of objects name it.
@@ -38,7 +40,7 @@ const MAX_NAME_CHARS: usize = 52;
 static SPEC: Object = Object { name: "NotebookSpec", fields: &[used("template", Obj(&TEMPLATE))] };
 
 static TEMPLATE: Object =
-    Object { name: "NotebookTemplateSpec", fields: &[used("spec", Obj(&BARE_POD))] };
+    Object { name: "NotebookTemplateSpec", fields: &[used("spec", Obj(&NOTEBOOK_POD))] };
 
 pub(crate) struct Notebook {
     pub(crate) version: &'static str,
@@ -101,17 +103,6 @@ impl Definition for Notebook {
             let advice =
                 "a notebook runs until it is stopped; remove the field, or set it to Always";
             findings.invalid(policy.path(), given, advice);
-        }
-        let deadline = spec.field("activeDeadlineSeconds");
-        if deadline.is_set() {
-            findings.forbidden(deadline.path(), "use the annotation muster.dev/idle-timeout");
-        }
-        let account = spec.field("serviceAccountName");
-        if account.nonempty().is_some_and(|name| !["default", "default-editor"].contains(&name)) {
-            findings.note(
-                account.path(),
-                "has no effect; a notebook is an editor of its namespace, unless automountServiceAccountToken is false",
-            );
         }
         check_routing(&notebook.field("metadata").field("annotations"), findings);
     }

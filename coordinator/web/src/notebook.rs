@@ -1,0 +1,75 @@
+//! The list of notebooks, the page of one, and the form that creates one.
+
+use muster_apimachinery::{ApiStatus, Query};
+use muster_apiserver::{Caller, Reader, RestContext};
+use muster_driver::Clock;
+use muster_kinds::notebook::{NotebookRequest, STOPPED, is_stopped};
+use muster_kinds::{rfc3339, timestamp};
+use muster_model::ObjectKey;
+use muster_state::{Job, Object};
+use serde_json::{Value, json};
+
+use super::subject::{Result, Subject};
+use super::view::{View, parse_object, truncate_text};
+use super::{jobs, log, submit};
+
+fn pod<'v>(view: View<'v>, notebook: &Object) -> Option<&'v Job> {
+    let replica = view.state.service_replicas(&notebook.uid).last()?;
+    Some(replica.job).filter(|job| Reader::Caller(view.caller).may_list(job))
+}
+
+pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    let notebook = parse_object(object);
+    let (status, container) =
+        (&notebook["status"], &notebook["spec"]["template"]["spec"]["containers"][0]);
+    Some(json!({
+        "kind": "Notebook",
+        "namespace": key.namespace,
+        "name": key.name,
+        "uid": object.uid,
+        "user": object.owner,
+        "created": object.created,
+        "phase": status["phase"].as_str().unwrap_or("Starting"),
+        "detail": status["message"].as_str().and_then(|text| text.lines().next()).map(truncate_text),
+        "isStopped": is_stopped(&notebook),
+        "node": status["node"],
+        "image": container["image"],
+        "requestedGpus": container["resources"]["limits"]["nvidia.com/gpu"],
+        "active": status["lastActivity"].as_str().and_then(timestamp),
+        "job": pod(view, object).and_then(|job| jobs::row(view, job.id)),
+        "verbs": Subject::of_object(key)?.verbs(view.caller),
+    }))
+}
+
+pub(super) fn list(view: View<'_>) -> Value {
+    let (mut notebooks, matches) = (view.newest_first("Notebook"), view.filter());
+    notebooks.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
+    json!({"objects": view.rows(&notebooks, |(key, object)| row(view, key, object))})
+}
+
+pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
+    let object = subject.object(view.state)?;
+    Ok(json!({
+        "notebook": row(view, &subject.key(), object),
+        "log": pod(view, object).and_then(|job| log::most_relevant(view, job)),
+        "events": view.events(subject, object),
+    }))
+}
+
+/// Creates a notebook from the form. Responds as [`submit::submit`] does.
+pub(super) async fn create(
+    context: &RestContext,
+    caller: &Caller,
+    query: &Query,
+    body: &[u8],
+) -> Result {
+    let request: NotebookRequest =
+        serde_json::from_slice(body).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
+    let manifest = request.manifest(query.get("namespace").unwrap_or("default"));
+    submit::submit(context, caller, query, manifest.to_string().as_bytes()).await
+}
+
+/// Adds to a merge patch what stops or starts a notebook.
+pub(super) fn set_stopped(patch: &mut Value, stops: bool) {
+    patch["metadata"]["annotations"][STOPPED] = stops.then(|| rfc3339(Clock.now())).into();
+}

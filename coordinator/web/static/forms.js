@@ -1,0 +1,56 @@
+// Forms that create an object, with the coordinator's errors beside their fields.
+import { html } from './vendor/lit-html.js';
+import { call, printable, redraw } from './connection.js';
+import { sentence } from './format.js';
+import { pageOf } from './route.js';
+
+let problems = [];
+let isSending = false;
+
+addEventListener('hashchange', () => (problems = []));
+
+async function send({ name, query, body }) {
+  if (isSending) return;
+  isSending = true;
+  try {
+    const answer = await call(name, query, { method: 'POST', body: JSON.stringify(body) });
+    const result = await answer.json();
+    problems = result.problems ?? [];
+    if (result.objects) location.hash = pageOf(result.objects[0]);
+  } catch (error) {
+    problems = [{ field: '', message: error.message }];
+  }
+  isSending = false;
+  redraw();
+}
+
+const problemText = ({ field, message }) =>
+  html`<small class="detail phase Failed" role="alert"
+    >${sentence(printable(message.replace(`${field}: `, '')))}</small
+  >`;
+
+/**
+ * Each field has a `title`, a `hint`, a `control`, and the end of the `path` in the manifest whose
+ * errors it shows. `request` turns the form's data into the `name`, `query` and `body` of a call.
+ */
+export function form(fields, label, request) {
+  const fieldOf = (problem) =>
+    fields.find(({ path }) => problem.field.replace(/]$/, '').endsWith(path));
+  const errors = (field) =>
+    problems.filter((problem) => fieldOf(problem) === field).map(problemText);
+  const row = (field) =>
+    html`<label
+      ><span>${field.title}</span>
+      <span
+        >${field.control}<small class="detail">${field.hint}</small>${errors(field)}</span
+      ></label
+    >`;
+  const submit = (event) => {
+    event.preventDefault();
+    send(request(new FormData(event.target)));
+  };
+  return html`<form class="fields" @submit=${submit}>
+    ${fields.map(row)} ${errors(undefined)}
+    <p class="actions"><button class="primary">${label}</button></p>
+  </form>`;
+}

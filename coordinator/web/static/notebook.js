@@ -1,0 +1,102 @@
+// Notebooks: their list, the page of one, and the form that creates one.
+import { html } from './vendor/lit-html.js';
+import { button, deleteButton } from './actions.js';
+import { age, facts, heading, link, phase, section, sentence } from './format.js';
+import { form } from './forms.js';
+import { NAME_COLUMN, NAMESPACE_COLUMN, USER_COLUMN, eventList, objectList } from './lists.js';
+import { logView } from './log.js';
+
+const ANSWERS = { Waiting: 'waits', Failing: 'keeps failing' };
+
+function buttons(notebook) {
+  if (!notebook.verbs.includes('patch')) return null;
+  const loss = 'Its kernels stop and lose their variables. Its files stay.';
+  return notebook.isStopped ? button('Start', notebook) : button('Stop', notebook, { loss });
+}
+
+const detail = ({ phase, detail }) => (/^Stop/.test(phase) ? null : sentence(detail));
+
+const lastActive = ({ active }) => (active ? `${age(active)} ago` : null);
+
+const COLUMNS = [
+  NAME_COLUMN,
+  NAMESPACE_COLUMN,
+  USER_COLUMN,
+  { title: 'GPUs', cell: (one) => one.requestedGpus || '–', look: 'number wide' },
+  { title: 'Last active', cell: (one) => lastActive(one) ?? '–', look: 'number amount wide' },
+  {
+    title: 'State',
+    cell: (one) =>
+      html`${phase(one.phase)} <small>${one.node && `on ${one.node}`}</small
+        ><small class="detail">${detail(one)}</small>`,
+    look: 'state',
+  },
+  { title: 'Actions', cell: (one) => html`<div class="actions">${buttons(one)}</div>` },
+];
+
+function creationForm(namespace) {
+  const field = (
+    name,
+    title,
+    path,
+    { hint, value = '', type = 'text', isRequired = Boolean(value) },
+  ) => ({
+    title,
+    path,
+    hint,
+    control: html`<input
+      name=${name}
+      type=${type}
+      min="0"
+      value=${value}
+      ?required=${isRequired}
+    />`,
+  });
+  const fields = [
+    field('name', 'Name', 'metadata.name', { isRequired: true }),
+    field('namespace', 'Namespace', 'metadata.namespace', { value: namespace }),
+    field('gpus', 'GPUs', 'nvidia.com/gpu', { value: '0', type: 'number' }),
+    field('cpus', 'Cores', 'cpu', { value: '0.5', hint: 'It may use more if they are free.' }),
+    field('memory', 'Memory', 'memory', { value: '1Gi' }),
+    field('image', 'Image', 'image', {
+      hint: 'Optional. The default has SciPy, or PyTorch if there are GPUs.',
+    }),
+    field('packages', 'Further packages', 'packages', {
+      hint: 'Optional, such as transformers, pandas==2.2',
+    }),
+    field('idleTimeout', 'Stop when idle for', 'idle-timeout', { hint: 'Optional, such as 2h' }),
+    field('queue', 'Queue', 'queue-name', { hint: 'Optional' }),
+  ];
+  return form(fields, 'Create', (data) => {
+    const { namespace, gpus, ...texts } = Object.fromEntries([...data].filter(([, text]) => text));
+    return { name: 'notebook', query: { namespace }, body: { ...texts, gpus: Number(gpus) } };
+  });
+}
+
+export const notebooks = ({ objects, user }) => [
+  objectList('notebook', COLUMNS, objects),
+  section('New notebook', user.submitsTo, () => creationForm(user.submitsTo)),
+];
+
+export function notebook({ notebook, log, events }) {
+  const { job } = notebook;
+  return [
+    heading(
+      `${notebook.name} ${ANSWERS[notebook.phase] ?? `is ${notebook.phase.toLowerCase()}`}`,
+      notebook.phase === 'Starting' && job?.detail ? sentence(job.detail) : detail(notebook),
+      [buttons(notebook), deleteButton(notebook, 'Its kernels stop. Files in its claims stay.')],
+    ),
+    facts({
+      Namespace: notebook.namespace,
+      User: notebook.user,
+      Node: notebook.node,
+      GPUs: notebook.requestedGpus || null,
+      'GPUs busy': Number.isFinite(job?.busy) && `${job.busy} %`,
+      'Last active': lastActive(notebook),
+      Pod: job && link(job),
+    }),
+    facts({ Image: notebook.image }, 'inline'),
+    section('Log', log, () => logView(log, job.phase)),
+    section('What happened', events.length, () => eventList(events)),
+  ];
+}
