@@ -57,8 +57,9 @@ pub struct JobView {
     pub time_limit: Option<Millis>,
     /// The running time of earlier placements.
     pub earlier_run_time: Millis,
-    /// Whether the job is a replica of a service. It is not expected to end, and its queue does not limit its time.
-    pub is_service: bool,
+    /// The set, if the job is a replica of a service. Such a job is not expected to end, and its queue does not limit
+    /// its time.
+    pub service_set: Option<Box<str>>,
     pub saving: Saving,
     /// The room that preemptions are freeing for this job.
     pub nomination: Option<Nomination>,

@@ -208,7 +208,7 @@ impl Job {
             tier: Tier { grip, queue: terms.queue, priority: terms.priority },
             since,
             end: self.end(terms, since),
-            is_service: view.is_service,
+            is_service: view.service_set().is_some(),
             saved: match view.saving {
                 Saving::Unknown => since,
                 Saving::Since(saved) => saved.max(since),

@@ -243,7 +243,7 @@ impl Quotas {
                 && stops.any(|stop| stop == StopPolicy::HoldAndDrain),
             time_limit: match admission {
                 Some(admission) => admission.time_limit,
-                None if !job.placed.is_empty() || job.is_service => None,
+                None if !job.placed.is_empty() || job.service_set.is_some() => None,
                 None => config.time_limit(name, job.time_limit).ok().flatten(),
             },
             user: job.user.clone(),

@@ -164,7 +164,7 @@ impl Run<'_> {
             is_releasing: false,
             time_limit: limits.find(|limit| limit.0 / 2 >= job.duration.0),
             earlier_run_time: Millis(0),
-            is_service: false,
+            service_set: None,
             saving: Saving::OnRequest,
             nomination: None,
         };

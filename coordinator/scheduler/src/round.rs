@@ -10,6 +10,7 @@ mod preempt;
 mod reserve;
 mod resize;
 mod search;
+mod siblings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -320,6 +321,7 @@ impl<'c> Round<'c> {
                 && let Some(slots) = self.nodes.fit(&waiter.shapes[choice], 0, Timestamp(0))
             {
                 if let Some(slots) = self.fit_beside_reservations(candidate(choice), turn, slots) {
+                    let slots = self.avoid_siblings(candidate(choice), slots);
                     self.grant(candidate(choice), &slots, true);
                     return Outcome::Started;
                 }

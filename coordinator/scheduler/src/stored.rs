@@ -24,7 +24,6 @@ pub(crate) struct StoredView {
     pub(crate) is_releasing: bool,
     pub(crate) time_limit: Option<Millis>,
     pub(crate) earlier_run_time: Millis,
-    pub(crate) is_service: bool,
     pub(crate) saving: Saving,
     pub(crate) nomination: Option<Box<Nomination>>,
 }
@@ -36,6 +35,7 @@ pub(crate) struct Settings {
     user: UserName,
     pub(crate) policy: SchedulingPolicy,
     pub(crate) admission: Option<Admission>,
+    service_set: Option<Box<str>>,
 }
 
 /// The settings of a user's latest jobs.
@@ -56,22 +56,26 @@ impl RecentSettings {
 
 impl StoredView {
     pub(crate) fn new(view: JobView, recent: &mut RecentSettings) -> Self {
-        let JobView { namespace, user, policy, admission, .. } = view;
+        let JobView { namespace, user, policy, admission, service_set, .. } = view;
         Self {
             id: view.id,
             attempt: view.attempt,
             submitted: view.submitted,
-            settings: recent.share(Settings { namespace, user, policy, admission }),
+            settings: recent.share(Settings { namespace, user, policy, admission, service_set }),
             optional: view.optional,
             demand: view.demand,
             placed: view.placed.into(),
             is_releasing: view.is_releasing,
             time_limit: view.time_limit,
             earlier_run_time: view.earlier_run_time,
-            is_service: view.is_service,
             saving: view.saving,
             nomination: view.nomination.map(Box::new),
         }
+    }
+
+    /// Identifies the job's set, if it is a replica of a service.
+    pub(crate) fn service_set(&self) -> Option<(&Namespace, &str)> {
+        Some((&self.settings.namespace, self.settings.service_set.as_deref()?))
     }
 
     pub(crate) fn to_view(&self, roles: &[RoleView]) -> JobView {
@@ -90,7 +94,7 @@ impl StoredView {
             is_releasing: self.is_releasing,
             time_limit: self.time_limit,
             earlier_run_time: self.earlier_run_time,
-            is_service: self.is_service,
+            service_set: self.settings.service_set.clone(),
             saving: self.saving,
             nomination: self.nomination.as_deref().cloned(),
         }

@@ -156,7 +156,7 @@ impl JobViews<'_> {
             is_releasing: gang.is_releasing(),
             time_limit: state.time_limit(id),
             earlier_run_time: state.earlier_run_time(id),
-            is_service: spec.is_service(),
+            service_set: spec.service().map(|service| service.set.as_str().into()),
             saving: state.saving(id),
             nomination: gang.nomination.as_deref().cloned(),
         })

@@ -89,7 +89,7 @@ fn job(queue: &str, gpus: u32) -> JobView {
         is_releasing: false,
         time_limit: None,
         earlier_run_time: Millis(0),
-        is_service: false,
+        service_set: None,
         saving: Saving::Unknown,
         nomination: None,
     }

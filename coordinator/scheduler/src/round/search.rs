@@ -163,7 +163,7 @@ impl<'c> Round<'c> {
                 tier: Tier { grip, queue: terms.queue, priority: terms.priority },
                 since: self.now,
                 end: grant.job.end(terms, self.now),
-                is_service: view.is_service,
+                is_service: view.service_set().is_some(),
                 saved: self.now,
                 saves: false,
                 waited: Millis(0),

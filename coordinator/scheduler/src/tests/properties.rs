@@ -37,6 +37,7 @@ prop_compose! {
             never_preempts,
             is_preemptible,
             saves,
+            service: None,
             needs_rack: needs_rack && !is_array,
             queue: queue.map(str::to_owned),
         }

@@ -95,6 +95,7 @@ fn job(row: &[&str]) -> JobSpec {
             ("array", indexes) => job.indexes = Some(indexes.parse().unwrap()),
             ("never-preempts", _) => job.never_preempts = true,
             ("preemptible", _) => job.is_preemptible = true,
+            ("service", set) => job.service = Some(set.into()),
             ("saves", _) => job.saves = true,
             ("one-rack", _) => job.needs_rack = true,
             _ => panic!("unknown option {option}"),

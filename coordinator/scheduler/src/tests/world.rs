@@ -45,6 +45,8 @@ pub(super) struct JobSpec {
     /// A job that does not save starts over after a preemption.
     pub(super) saves: bool,
     pub(super) needs_rack: bool,
+    /// The set, if the job is a replica of a service.
+    pub(super) service: Option<String>,
     pub(super) queue: Option<String>,
 }
 
@@ -185,7 +187,7 @@ fn view(id: JobId, job: &JobSpec) -> JobView {
         is_releasing: false,
         time_limit: job.time_limit,
         earlier_run_time: Millis(0),
-        is_service: false,
+        service_set: job.service.as_deref().map(Box::from),
         saving: if job.saves { Saving::OnRequest } else { Saving::Unknown },
         nomination: None,
     }
