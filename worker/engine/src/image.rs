@@ -62,7 +62,18 @@ impl Engine {
         }
     }
 
-    async fn local_image(&self, name: &str) -> Result<Option<String>, Failure> {
+    /// Writes an image to `archive`, as `docker save` does.
+    pub async fn export(&self, id: &str, archive: &mut impl std::io::Write) -> Result<(), Failure> {
+        let mut chunks = std::pin::pin!(self.api.export_image(id));
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|error| Failure::transient(error_message(&error)))?;
+            archive.write_all(&chunk).map_err(|error| Failure::transient(error.to_string()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the id of an image if the engine has it.
+    pub async fn local_image(&self, name: &str) -> Result<Option<String>, Failure> {
         match self.api.inspect_image(name).await {
             Ok(found) => Ok(found.id),
             Err(error) if is_missing(&error) => Ok(None),

@@ -11,7 +11,11 @@ const MAX_SKIPPED_NODES: usize = 8;
 impl<'c> Round<'c> {
     /// Returns other slots for a replica of a service if `slots` are on a node that has one of its set. A replica with
     /// GPUs does not take an empty node for this, because gangs need whole nodes.
-    pub(super) fn avoid_siblings(&mut self, candidate: Candidate<'c>, slots: Vec<Slot>) -> Vec<Slot> {
+    pub(super) fn avoid_siblings(
+        &mut self,
+        candidate: Candidate<'c>,
+        slots: Vec<Slot>,
+    ) -> Vec<Slot> {
         let Some(set) = candidate.job.view.service_set() else { return slots };
         self.list_grants();
         let (shape, until) = (candidate.shape(), self.until(candidate));
@@ -20,7 +24,8 @@ impl<'c> Round<'c> {
         for _ in 0..=MAX_SKIPPED_NODES {
             let Some(node) = tried.iter().flatten().next().map(|slot| slot.node) else { break };
             if !self.jobs_on(node).any(|job| job.view.service_set() == Some(set)) {
-                found = tried.filter(|_| gpu_millis(shape) == 0 || self.jobs_on(node).next().is_some());
+                found =
+                    tried.filter(|_| gpu_millis(shape) == 0 || self.jobs_on(node).next().is_some());
                 break;
             }
             let free = self.nodes.free(node);

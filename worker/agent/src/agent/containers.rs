@@ -1,8 +1,10 @@
 //! Decides whether a container runs from its image or in a host environment, and fetches images.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use muster_engine::{self as engine, Engine, login};
+use muster_model::PullPolicy;
 use muster_model::annotations::{
     CONTAINERS, InvalidAnnotation, PodOptions, RUNTIME, RuntimeChoice,
 };
@@ -120,6 +122,9 @@ impl Containers {
         progress: &mut dyn FnMut(String),
     ) -> Result<Option<ExecutionEnvironment>, ImageError> {
         let logins = || login::all(request.image, request.logins.0, self.logins.as_deref());
+        if request.is_service {
+            return self.fetch_for_service(request, &logins(), is_needed, progress);
+        }
         let Some(socket) = self.engine_for(request) else {
             if let Some(puller) = &self.puller {
                 return puller.fetch(request, &logins(), is_needed, progress);
@@ -157,6 +162,42 @@ impl Containers {
             source: Source::Engine { socket: socket.to_owned(), image: image.id },
             warning: image.warning,
         }))
+    }
+
+    /// Like [`Self::fetch`], but always into the node's own store. An image that the engine has is copied from there,
+    /// because it may have been built on this node.
+    fn fetch_for_service(
+        &self,
+        request: &ImageRequest<'_>,
+        logins: &[String],
+        is_needed: bool,
+        progress: &mut dyn FnMut(String),
+    ) -> Result<Option<ExecutionEnvironment>, ImageError> {
+        let puller = self.puller.as_ref().ok_or_else(|| ImageError {
+            reason: format!(
+                "image {} cannot be served on this node: an engine would leave its ports open to everybody, and the \
+                 agent may not mount images itself; run the agent as root, or allow it user namespaces",
+                request.image
+            ),
+            permanent: true,
+        })?;
+        let socket = self.engine_for(request).filter(|_| request.pull != Some(PullPolicy::Always));
+        let find = |socket| {
+            let found = async {
+                let engine = Engine::connect(socket).await.ok()?;
+                engine.local_image(request.image).await.ok()?
+            };
+            Some((socket, muster_service::block_on(found).ok()??))
+        };
+        let Some((socket, id)) = socket.and_then(find) else {
+            return puller.fetch(request, logins, is_needed, progress);
+        };
+        let export = |archive: &mut File| {
+            let exported = async { Engine::connect(socket).await?.export(&id, archive).await };
+            let exported = muster_service::block_on(exported);
+            exported.map_err(|error| Failure::transient(error.to_string())).flatten()
+        };
+        puller.import(request, &id, export, progress).map(Some)
     }
 }
 

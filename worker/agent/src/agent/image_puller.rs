@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io::Seek as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use muster_model::PullPolicy;
 use muster_model::annotations::PodOptions;
 use muster_privileges::{Confinement, untrusted};
 use muster_service::Backoff;
+use muster_shim::Failure;
 use muster_trust::Credentials;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -240,6 +242,34 @@ impl ImagePuller {
             }
             (Err(error), _) => Err(error),
         }
+    }
+
+    /// Finds the image that an engine calls `id`, or else adds the archive that `export` writes. Blocks.
+    pub(super) fn import(
+        &self,
+        request: &ImageRequest<'_>,
+        id: &str,
+        export: impl FnOnce(&mut File) -> Result<(), Failure>,
+        progress: &mut dyn FnMut(String),
+    ) -> Result<ExecutionEnvironment, ImageError> {
+        let failed = |error: &dyn std::fmt::Display| ImageError {
+            reason: format!("image {} cannot be copied from the engine: {error}", request.image),
+            permanent: false,
+        };
+        let store = Store::open(&self.root).map_err(|error| failed(&error))?;
+        // The path only names the image in the store.
+        let source = Source::Archive { path: Path::new("/engine").join(id), name: None };
+        if let Some(image) = store.find(&source).map_err(|error| failed(&error))? {
+            return Ok(environment(image, None));
+        }
+        progress(format!("copying image {} from the engine", request.image));
+        let mut archive = tempfile::tempfile_in(&self.root).map_err(|error| failed(&error))?;
+        export(&mut archive).map_err(|failure| failed(&failure.reason))?;
+        archive.rewind().map_err(|error| failed(&error))?;
+        let store = store.with_archive(archive);
+        let store = if self.isolates_users { store.with_workers() } else { store };
+        let pulled = pull_with_progress(request, &store, &source, &self.registries, None, progress);
+        pulled.map(|image| environment(image, None)).map_err(|error| failed(&error))
     }
 
     fn has_failed_recently(&self, image: &str) -> bool {

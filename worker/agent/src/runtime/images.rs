@@ -80,6 +80,9 @@ pub struct ImageRequest<'a> {
     pub rights: Option<&'a Confinement>,
     /// Whether a container engine may run the image. Its containers are not confined.
     pub allows_engine: bool,
+    /// Whether the pod is a replica of a service. It may get its image from an engine, but does not run in one, because
+    /// the shim cannot make the ports of an engine's containers private.
+    pub is_service: bool,
 }
 
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -99,6 +102,7 @@ impl<'a> ImageRequest<'a> {
             cancel: None,
             rights: None,
             allows_engine: true,
+            is_service: false,
         }
     }
 

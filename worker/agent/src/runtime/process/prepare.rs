@@ -109,8 +109,8 @@ async fn environment(
     let has_command = users.iter().all(|container| !container.command.is_empty());
     let is_chosen = pod.options().environment().is_some() || pod.options().packages().is_some();
     let rights = chosen.map(|chosen| file_rights(shared, spec, chosen));
-    // The shim cannot make the ports of an engine's containers private.
-    let allows_engine = chosen.is_none_or(|chosen| chosen.allows_root) && !pod.is_service();
+    let allows_engine = chosen.is_none_or(|chosen| chosen.allows_root);
+    let is_service = pod.is_service();
     let needs_its_script = |container: &&ContainerSpec| {
         needs_its_script(container, directory.as_deref(), rights.as_ref())
     };
@@ -138,6 +138,7 @@ async fn environment(
             cancel: Some(&cancel),
             rights: rights.as_ref(),
             allows_engine,
+            is_service,
         };
         task_shared.images.environment_for(&request, &mut progress)
     });
