@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use muster_model::{Namespace, NodeId};
+use muster_model::{JobId, Namespace, NodeId};
 use muster_proto::v1 as wire;
 use muster_proto::v1::tunnel_hello::Purpose;
 use muster_state::{ReadyReplica, State};
@@ -49,6 +49,8 @@ pub enum TunnelError {
 /// A connection that a replica has made to one of its upstreams.
 #[derive(Debug)]
 pub struct UpstreamConnection {
+    /// The replica that calls. Its agent vouches for that, and the state confirms that it runs there.
+    pub job: JobId,
     /// The replica's namespace.
     pub namespace: Namespace,
     /// See [`muster_model::service::Upstream::route`].
@@ -159,14 +161,14 @@ impl Tunnels {
             }
             Purpose::Upstream(_) => {
                 // The agent tries another member if this one closes the connection.
-                let (Some((namespace, route)), Some(control), Ok(permit)) =
+                let (Some((job, namespace, route)), Some(control), Ok(permit)) =
                     (upstream, self.control(node), self.permit())
                 else {
                     return;
                 };
                 if tunnel::send(&mut connection, &wire::TunnelResult::default()).await.is_ok() {
                     let stream = Tunnel::new(connection, &control, permit);
-                    let upstream = UpstreamConnection { namespace, route, stream };
+                    let upstream = UpstreamConnection { job, namespace, route, stream };
                     let _ = self.0.upstream_sender.send(upstream).await;
                 }
             }
@@ -214,18 +216,18 @@ impl fmt::Debug for Tunnels {
     }
 }
 
-/// Returns the route behind an upstream, if its replica runs on `node`.
+/// Returns the caller of an upstream and its route, if that replica runs on `node`.
 fn upstream_route(
     state: &State,
     node: NodeId,
     port: &wire::TunnelPort,
-) -> Option<(Namespace, String)> {
+) -> Option<(JobId, Namespace, String)> {
     let (id, fence) = convert::replica(port.replica)?;
     state.replica(id).filter(|replica| replica.node == node && replica.fence == fence)?;
     let job = state.job(id.job)?;
     let mut upstreams = job.gang.service()?.upstreams.iter();
     let upstream = upstreams.find(|upstream| u32::from(upstream.port) == port.port)?;
-    Some((job.key.namespace.clone(), upstream.route.clone()))
+    Some((id.job, job.key.namespace.clone(), upstream.route.clone()))
 }
 
 impl Drop for PendingGuard<'_> {
