@@ -2,7 +2,8 @@
 //!
 //! The replica keeps its node's network, but the shim performs its calls of bind(2) and connect(2). Each port that the
 //! replica binds is replaced by a free one on loopback, and its own connections follow. A filter on the listening socket
-//! drops packets from any source port but that same one, which the shim has reserved for its user. See
+//! drops packets from any source port but that same one, which the shim has reserved for its user. A replica
+//! without a TCP endpoint binds real ports, and only its connections to upstreams are redirected. See
 //! `docs/adr/0034-services.md`.
 
 mod handover;
@@ -38,12 +39,19 @@ struct Ports {
     reserved: Mutex<BTreeMap<u16, FreePort>>,
     /// Counts the connections, each of which needs a source address of its own.
     connections: AtomicU32,
+    upstreams: Vec<u16>,
+    /// Whether the ports that the replica binds are replaced.
+    replaces_binds: bool,
 }
 
 /// Makes the ports of this thread and of everything that it starts from now on private, and serves the agent's
 /// requests on `requests`.
 pub(crate) fn enable(service: &ServiceSpec, requests: UnixListener) -> io::Result<()> {
-    let ports = Arc::new(Ports::default());
+    let ports = Arc::new(Ports {
+        upstreams: service.upstreams.iter().map(|upstream| upstream.port).collect(),
+        replaces_binds: service.endpoints.iter().any(|endpoint| !endpoint.is_socket),
+        ..Ports::default()
+    });
     for port in service.tcp_ports() {
         ports.reserve(port)?;
     }
@@ -63,7 +71,10 @@ pub(crate) fn enable(service: &ServiceSpec, requests: UnixListener) -> io::Resul
 fn handle(ports: &Arc<Ports>, call: Call) {
     let port = call.address.port();
     let target = match call.operation {
-        Operation::Bind => (port != 0).then_some(port),
+        Operation::Bind if ports.upstreams.contains(&port) && call.is_tcp() => {
+            return call.finish(Err(rustix::io::Errno::ADDRINUSE.into()));
+        }
+        Operation::Bind => (port != 0 && ports.replaces_binds).then_some(port),
         Operation::Connect => ports.find(port).filter(|_| is_local(call.address)),
     };
     let Some(target) = target.filter(|_| call.is_tcp()) else { return call.proceed() };
