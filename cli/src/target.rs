@@ -153,7 +153,8 @@ mod tests {
         assert_eq!(
             parse(&["all"]),
             "jobs; pods; experiments.kubeflow.org; trials.kubeflow.org; suggestions.kubeflow.org; \
-             pipelineruns.muster.dev"
+             pipelineruns.muster.dev; inferenceservices.serving.kserve.io; \
+             inferencegraphs.serving.kserve.io"
         );
         assert_eq!(parse(&["mpijobs"]), "mpijobs");
         assert!(Selection::parse_all(&words(&["pods", "cm/b"])).is_err());

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use muster_client::{Client, api};
 use serde_json::{Value, json};
 
-use super::{experiment, pipeline, training};
+use super::{experiment, inference, pipeline, training};
 use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -14,6 +14,7 @@ use crate::output::{TableOptions, TextTable, age, line, print_rows, print_value,
 pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
     let target = args.target()?;
     let client = connect(global)?;
+    let target = inference::qualify(&client, global, target).await;
     let (kind, name) = (target.kind.clone(), target.name.clone());
     let namespace = global.namespace.clone();
     let found = client.get(api::GetRequest { kind: kind.clone(), namespace, name }).await?;
@@ -47,6 +48,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         }
         None if object["kind"] == "PipelineRun" => {
             pipeline::describe(&client, global, &object).await?;
+        }
+        None if object["kind"].as_str().is_some_and(inference::can_explain) => {
+            inference::describe(&client, global, &object).await?;
         }
         None if object["kind"] == "Experiment" => {
             print_conditions(&object);

@@ -7,6 +7,7 @@ use muster_client::api;
 use muster_model::ErrorCode;
 use serde_json::json;
 
+use super::inference;
 use crate::args::{Explain, Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -42,7 +43,10 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         )));
     }
     let client = connect(global)?;
-    let target = Target::parse(&args.what);
+    let target = inference::qualify(&client, global, Target::parse(&args.what)).await;
+    if inference::can_explain(&target.kind) {
+        return inference::explain(&client, global, &target, args.output.output).await;
+    }
     let request = api::ExplainRequest {
         kind: target.kind,
         namespace: global.namespace.clone(),

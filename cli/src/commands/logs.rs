@@ -6,11 +6,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, Error, api};
+use muster_kinds::serving::SERVICES;
 use muster_kinds::{Resource, Source};
 use muster_model::ErrorCode;
 use muster_model::annotations::RANK;
 use serde_json::Value;
 
+use super::inference;
 use super::printed::PrintedLines;
 use super::run::RunHistory;
 use super::runs::{self, LastRun};
@@ -29,6 +31,10 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
             LastRun::File(file) => return print_saved_log(args, "the last run", &file),
         },
     };
+    target = inference::qualify(&client, global, target).await;
+    if inference::is_type(&target.kind, SERVICES) {
+        return inference::logs(&client, global, &target, args).await;
+    }
     let mut replicas = args.replicas.clone();
     if let Some((job, replica)) = resolve_pod(&client, &global.namespace, &target).await? {
         target = job;
@@ -202,7 +208,7 @@ async fn resolve_pod(
 }
 
 /// Returns the generation before the current one, if there is one.
-async fn previous_generation(
+pub(super) async fn previous_generation(
     client: &Client,
     namespace: &str,
     target: &Target,

@@ -24,6 +24,7 @@ mod follow;
 mod get;
 mod git;
 mod images;
+mod inference;
 mod interrupts;
 mod kubeconfig;
 mod login;

@@ -92,7 +92,7 @@ async fn apply(
 
 /// Shows the progress of a service until its latest version serves or, with `detach`, until it has
 /// a status.
-async fn follow(
+pub(super) async fn follow(
     client: &Client,
     namespace: &str,
     name: &str,

@@ -6,9 +6,11 @@ use std::time::Duration;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::Resource;
+use muster_kinds::serving::SERVICES;
 use muster_model::ErrorCode;
 use serde_json::Value;
 
+use super::{inference, serve};
 use crate::args::{Global, Wait};
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
@@ -62,7 +64,7 @@ pub(super) async fn run(global: &Global, args: &Wait) -> Result<ExitCode, Failur
     let deadline = tokio::time::Instant::now() + args.timeout;
     for target in &targets {
         let name = &target.name;
-        let waiting = wait(&client, &global.namespace, target, &goal);
+        let waiting = wait_for_any_kind(&client, &global.namespace, target, &goal);
         match tokio::time::timeout_at(deadline, waiting).await {
             Ok(result) => result?,
             Err(_) => return Err(timeout_failure(name, &args.what, args.timeout)),
@@ -70,6 +72,25 @@ pub(super) async fn run(global: &Global, args: &Wait) -> Result<ExitCode, Failur
         line(format!("{name} condition met"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A service never ends, so it has succeeded once its latest revision serves, and a graph once it is ready.
+async fn wait_for_any_kind(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    goal: &Goal,
+) -> Result<(), Failure> {
+    let holds = |name: &str| Goal::Condition { name: name.into(), value: "True".into() };
+    if *goal != holds("Succeeded") || !inference::can_explain(&target.kind) {
+        return wait(client, namespace, target, goal).await;
+    }
+    if !inference::is_type(&target.kind, SERVICES) {
+        return wait(client, namespace, target, &holds("Ready")).await;
+    }
+    let (kind, name) = (target.kind.clone(), target.name.clone());
+    client.get(api::GetRequest { kind, namespace: namespace.to_owned(), name }).await?;
+    serve::follow(client, namespace, &target.name, false).await.map(drop)
 }
 
 /// Whether the conditions of a type are those of the training operators.
@@ -248,6 +269,8 @@ impl Goal {
                     })
             }
         };
+        let observed = &json["status"]["observedGeneration"];
+        let reached = reached && (observed.is_null() || *observed == json["metadata"]["generation"]);
         let has_ended = matches!(&*summary.phase, "Succeeded" | "Failed")
             || terminal_condition(&json).is_some();
         match (reached, has_ended, self) {

@@ -15,6 +15,8 @@ pub(crate) struct LogFormatter {
     timestamps: bool,
     /// The job name that precedes the rank's name when the logs of several jobs are mixed.
     job: Option<String>,
+    /// What precedes each line in place of the names of job and rank.
+    name: Option<String>,
     /// The unfinished line of each writer.
     partial_lines: BTreeMap<Writer, PartialLine>,
     /// How often a progress bar is printed, in nanoseconds.
@@ -70,12 +72,17 @@ impl LogFormatter {
     pub(crate) fn new(timestamps: bool, job: Option<String>) -> Self {
         let coloured = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         let interval = PROGRESS_BAR_INTERVALS_NS[usize::from(!io::stdout().is_terminal())];
-        Self { coloured, timestamps, job, partial_lines: BTreeMap::new(), interval }
+        Self { coloured, timestamps, job, name: None, partial_lines: BTreeMap::new(), interval }
     }
 
     /// Creates a formatter without colours, for writing to a file.
     pub(crate) fn plain(timestamps: bool, job: Option<String>) -> Self {
         Self { coloured: false, ..Self::new(timestamps, job) }
+    }
+
+    /// Starts each line with this name, for a job that has only one replica.
+    pub(crate) fn with_name(self, name: String) -> Self {
+        Self { name: Some(name), ..self }
     }
 
     /// Formats a log chunk. Lines that arrive in several parts are joined.
@@ -124,9 +131,10 @@ impl LogFormatter {
     }
 
     fn write_prefix(&self, replica: &str, source: &str, time_ns: u64, out: &mut Vec<u8>) {
-        let mut name = match &self.job {
-            Some(job) => format!("{job}/{replica}"),
-            None => replica.to_owned(),
+        let mut name = match (&self.name, &self.job) {
+            (Some(name), _) => name.clone(),
+            (None, Some(job)) => format!("{job}/{replica}"),
+            (None, None) => replica.to_owned(),
         };
         if !source.is_empty() {
             name = format!("{name} {source}");

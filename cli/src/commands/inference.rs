@@ -1,0 +1,288 @@
+//! What `muster describe`, `explain` and `logs` show for an InferenceService.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use muster_client::{Client, api};
+use muster_kinds::Resource;
+use muster_kinds::serving::{
+    Condition, ConditionStatus, ConditionType, GRAPHS, SERVICE_LABEL, SERVICES, ServiceStatus,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::describe::print_field;
+use super::logs::{self, Printed};
+use super::objects::parse;
+use crate::args::{Format, Global, Logs};
+use crate::exit::Failure;
+use crate::output::{LogFormatter, TextTable, line, print_message, print_rows, print_value};
+use crate::target::Target;
+
+/// How often `muster logs --follow` looks for new replicas.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a type on the command line names this resource.
+pub(super) fn is_type(kind: &str, resource: &str) -> bool {
+    matches!(Resource::named(kind)[..], [named] if named.info().qualified() == resource)
+}
+
+/// Gives a bare name the type of a service if there is such a service, and no such job.
+pub(super) async fn qualify(client: &Client, global: &Global, target: Target) -> Target {
+    let get = |kind: &str| {
+        let (kind, namespace) = (kind.to_owned(), global.namespace.clone());
+        client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
+    };
+    let is_service = target.kind.is_empty()
+        && get("").await.is_err_and(|error| error.is_not_found())
+        && get(SERVICES).await.is_ok();
+    if is_service { Target { kind: SERVICES.to_owned(), ..target } } else { target }
+}
+
+async fn fetch(client: &Client, global: &Global, target: &Target) -> Result<Value, Failure> {
+    let (kind, name) = (target.kind.clone(), target.name.clone());
+    Ok(parse(&client.get(api::GetRequest { kind, namespace: global.namespace.clone(), name }).await?))
+}
+
+/// Reads the status of a service, or the part of it that a graph has, too.
+fn status_of(object: &Value) -> ServiceStatus {
+    ServiceStatus::deserialize(&object["status"]).unwrap_or_default()
+}
+
+/// Returns the pods of a service.
+async fn replicas(client: &Client, global: &Global, service: &str) -> Result<Vec<api::Ref>, Failure> {
+    let request = api::ListRequest {
+        kind: "pods".into(),
+        namespace: global.namespace.clone(),
+        selector: format!("{SERVICE_LABEL}={service}"),
+        ..api::ListRequest::default()
+    };
+    Ok(client.list(request).await?.items.into_iter().filter_map(|pod| pod.r#ref).collect())
+}
+
+/// What a replica does.
+struct Replica {
+    name: String,
+    phase: String,
+    node: String,
+    restarts: u32,
+    detail: String,
+}
+
+async fn explain_replicas(
+    client: &Client,
+    global: &Global,
+    service: &Value,
+) -> Result<Vec<Replica>, Failure> {
+    let mut explained = Vec::new();
+    if service["kind"] != "InferenceService" {
+        return Ok(explained);
+    }
+    let name = service["metadata"]["name"].as_str().unwrap_or_default();
+    for api::Ref { kind, namespace, name, .. } in replicas(client, global, name).await? {
+        let reply = match client.explain(api::ExplainRequest { kind, namespace, name: name.clone() }).await {
+            Err(error) if error.is_not_found() => continue,
+            reply => reply?,
+        };
+        let summary = reply.summary.unwrap_or_default();
+        let process = reply.replicas.into_iter().next().unwrap_or_default();
+        explained.push(Replica {
+            name,
+            phase: if summary.deleting { "Stopping".to_owned() } else { summary.phase },
+            node: process.node,
+            restarts: summary.restarts,
+            detail: if process.detail.is_empty() { summary.detail } else { process.detail },
+        });
+    }
+    Ok(explained)
+}
+
+fn print_replicas(replicas: Vec<Replica>) {
+    if replicas.is_empty() {
+        return;
+    }
+    line("\nReplicas:");
+    let rows = replicas.into_iter().map(|replica| {
+        let detail = replica.detail.lines().next().unwrap_or_default().to_owned();
+        let name = format!("  {}", replica.name);
+        vec![name, replica.phase, replica.node, replica.restarts.to_string(), detail]
+    });
+    let header = vec!["  NAME", "PHASE", "NODE", "RESTARTS", "DETAIL"];
+    print_rows(&TextTable { header, rows: rows.collect() });
+}
+
+/// Returns the conditions that say whether the service answers and is up to date, if they do not hold.
+fn unmet(status: &ServiceStatus) -> [Option<&Condition>; 2] {
+    let [ready, latest] = [ConditionType::Ready, ConditionType::LatestDeploymentReady].map(|kind| {
+        status.conditions.get(kind).filter(|condition| condition.status != ConditionStatus::True)
+    });
+    [ready, latest.filter(|latest| ready.is_none_or(|ready| ready.message != latest.message))]
+}
+
+fn print_message_of(condition: &Condition, indent: usize) {
+    condition.message.lines().for_each(|text| line(format!("{:indent$}{text}", "")));
+}
+
+/// Prints the sections of `muster describe` for a service or a graph.
+pub(super) async fn describe(client: &Client, global: &Global, object: &Value) -> Result<(), Failure> {
+    let status = status_of(object);
+    print_field("Created:", object["metadata"]["creationTimestamp"].as_str().unwrap_or("-"));
+    print_field("URL:", status.url.as_deref().unwrap_or("-"));
+    if let Some(runtime) = status.serving_runtime_name.as_ref().or(status.cluster_serving_runtime_name.as_ref()) {
+        print_field("Runtime:", runtime);
+    }
+    if status.conditions.is_true(ConditionType::Ready) {
+        print_field("Ready:", "True");
+    }
+    for (label, condition) in ["Ready:", "Update:"].into_iter().zip(unmet(&status)) {
+        let Some(condition) = condition else { continue };
+        let state = match condition.kind {
+            ConditionType::Ready => format!("{:?} ({})", condition.status, condition.reason),
+            _ => condition.reason.clone(),
+        };
+        print_field(label, &state);
+        print_message_of(condition, 13);
+    }
+    print_revisions(&status);
+    print_replicas(explain_replicas(client, global, object).await?);
+    line("");
+    print_value(&json!({"Spec": object["spec"]}), Format::Yaml)
+}
+
+fn print_revisions(status: &ServiceStatus) {
+    let mut rows = Vec::new();
+    for component in status.components.values() {
+        for revision in &component.revisions {
+            let target = component.traffic.iter().find(|target| target.revision_name == revision.name);
+            rows.push(vec![
+                format!("  {}", revision.name),
+                format!("{}%", target.map_or(0, |target| target.percent)),
+                format!("{}/{}", revision.ready_replicas, revision.replicas),
+                revision.storage_uri.clone().unwrap_or_default(),
+                target.and_then(|target| target.url.clone()).unwrap_or_default(),
+            ]);
+        }
+    }
+    if !rows.is_empty() {
+        line("\nRevisions:");
+        print_rows(&TextTable { header: vec!["  NAME", "TRAFFIC", "READY", "MODEL", "TAG URL"], rows });
+    }
+}
+
+/// Whether [`explain`] handles objects of a type.
+pub(super) fn can_explain(kind: &str) -> bool {
+    is_type(kind, SERVICES) || is_type(kind, GRAPHS)
+}
+
+/// Says whether a service or a graph answers, and what it waits for.
+pub(super) async fn explain(
+    client: &Client,
+    global: &Global,
+    target: &Target,
+    format: Format,
+) -> Result<ExitCode, Failure> {
+    let object = fetch(client, global, target).await?;
+    let (status, replicas) = (status_of(&object), explain_replicas(client, global, &object).await?);
+    let is_ready = status.conditions.is_true(ConditionType::Ready);
+    let [ready, latest] = unmet(&status);
+    if matches!(format, Format::Json | Format::Yaml) {
+        let replicas = replicas.into_iter().map(|Replica { name, phase, node, restarts, detail }| {
+            json!({"name": name, "node": node, "phase": phase, "restarts": restarts, "detail": detail})
+        });
+        let cause = ready.or(latest);
+        let value = json!({
+            "kind": object["kind"],
+            "namespace": global.namespace,
+            "name": target.name,
+            "ready": is_ready,
+            "url": status.url,
+            "reason": cause.map(|condition| &condition.reason),
+            "detail": cause.map(|condition| &condition.message),
+            "replicas": replicas.collect::<Value>(),
+        });
+        print_value(&value, format)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let subject = format!("{} {}", object["kind"].as_str().unwrap_or_default(), target.name);
+    match ready {
+        Some(condition) => {
+            line(format!("{subject} is not ready ({})", condition.reason));
+            print_message_of(condition, 2);
+        }
+        None if is_ready => line(format!("{subject} is ready at {}", status.url.as_deref().unwrap_or("-"))),
+        None => line(format!("{subject} has just been created")),
+    }
+    if let Some(condition) = latest {
+        line(format!("Its latest revision is not ready ({})", condition.reason));
+        print_message_of(condition, 2);
+    } else if is_ready && replicas.is_empty() && !status.components.is_empty() {
+        line("  It is scaled to zero; the next request starts a replica.");
+    }
+    print_replicas(replicas);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the logs of a service's replicas. `args.replicas` selects those whose names contain one of them.
+pub(super) async fn logs(
+    client: &Client,
+    global: &Global,
+    target: &Target,
+    args: &Logs,
+) -> Result<ExitCode, Failure> {
+    fetch(client, global, target).await?;
+    let mut seen = BTreeSet::new();
+    let mut readers: JoinSet<Result<Printed, Failure>> = JoinSet::new();
+    let mut has_output = false;
+    loop {
+        for pod in replicas(client, global, &target.name).await? {
+            let is_selected = args.replicas.is_empty()
+                || args.replicas.iter().any(|part| pod.name.contains(part.as_str()));
+            if !is_selected || !seen.insert(pod.uid) {
+                continue;
+            }
+            let job = Target { kind: pod.kind, name: pod.name };
+            let generation = match args.generation {
+                None if args.previous => logs::previous_generation(client, &global.namespace, &job).await?,
+                given => given.or(Some(0)),
+            };
+            let Some(generation) = generation else { continue };
+            let formatter = LogFormatter::new(args.timestamps, None).with_name(job.name.clone());
+            let request = api::LogsRequest {
+                kind: job.kind,
+                namespace: global.namespace.clone(),
+                name: job.name,
+                replicas: Vec::new(),
+                follow: args.follow,
+                tail: args.tail,
+                generation,
+            };
+            let client = client.clone();
+            readers.spawn(async move { logs::print(&client, request, formatter).await });
+            // Without --follow, each log is printed whole before the next.
+            while !args.follow && let Some(Ok(printed)) = readers.join_next().await {
+                match printed {
+                    Ok(Printed::Interrupted) => return Ok(ExitCode::SUCCESS),
+                    Ok(printed) => has_output |= printed == Printed::All,
+                    Err(failure) => print_message(failure.to_string()),
+                }
+            }
+        }
+        if !args.follow {
+            break;
+        }
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            Some(Ok(Ok(Printed::Interrupted))) = readers.join_next() => return Ok(ExitCode::SUCCESS),
+            _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
+        }
+    }
+    if seen.is_empty() {
+        let name = &target.name;
+        print_message(format!("{name} has no such replica now; `muster explain {name}` says why"));
+    } else if !has_output {
+        print_message("no output");
+    }
+    Ok(ExitCode::SUCCESS)
+}
