@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use muster_kinds::serving::{
     Canary, CanaryStatus, Component, ComponentSpec, ComponentStatus, FailureReason, ModelCopies,
-    ModelState, ModelStates, ModelStatus, RevisionStatus, RuntimeName, Service, ServingRuntimes,
+    ModelState, ModelStates, ModelStatus, RUNTIMES, RevisionStatus, RuntimeName, Service, ServingRuntimes, Template,
     TrafficTarget, TransitionStatus, Unavailable,
 };
 use muster_model::routes::{Backend, BackendName, Route, Routing, Target};
 use muster_model::service::{Endpoint, Upstream};
-use muster_model::{ModelMount, Severity};
+use muster_model::{ModelMount, ObjectKey, Severity, UserName};
 use muster_state::Notice;
 use serde_json::Value;
 
@@ -45,10 +45,22 @@ pub(super) struct WantedSet {
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) upstreams: Vec<Upstream>,
     pub(super) models: Vec<ModelMount>,
+    pub(super) owner: Option<UserName>,
 }
 
 pub(super) fn notice(severity: Severity, reason: &str, message: String) -> Notice {
     Notice { severity, reason: reason.into(), message }
+}
+
+/// Returns who is responsible for a new revision: the service's owner, or whoever has changed its ServingRuntime since.
+fn author(view: &View<'_>, template: Option<&Template>) -> Option<UserName> {
+    let objects = &view.state.tables().objects;
+    let editor = || {
+        let RuntimeName::Namespaced(name) = template?.replica.runtime.clone()? else { return None };
+        let key = ObjectKey { resource: RUNTIMES.into(), namespace: view.key.namespace.clone(), name };
+        objects.get(&key).filter(|_| objects.version(&key) > objects.version(view.key))?.owner.clone()
+    };
+    editor().or_else(|| view.object.owner.clone())
 }
 
 // === impl Deployment: acting ===
@@ -76,7 +88,9 @@ impl<'v> Deployment<'v> {
             template: render(&canary.component(service), Some(canary.name.clone())),
             percent: canary.percent,
         };
+        let author = author(view, template.as_ref());
         let goal = Goal {
+            author,
             prefix: component_route(&view.key.name, spec.kind),
             template,
             percent: spec.percent(),
@@ -179,6 +193,7 @@ impl<'v> Deployment<'v> {
                     .map(upstream)
                     .into_iter()
                     .collect(),
+                owner: revision.owner.clone(),
                 models: revision.mounts.clone().unwrap_or_default(),
             })
         };

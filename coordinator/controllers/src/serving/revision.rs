@@ -3,7 +3,7 @@
 use muster_kinds::serving::{GRPC_ENDPOINT, HTTP_ENDPOINT, Location, REVISION_LABEL, Template};
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
-use muster_model::{ModelMount, Namespace, without_query};
+use muster_model::{ModelMount, Namespace, UserName, without_query};
 use muster_state::{ServiceHealth, State};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -19,6 +19,8 @@ use crate::replica_set::SetStatus;
 pub(super) struct Revision {
     pub(super) template: Template,
     pub(super) digests: Digests,
+    /// The user as whom its replicas run. Whoever updates the service later does not take them over.
+    pub(super) owner: Option<UserName>,
     /// The models with their places and Secrets, once they have been found.
     pub(super) mounts: Option<Vec<ModelMount>>,
     /// The number of replicas to start with, so that it can take over the load of its predecessor.
@@ -65,6 +67,7 @@ impl Revision {
         Self {
             digests: Digests::of(&template),
             template,
+            owner: None,
             mounts: None,
             initial,
             progress: Progress::Starting,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::serving::Template;
+use muster_model::UserName;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -51,6 +52,8 @@ pub(super) struct Goal {
     pub(super) percent: u32,
     pub(super) canaries: Vec<CanaryGoal>,
     pub(super) tags_latest: bool,
+    /// The user who has caused the revisions that are created now.
+    pub(super) author: Option<UserName>,
 }
 
 /// What a manifest asks of an entry of `spec.canary`.
@@ -166,7 +169,7 @@ impl Rollout {
     fn create(&mut self, goal: &Goal, template: &Template, initial: u32) -> String {
         self.count += 1;
         let name = format!("{}-{:05}", shortened(&goal.prefix), self.count);
-        self.revisions.insert(name.clone(), Revision::new(template.clone(), initial));
+        self.revisions.insert(name.clone(), Revision { owner: goal.author.clone(), ..Revision::new(template.clone(), initial) });
         name
     }
 

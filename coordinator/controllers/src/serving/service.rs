@@ -150,6 +150,10 @@ fn run_replicas(view: &View<'_>, deployments: &mut [Deployment<'_>], outcome: &m
         })
         .collect();
     let mut statuses = replica_set::reconcile(view, &sets, outcome);
+    for job in &mut outcome.step.create {
+        let set = wanted.iter().find(|set| job.gang.service().is_some_and(|it| it.set == set.name));
+        job.owner = set.and_then(|set| set.owner.clone());
+    }
     for deployment in deployments {
         deployment.observe(&mut statuses);
         outcome.step.events.append(&mut deployment.events);

@@ -20,7 +20,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     object::check_version(draft, key, *based_on)?;
     let Step { create, put, delete, fail, status, phase, routing, events, release } = step;
     for job in create {
-        create_job::decide(draft, &CreateJob { owner: old.owner.clone(), ..job.clone() })?;
+        let owner = job.owner.clone().or_else(|| old.owner.clone());
+        create_job::decide(draft, &CreateJob { owner, ..job.clone() })?;
     }
     for owned in put {
         put_owned(draft, owned, old.owner.as_ref())?;
