@@ -43,7 +43,9 @@ pub(super) async fn qualify(client: &Client, global: &Global, target: Target) ->
 
 async fn fetch(client: &Client, global: &Global, target: &Target) -> Result<Value, Failure> {
     let (kind, name) = (target.kind.clone(), target.name.clone());
-    Ok(parse(&client.get(api::GetRequest { kind, namespace: global.namespace.clone(), name }).await?))
+    Ok(parse(
+        &client.get(api::GetRequest { kind, namespace: global.namespace.clone(), name }).await?,
+    ))
 }
 
 /// Reads the status of a service, or the part of it that a graph has, too.
@@ -52,7 +54,11 @@ fn status_of(object: &Value) -> ServiceStatus {
 }
 
 /// Returns the pods of a service.
-async fn replicas(client: &Client, global: &Global, service: &str) -> Result<Vec<api::Ref>, Failure> {
+async fn replicas(
+    client: &Client,
+    global: &Global,
+    service: &str,
+) -> Result<Vec<api::Ref>, Failure> {
     let request = api::ListRequest {
         kind: "pods".into(),
         namespace: global.namespace.clone(),
@@ -82,10 +88,12 @@ async fn explain_replicas(
     }
     let name = service["metadata"]["name"].as_str().unwrap_or_default();
     for api::Ref { kind, namespace, name, .. } in replicas(client, global, name).await? {
-        let reply = match client.explain(api::ExplainRequest { kind, namespace, name: name.clone() }).await {
-            Err(error) if error.is_not_found() => continue,
-            reply => reply?,
-        };
+        let reply =
+            match client.explain(api::ExplainRequest { kind, namespace, name: name.clone() }).await
+            {
+                Err(error) if error.is_not_found() => continue,
+                reply => reply?,
+            };
         let summary = reply.summary.unwrap_or_default();
         let process = reply.replicas.into_iter().next().unwrap_or_default();
         explained.push(Replica {
@@ -115,9 +123,13 @@ fn print_replicas(replicas: Vec<Replica>) {
 
 /// Returns the conditions that say whether the service answers and is up to date, if they do not hold.
 fn unmet(status: &ServiceStatus) -> [Option<&Condition>; 2] {
-    let [ready, latest] = [ConditionType::Ready, ConditionType::LatestDeploymentReady].map(|kind| {
-        status.conditions.get(kind).filter(|condition| condition.status != ConditionStatus::True)
-    });
+    let [ready, latest] =
+        [ConditionType::Ready, ConditionType::LatestDeploymentReady].map(|kind| {
+            status
+                .conditions
+                .get(kind)
+                .filter(|condition| condition.status != ConditionStatus::True)
+        });
     [ready, latest.filter(|latest| ready.is_none_or(|ready| ready.message != latest.message))]
 }
 
@@ -126,11 +138,17 @@ fn print_message_of(condition: &Condition, indent: usize) {
 }
 
 /// Prints the sections of `muster describe` for a service or a graph.
-pub(super) async fn describe(client: &Client, global: &Global, object: &Value) -> Result<(), Failure> {
+pub(super) async fn describe(
+    client: &Client,
+    global: &Global,
+    object: &Value,
+) -> Result<(), Failure> {
     let status = status_of(object);
     print_field("Created:", object["metadata"]["creationTimestamp"].as_str().unwrap_or("-"));
     print_field("URL:", status.url.as_deref().unwrap_or("-"));
-    if let Some(runtime) = status.serving_runtime_name.as_ref().or(status.cluster_serving_runtime_name.as_ref()) {
+    if let Some(runtime) =
+        status.serving_runtime_name.as_ref().or(status.cluster_serving_runtime_name.as_ref())
+    {
         print_field("Runtime:", runtime);
     }
     if status.conditions.is_true(ConditionType::Ready) {
@@ -155,7 +173,8 @@ fn print_revisions(status: &ServiceStatus) {
     let mut rows = Vec::new();
     for component in status.components.values() {
         for revision in &component.revisions {
-            let target = component.traffic.iter().find(|target| target.revision_name == revision.name);
+            let target =
+                component.traffic.iter().find(|target| target.revision_name == revision.name);
             rows.push(vec![
                 format!("  {}", revision.name),
                 format!("{}%", target.map_or(0, |target| target.percent)),
@@ -167,7 +186,10 @@ fn print_revisions(status: &ServiceStatus) {
     }
     if !rows.is_empty() {
         line("\nRevisions:");
-        print_rows(&TextTable { header: vec!["  NAME", "TRAFFIC", "READY", "MODEL", "TAG URL"], rows });
+        print_rows(&TextTable {
+            header: vec!["  NAME", "TRAFFIC", "READY", "MODEL", "TAG URL"],
+            rows,
+        });
     }
 }
 
@@ -211,7 +233,9 @@ pub(super) async fn explain(
             line(format!("{subject} is not ready ({})", condition.reason));
             print_message_of(condition, 2);
         }
-        None if is_ready => line(format!("{subject} is ready at {}", status.url.as_deref().unwrap_or("-"))),
+        None if is_ready => {
+            line(format!("{subject} is ready at {}", status.url.as_deref().unwrap_or("-")))
+        }
         None => line(format!("{subject} has just been created")),
     }
     if let Some(condition) = latest {
@@ -244,7 +268,9 @@ pub(super) async fn logs(
             }
             let job = Target { kind: pod.kind, name: pod.name };
             let generation = match args.generation {
-                None if args.previous => logs::previous_generation(client, &global.namespace, &job).await?,
+                None if args.previous => {
+                    logs::previous_generation(client, &global.namespace, &job).await?
+                }
                 given => given.or(Some(0)),
             };
             let Some(generation) = generation else { continue };
@@ -261,7 +287,9 @@ pub(super) async fn logs(
             let client = client.clone();
             readers.spawn(async move { logs::print(&client, request, formatter).await });
             // Without --follow, each log is printed whole before the next.
-            while !args.follow && let Some(Ok(printed)) = readers.join_next().await {
+            while !args.follow
+                && let Some(Ok(printed)) = readers.join_next().await
+            {
                 match printed {
                     Ok(Printed::Interrupted) => return Ok(ExitCode::SUCCESS),
                     Ok(printed) => has_output |= printed == Printed::All,

@@ -270,7 +270,8 @@ impl Goal {
             }
         };
         let observed = &json["status"]["observedGeneration"];
-        let reached = reached && (observed.is_null() || *observed == json["metadata"]["generation"]);
+        let reached =
+            reached && (observed.is_null() || *observed == json["metadata"]["generation"]);
         let has_ended = matches!(&*summary.phase, "Succeeded" | "Failed")
             || terminal_condition(&json).is_some();
         match (reached, has_ended, self) {

@@ -15,6 +15,8 @@ mod spec;
 mod status;
 mod stock;
 mod template;
+#[cfg(test)]
+mod tests;
 mod validation;
 mod values;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_kinds::serving::{
     Canary, CanaryStatus, Component, ComponentSpec, ComponentStatus, FailureReason, ModelCopies,
-    ModelState, ModelStates, ModelStatus, RUNTIMES, RevisionStatus, RuntimeName, Service, ServingRuntimes, Template,
-    TrafficTarget, TransitionStatus, Unavailable,
+    ModelState, ModelStates, ModelStatus, RUNTIMES, RevisionStatus, RuntimeName, Service,
+    ServingRuntimes, Template, TrafficTarget, TransitionStatus, Unavailable,
 };
 use muster_model::routes::{Backend, BackendName, Route, Routing, Target};
 use muster_model::service::{Endpoint, Upstream};
@@ -57,8 +57,13 @@ fn author(view: &View<'_>, template: Option<&Template>) -> Option<UserName> {
     let objects = &view.state.tables().objects;
     let editor = || {
         let RuntimeName::Namespaced(name) = template?.replica.runtime.clone()? else { return None };
-        let key = ObjectKey { resource: RUNTIMES.into(), namespace: view.key.namespace.clone(), name };
-        objects.get(&key).filter(|_| objects.version(&key) > objects.version(view.key))?.owner.clone()
+        let key =
+            ObjectKey { resource: RUNTIMES.into(), namespace: view.key.namespace.clone(), name };
+        objects
+            .get(&key)
+            .filter(|_| objects.version(&key) > objects.version(view.key))?
+            .owner
+            .clone()
     };
     editor().or_else(|| view.object.owner.clone())
 }

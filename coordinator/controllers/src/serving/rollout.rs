@@ -169,7 +169,10 @@ impl Rollout {
     fn create(&mut self, goal: &Goal, template: &Template, initial: u32) -> String {
         self.count += 1;
         let name = format!("{}-{:05}", shortened(&goal.prefix), self.count);
-        self.revisions.insert(name.clone(), Revision { owner: goal.author.clone(), ..Revision::new(template.clone(), initial) });
+        self.revisions.insert(
+            name.clone(),
+            Revision { owner: goal.author.clone(), ..Revision::new(template.clone(), initial) },
+        );
         name
     }
 

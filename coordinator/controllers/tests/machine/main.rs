@@ -7,3 +7,4 @@ mod node;
 mod recurring;
 mod retention;
 mod runs;
+mod serving;
