@@ -4,6 +4,7 @@
 
 mod accounts;
 mod caches;
+mod models;
 mod moving;
 mod neighbours;
 mod registries;

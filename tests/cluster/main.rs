@@ -26,6 +26,7 @@ mod lifecycle;
 mod machines;
 mod many;
 mod members;
+mod models;
 mod node_checks;
 mod nodes;
 mod operations;

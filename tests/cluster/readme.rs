@@ -109,7 +109,7 @@ impl Drop for Machines {
 }
 
 /// Returns the README's shell block that contains `text`.
-fn block(text: &str) -> String {
+pub(crate) fn block(text: &str) -> String {
     let readme = include_str!("../../README.md");
     let mut blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     blocks.find(|block| block.contains(text)).expect("README.md has it").to_owned()

@@ -49,6 +49,7 @@ const FILES: &[(&str, &str)] = files![
     "queues/speech.yaml",
     "queues/teams.yaml",
     "queues/vision.yaml",
+    "serving/iris.py",
     "tfjob/cluster.py",
     "tfjob/strategy.yaml",
     "tfjob/tfjob.yaml",
