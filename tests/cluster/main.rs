@@ -29,6 +29,7 @@ mod members;
 mod models;
 mod node_checks;
 mod nodes;
+mod notebooks;
 mod operations;
 mod packages;
 mod pipeline_commands;

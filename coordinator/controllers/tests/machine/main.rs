@@ -4,6 +4,7 @@ mod experiments;
 mod general;
 mod member;
 mod node;
+mod notebooks;
 mod recurring;
 mod retention;
 mod runs;

@@ -1,0 +1,123 @@
+"""Measures notebooks beside JupyterHub and its proxy, and prints the samples as JSON.
+
+notebooks.py ROUNDS TOKEN_FILE MUSTER [ARGUMENT...]
+"""
+
+import http.client
+import json
+import os
+import secrets
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from urllib.parse import urlsplit
+
+ROUNDS, TOKEN_FILE, MUSTER = int(sys.argv[1]), Path(sys.argv[2]), sys.argv[3:]
+IMAGE = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter"
+REQUESTS = 1000
+
+
+class Server:
+    def __init__(self, port: int, path: str, headers: dict[str, str]) -> None:
+        self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=120)
+        self.path = path
+        self.headers = headers
+
+    def call(self, method: str = "GET", path: str | None = None) -> int:
+        try:
+            self.connection.request(method, path or self.path, headers=self.headers)
+            response = self.connection.getresponse()
+            response.read()
+        except (OSError, http.client.HTTPException):
+            self.connection.close()
+            return 0
+        return response.status
+
+    def latency(self) -> float:
+        started = time.perf_counter()
+        assert self.call() == 200
+        return time.perf_counter() - started
+
+
+def wait(is_done: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 300
+    while not is_done():
+        assert time.monotonic() < deadline, "a server has not answered"
+        time.sleep(0.02)
+
+
+def free_port() -> int:
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return int(listener.getsockname()[1])
+
+
+def create_notebook(name: str) -> Server:
+    command = [*MUSTER, "notebook", "create", name, "--image", IMAGE, "--no-open", "-o", "json"]
+    link = urlsplit(json.loads(subprocess.check_output(command, stderr=subprocess.DEVNULL))["url"])
+    headers = {"Authorization": f"Bearer {TOKEN_FILE.read_text().strip()}"}
+    server = Server(link.port or 80, f"/notebook/default/{name}/api", headers)
+    wait(lambda: server.call() == 200)
+    return server
+
+
+def start_hub(folder: Path, port: int, token: str) -> subprocess.Popen[bytes]:
+    config = {
+        "JupyterHub": {
+            "bind_url": f"http://127.0.0.1:{port}",
+            "hub_port": free_port(),
+            "authenticator_class": "null",
+            "spawner_class": "simple",
+            "services": [{"name": "benchmark", "api_token": token}],
+            "load_roles": [{"name": "admin", "services": ["benchmark"]}],
+        },
+        "ConfigurableHTTPProxy": {"api_url": f"http://127.0.0.1:{free_port()}"},
+        "SimpleLocalProcessSpawner": {"home_dir_template": f"{folder}/{{username}}"},
+        "Spawner": {"args": ["--allow-root"]},
+    }
+    (folder / "config.json").write_text(json.dumps(config))
+    command = ["jupyterhub", "-f", "config.json"]
+    quiet = subprocess.DEVNULL
+    return subprocess.Popen(command, cwd=folder, env=os.environ, stdout=quiet, stderr=quiet)
+
+
+def measure(port: int, token: str) -> dict[str, list[float]]:
+    samples: dict[str, list[float]] = {
+        name: [] for name in ("start", "hub_start", "latency", "hub_latency")
+    }
+    # The first round builds the environment and fills the caches.
+    for number in range(ROUNDS + 1):
+        name = f"user{number}"
+        started = time.perf_counter()
+        ours = create_notebook(name)
+        samples["start"].append(time.perf_counter() - started)
+
+        theirs = Server(port, f"/user/{name}/api", {"Authorization": f"token {token}"})
+        assert theirs.call("POST", f"/hub/api/users/{name}") == 201
+        started = time.perf_counter()
+        theirs.call("POST", f"/hub/api/users/{name}/server")
+        wait(lambda: theirs.call() == 200)  # noqa: B023
+        samples["hub_start"].append(time.perf_counter() - started)
+    for _ in range(REQUESTS):
+        samples["latency"].append(ours.latency())
+        samples["hub_latency"].append(theirs.latency())
+    return {name: values[1:] for name, values in samples.items()}
+
+
+def main() -> None:
+    port, token = free_port(), secrets.token_hex(16)
+    with tempfile.TemporaryDirectory() as folder:
+        hub = start_hub(Path(folder), port, token)
+        try:
+            wait(lambda: Server(port, "/hub/api", {}).call() == 200)
+            print(json.dumps(measure(port, token)))
+        finally:
+            hub.terminate()
+            hub.wait()
+
+
+main()

@@ -1,0 +1,137 @@
+//! Notebooks, with a clock that the tests advance.
+
+use muster_controllers::{Activity, Answer, Notebooks};
+use muster_kinds::notebook::{DEFAULT_IMAGE, NOTEBOOKS, STOPPED, is_stopped};
+use muster_model::{MemberId, ObjectKey, Uid};
+use muster_state::{AnnounceMember, Body, PutObject, ReplicaReport, ReportReplicas, Reported};
+use serde_json::{Value, json};
+
+use crate::member::{Member, key};
+use crate::node::{Node, Played};
+
+const MINUTE: u64 = 60_000;
+
+struct Cluster {
+    member: Member,
+    node: Node,
+    notebook: ObjectKey,
+}
+
+impl Cluster {
+    fn with_notebook() -> Self {
+        let mut member = Member::new(vec![Box::new(Notebooks)]);
+        let announce =
+            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
+        member.command(Body::AnnounceMember(announce)).into_result().unwrap();
+        let node = Node::register(&mut member);
+        let mut cluster = Self { member, node, notebook: key(NOTEBOOKS, "team", "lab") };
+        cluster.annotate(&cluster.notebook.clone(), json!({}));
+        cluster
+    }
+
+    /// Writes the notebook or its namespace with these annotations, and lets everything settle.
+    fn annotate(&mut self, key: &ObjectKey, annotations: Value) {
+        let manifest = json!({
+            "metadata": {"name": key.name, "namespace": key.namespace, "annotations": annotations},
+            "spec": {"template": {"spec": {"containers": [{"name": "lab", "image": DEFAULT_IMAGE}]}}},
+        });
+        let put = PutObject {
+            key: key.clone(),
+            based_on: self.member.state.tables().objects.version(key),
+            uid: Uid(key.name.clone()),
+            json: manifest.to_string(),
+            held: false,
+            quota: None,
+            owner: None,
+        };
+        self.member.command(Body::PutObject(put)).into_result().unwrap();
+        self.advance(0);
+    }
+
+    fn advance(&mut self, minutes: u64) {
+        self.member.clock_offset += minutes * MINUTE;
+        // A server never ends, so the node does not come to rest. A start or a stop takes fewer rounds than this.
+        for _ in 0..8 {
+            self.member.settle();
+            self.node.advance(&mut self.member, |_| Played::default());
+        }
+        let state = &self.member.state;
+        let node = state.node_id("n").unwrap();
+        let serving = |(id, replica): (&_, &muster_state::Replica)| ReplicaReport {
+            id: *id,
+            fence: replica.fence,
+            change: Reported::Serving(true),
+        };
+        let reports = state.tables().replicas.iter().map(serving).collect();
+        self.member
+            .command(Body::ReportReplicas(ReportReplicas { node, reports }))
+            .into_result()
+            .unwrap();
+        self.member.settle();
+    }
+
+    fn status(&self) -> Value {
+        serde_json::from_str(self.member.status(&self.notebook).unwrap()).unwrap()
+    }
+
+    fn is_stopped(&self) -> bool {
+        let object = self.member.state.tables().objects.get(&self.notebook).unwrap();
+        is_stopped(&serde_json::from_str(&object.json).unwrap())
+    }
+}
+
+#[test]
+fn a_restarted_notebook_returns_to_the_node_of_its_home() {
+    let mut cluster = Cluster::with_notebook();
+    let selectors = |cluster: &Cluster| -> Vec<Value> {
+        let jobs = cluster.member.state.tables().jobs.iter();
+        jobs.map(|(_, job)| json!(job.gang.roles[0].pod.node_selector)).collect()
+    };
+    assert_eq!(
+        (&cluster.status()["phase"], &cluster.status()["readyReplicas"]),
+        (&json!("Ready"), &json!(1))
+    );
+    assert_eq!(selectors(&cluster), [json!({})], "the first server is not restarted");
+    assert!(cluster.member.object_names().contains(&"lab-workspace"));
+
+    let notebook = cluster.notebook.clone();
+    cluster.annotate(&notebook, json!({STOPPED: ""}));
+    assert_eq!(
+        (&cluster.status()["phase"], &cluster.status()["conditions"]),
+        (&json!("Stopped"), &json!([]))
+    );
+    assert!(selectors(&cluster).is_empty());
+    cluster.annotate(&notebook, json!({}));
+    assert_eq!(selectors(&cluster), [json!({"kubernetes.io/hostname": "n"})]);
+}
+
+#[test]
+fn only_a_notebook_that_is_known_to_be_idle_is_stopped() {
+    let mut cluster = Cluster::with_notebook();
+    let idle = Answer::Activity(Activity::default());
+    cluster.member.reply = idle.clone();
+    let commands = cluster.member.commands;
+    cluster.advance(10);
+    assert_eq!(cluster.member.commands, commands, "without a timeout, nothing is checked");
+
+    cluster.annotate(&key("namespaces", "", "team"), json!({"muster.dev/idle-timeout": "30m"}));
+    let busy = Activity::of(&[
+        json!({"execution_state": "busy", "last_activity": "1970-01-01T00:00:00.5Z"}),
+    ]);
+    for answer in [Answer::Activity(busy), Answer::Unavailable("no answer".into())] {
+        cluster.member.reply = answer;
+        cluster.advance(60);
+        assert!(!cluster.is_stopped());
+    }
+    // A terminal was used at minute 150.
+    cluster.member.reply =
+        Answer::Activity(Activity::of(&[json!({"last_activity": "1970-01-01T02:30:00.5Z"})]));
+    cluster.advance(35);
+    cluster.member.reply = idle;
+    cluster.advance(13);
+    assert!(!cluster.is_stopped());
+    assert_eq!(cluster.status()["lastActivity"], "1970-01-01T02:30:00Z");
+    cluster.advance(3);
+    assert!(cluster.is_stopped());
+    assert_eq!(cluster.status()["phase"], "Stopped");
+}

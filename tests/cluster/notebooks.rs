@@ -1,0 +1,197 @@
+//! Notebooks: their life with kubectl, and JupyterLab in a browser.
+
+use muster_tests::{Browser, Instance, Role, Tab, is_long_run, until};
+use serde_json::{Value, json};
+
+use crate::kubernetes::Clients;
+
+const MINIMAL_IMAGE: &str = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter:latest";
+/// The status bar names the kernel only once the document has one. A cell that is run earlier is dropped.
+const KERNEL_IS_IDLE: &str =
+    "document.querySelector('#jp-main-statusbar').textContent.includes('(ipykernel) | Idle')";
+const KERNEL_IS_CONNECTED: &str = "fetch('/notebook/default/notebook/api/kernels')
+    .then(reply => reply.json()).then(kernels => kernels.some(kernel => kernel.connections > 0))";
+
+fn apply(clients: &Clients, objects: &[Value]) {
+    let file = clients.instance.data().join("objects.json");
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    std::fs::write(&file, list.to_string()).unwrap();
+    clients.run(&["apply", "-f", &file.to_string_lossy()]).ok();
+}
+
+/// A notebook whose server is a shell script.
+fn notebook(name: &str, script: &str) -> Value {
+    let container = json!({"name": name, "image": "busybox", "command": ["sh", "-c", script]});
+    json!({
+        "apiVersion": "kubeflow.org/v1beta1", "kind": "Notebook", "metadata": {"name": name},
+        "spec": {"template": {"spec": {"containers": [container]}}},
+    })
+}
+
+fn wait_for_phase(instance: &Instance, name: &str, phase: &str) -> Value {
+    until(&format!("notebook {name} is {phase}"), || {
+        let notebook = instance.muster(&["get", "notebook", name, "-o", "json"]);
+        (notebook.code == 0)
+            .then(|| notebook.json())
+            .filter(|found| found["status"]["phase"] == phase)
+    })
+}
+
+#[test]
+fn a_notebook_keeps_its_home_and_says_why_it_is_not_ready() {
+    let Some(clients) = Clients::of(Instance::up()) else { return };
+    let instance = &clients.instance;
+    let server = "echo $GREETING $NB_PREFIX >>starts; exec python3 -m http.server 8888";
+    let mut own = notebook("own", server);
+    own["metadata"]["labels"] = json!({"greet": "true"});
+    own["metadata"]["annotations"] = json!({"notebooks.kubeflow.org/http-rewrite-uri": "/"});
+    let mut second = own.clone();
+    second["metadata"]["name"] = "second".into();
+    let pod_default = json!({
+        "apiVersion": "kubeflow.org/v1alpha1", "kind": "PodDefault", "metadata": {"name": "greet"},
+        "spec": {"selector": {"matchLabels": {"greet": "true"}}, "env": [{"name": "GREETING", "value": "hello"}]},
+    });
+    let mut unclaimed = notebook("unclaimed", server);
+    unclaimed["spec"]["template"]["spec"]["volumes"] =
+        json!([{"name": "data", "persistentVolumeClaim": {"claimName": "missing"}}]);
+    let serverless = notebook("serverless", "echo no jupyter here; exit 3");
+    apply(&clients, &[pod_default, own, second, unclaimed, serverless]);
+
+    // Both listen on port 8888.
+    clients
+        .run(&[
+            "wait",
+            "--for=condition=Ready",
+            "--timeout=200s",
+            "notebook/own",
+            "notebook/second",
+        ])
+        .ok();
+    clients.run(&["annotate", "notebook/own", "kubeflow-resource-stopped=now"]).ok();
+    let stopped = wait_for_phase(instance, "own", "Stopped");
+    assert_eq!(stopped["status"]["readyReplicas"], 0);
+    instance.muster(&["notebook", "start", "own", "--no-open"]).ok();
+    let starts = instance.muster(&["exec", "pod/own-0", "--", "cat", "/home/jovyan/starts"]).ok();
+    assert_eq!(starts.stdout, "hello /notebook/default/own\n".repeat(2));
+
+    for (name, phase, expected) in [
+        ("unclaimed", "Waiting", "PersistentVolumeClaim missing does not exist"),
+        ("serverless", "Failing", "no jupyter here"),
+        ("serverless", "Failing", "must start a server on port 8888"),
+    ] {
+        let status = wait_for_phase(instance, name, phase)["status"].take();
+        assert!(status["message"].as_str().unwrap().contains(expected), "{status:#}");
+    }
+    let opened = instance.muster(&["notebook", "open", "serverless", "--no-open"]);
+    assert!(opened.code == 1 && opened.stderr.contains("no jupyter here"), "{opened:#?}");
+}
+
+/// JupyterLab with an open notebook.
+struct Lab<'b> {
+    tab: Tab<'b>,
+    cells: usize,
+}
+
+impl<'b> Lab<'b> {
+    /// Runs `muster notebook` with `arguments`, follows the link, and creates a document.
+    fn open(browser: &'b Browser, instance: &Instance, arguments: &[&str]) -> Self {
+        let arguments = [&["notebook"], arguments, &["--no-open", "-o", "json"]].concat();
+        let link = instance.muster(&arguments).ok().json();
+        let tab = browser.open(link["url"].as_str().unwrap());
+        tab.wait("document.querySelector('#jp-main-dock-panel') != null");
+        tab.run("window.isOld = true; location.replace(location.pathname.replace(/\\/lab(\\/.*)?$/, '/lab?reset'))");
+        tab.wait("!window.isOld");
+        tab.click(".jp-LauncherCard[data-category=Notebook]", "Python 3");
+        tab.wait(KERNEL_IS_IDLE);
+        Self { tab, cells: 0 }
+    }
+
+    /// Runs a line of code in a new cell, and returns its output.
+    #[track_caller]
+    fn run(&mut self, code: &str) -> String {
+        let cell = format!("document.querySelectorAll('.jp-Notebook .jp-Cell')[{}]", self.cells);
+        self.cells += 1;
+        self.tab.wait(&format!("{cell}.querySelector('.cm-content').focus(), true"));
+        self.tab.call("Input.insertText", json!({"text": code}));
+        let shift_enter = json!({"type": "rawKeyDown", "key": "Enter", "windowsVirtualKeyCode": 13, "modifiers": 8});
+        self.tab.call("Input.dispatchKeyEvent", shift_enter);
+        self.tab.wait(&format!("/\\d/.test({cell}.querySelector('.jp-InputPrompt').textContent)"));
+        let output = self.tab.run(&format!("{cell}.querySelector('.jp-OutputArea').textContent"));
+        output.as_str().unwrap().to_owned()
+    }
+
+    #[track_caller]
+    fn expect(&mut self, code: &str, expected: &str) {
+        let output = self.run(code);
+        assert!(output.contains(expected), "{code}: {output}");
+    }
+}
+
+/// Starts a browser that ignores the requests which fail while components are down.
+fn browser() -> Option<Browser> {
+    Browser::start().inspect(|browser| browser.expect_errors(""))
+}
+
+#[test]
+fn kernels_survive_restarts_and_packages_survive_a_stop() {
+    if !is_long_run("JupyterLab in a browser") {
+        return;
+    }
+    let Some(browser) = browser() else { return };
+    let mut instance = Instance::up_separately();
+    let mut lab = Lab::open(&browser, &instance, &["create", "--image", MINIMAL_IMAGE]);
+    lab.expect("import os; count = 40; server = os.getppid(); print(os.getcwd())", "/home/jovyan");
+    for (role, expected) in [(Role::Coordinator, "count=41"), (Role::Agent, "count=42")] {
+        instance.kill(role);
+        instance.start(role);
+        instance.wait_for_node();
+        lab.tab.wait(KERNEL_IS_CONNECTED);
+        lab.expect("count += 1; print(f'{count=}')", expected);
+    }
+    let server = lab.run("print(server)");
+    let started = "fetch(location.pathname.replace(/\\/lab(\\/.*)?$/, '/api/status')).then(reply => reply.json()).then(status => status.started)";
+    let before = lab.tab.run(started);
+    instance
+        .muster(&[
+            "exec",
+            "pod/notebook-0",
+            "--",
+            "sh",
+            "-c",
+            &format!("kill -9 {}", server.trim()),
+        ])
+        .ok();
+    lab.tab.wait(&format!("{started}.then(started => started > {before})"));
+    lab.tab.wait(KERNEL_IS_CONNECTED);
+    lab.expect("count += 1; print(f'{count=}')", "count=43");
+
+    lab.expect("%pip install iniconfig", "Successfully installed");
+    instance.muster(&["notebook", "stop"]).ok();
+    let mut lab = Lab::open(&browser, &instance, &["start"]);
+    lab.expect("import iniconfig; print(iniconfig.__file__)", "/home/jovyan/");
+
+    // The open tab does not keep the notebook running.
+    instance.muster(&["notebook", "idle-timeout", "5s"]).ok();
+    wait_for_phase(&instance, "notebook", "Stopped");
+}
+
+#[test]
+fn clients_work_in_a_cell_without_arguments() {
+    if !is_long_run("JupyterLab with Kubeflow's clients") {
+        return;
+    }
+    let Some(browser) = browser() else { return };
+    let instance = Instance::up();
+    let packages = "kfp, kubeflow, kubeflow-training";
+    let mut lab = Lab::open(
+        &browser,
+        &instance,
+        &["create", "--image", MINIMAL_IMAGE, "--packages", packages],
+    );
+    let clients =
+        std::fs::read_to_string(crate::kubernetes::script("notebook_clients.py")).unwrap();
+    lab.expect(&format!("exec({})", json!(clients)), "all clients work");
+    lab.expect("!muster get", "from-a-cell");
+    lab.expect("!muster -n other get", "M1014");
+    instance.wait_for_phase("from-a-cell", "Succeeded");
+}
