@@ -122,7 +122,7 @@ pub(super) async fn follow(
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
         let status: ServiceStatus =
             serde_json::from_value(object["status"].clone()).unwrap_or_default();
-        if object["metadata"]["generation"] != status.observed_generation {
+        if !status.has_observed(object["metadata"]["generation"].as_u64().unwrap_or(0)) {
             continue;
         }
         let mut conditions = [ConditionType::LatestDeploymentReady, ConditionType::Ready]

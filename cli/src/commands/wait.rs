@@ -265,13 +265,12 @@ impl Goal {
                         let is_type = is("type", name)
                             || (is_success(name)
                                 && condition["type"].as_str().is_some_and(is_success));
-                        is_type && is("status", value)
+                        let observed = &condition["observedGeneration"];
+                        let is_current = observed.is_null() || *observed == json["metadata"]["generation"];
+                        is_type && is("status", value) && is_current
                     })
             }
         };
-        let observed = &json["status"]["observedGeneration"];
-        let reached =
-            reached && (observed.is_null() || *observed == json["metadata"]["generation"]);
         let has_ended = matches!(&*summary.phase, "Succeeded" | "Failed")
             || terminal_condition(&json).is_some();
         match (reached, has_ended, self) {

@@ -56,17 +56,37 @@ impl Controller for InferenceServices {
             deployment_mode: service.mode().as_str().to_owned(),
             ..ServiceStatus::default()
         };
-        let conditions = if service.is_stopped() {
+        let mut conditions = if service.is_stopped() {
             stop(view, &service, &mut rollouts, &mut outcome)
         } else {
             run(view, &service, &mut rollouts, &mut status, &mut outcome)
         };
+        set_generations(&previous, &mut status, &mut conditions);
         status.conditions = Conditions::following(&previous.conditions, conditions, view.now);
         outcome.step.events.extend(changes(&previous, &status));
         let mut stored = serde_json::to_value(&status).unwrap_or_default();
         stored[ROLLOUTS_FIELD] = serde_json::to_value(&rollouts).unwrap_or_default();
         outcome.step.status = Some(stored.to_string());
         outcome
+    }
+}
+
+/// A service stays ready during an update, but scripts wait for `Ready` to learn that the update has arrived. They
+/// compare generations, so `Ready` keeps its old one until then, and so does the status while there is hope.
+fn set_generations(previous: &ServiceStatus, status: &mut ServiceStatus, conditions: &mut [Condition]) {
+    let current = status.observed_generation;
+    let status_of = |kind| conditions.iter().find(|it| it.kind == kind).map(|it| it.status);
+    let latest = status_of(ConditionType::LatestDeploymentReady);
+    let is_outdated = status_of(ConditionType::Ready) == Some(ConditionStatus::True)
+        && latest != Some(ConditionStatus::True);
+    if is_outdated && latest == Some(ConditionStatus::Unknown) {
+        status.observed_generation = previous.observed_generation;
+    }
+    for condition in conditions {
+        condition.observed_generation = match previous.conditions.get(condition.kind) {
+            Some(old) if is_outdated && old.kind == ConditionType::Ready => old.observed_generation,
+            _ => Some(current),
+        };
     }
 }
 

@@ -101,6 +101,7 @@ impl Verdict {
             reason,
             message,
             last_transition_time: String::new(),
+            observed_generation: None,
         }
     }
 }

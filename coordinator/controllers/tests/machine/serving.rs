@@ -316,6 +316,7 @@ fn an_update_takes_over_once_it_has_loaded_and_can_be_taken_back_one_step() {
         assert_eq!(world.traffic(), "a 100");
         assert!(world.status().conditions.is_true(ConditionType::Ready));
         assert_eq!(world.status().model_status.transition_status, TransitionStatus::InProgress);
+        assert!(world.status().has_observed(2) && world.status().observed_generation == 1);
         world.load("b");
         assert_eq!((world.traffic(), world.replicas()), ("b 100".into(), "b".into()));
         assert_eq!(world.stable(), [Some(2), Some(1)]);
