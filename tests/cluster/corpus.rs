@@ -24,7 +24,8 @@ fn upstream_manifests_are_accepted() {
     instance.start(Role::Up);
     instance.wait_until_ready();
     let mut refused = Vec::new();
-    for file in ["runtimes", "training"].iter().flat_map(|kind| files(&corpus.join(kind))) {
+    let all = ["runtimes", "training", "serving"].iter().flat_map(|kind| files(&corpus.join(kind)));
+    for file in all.filter(|file| !file.ends_with("README.md")) {
         let answer = instance.muster(&["apply", "--dry-run", "-f", &file.to_string_lossy()]);
         if answer.code != 0 {
             refused.push(format!("{}: {}", file.display(), answer.stderr));

@@ -20,6 +20,7 @@ mod isolation;
 mod job_scheduling;
 mod kills;
 mod kinds;
+mod kserve;
 mod kubernetes;
 mod large_state;
 mod lifecycle;

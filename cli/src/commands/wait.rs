@@ -266,7 +266,8 @@ impl Goal {
                             || (is_success(name)
                                 && condition["type"].as_str().is_some_and(is_success));
                         let observed = &condition["observedGeneration"];
-                        let is_current = observed.is_null() || *observed == json["metadata"]["generation"];
+                        let is_current =
+                            observed.is_null() || *observed == json["metadata"]["generation"];
                         is_type && is("status", value) && is_current
                     })
             }

@@ -73,7 +73,11 @@ impl Controller for InferenceServices {
 
 /// A service stays ready during an update, but scripts wait for `Ready` to learn that the update has arrived. They
 /// compare generations, so `Ready` keeps its old one until then, and so does the status while there is hope.
-fn set_generations(previous: &ServiceStatus, status: &mut ServiceStatus, conditions: &mut [Condition]) {
+fn set_generations(
+    previous: &ServiceStatus,
+    status: &mut ServiceStatus,
+    conditions: &mut [Condition],
+) {
     let current = status.observed_generation;
     let status_of = |kind| conditions.iter().find(|it| it.kind == kind).map(|it| it.status);
     let latest = status_of(ConditionType::LatestDeploymentReady);
