@@ -95,11 +95,16 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
 }
 
 fn show(link: &str, args: &Web) -> Result<(), Failure> {
-    match args.output.output {
+    show_link(link, args.output.output, args.no_open)
+}
+
+/// Prints a single-use link, and opens it in the browser.
+pub(super) fn show_link(link: &str, format: Format, no_open: bool) -> Result<(), Failure> {
+    match format {
         format @ (Format::Json | Format::Yaml) => print_value(&json!({"url": link}), format)?,
         _ => line(link),
     }
-    if args.no_open || !open(link) {
+    if no_open || !open(link) {
         print_message(
             "open the link within ten minutes; it works once. From another machine, forward its port with `ssh -L` first",
         );

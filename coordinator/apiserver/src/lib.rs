@@ -16,9 +16,9 @@ mod rest;
 mod write;
 
 pub use access::{
-    AccessLayer, AccessRequest, Activity, AuthCache, AuthSnapshot, Caller, Guard, OPERATOR_USER,
-    StreamCaller, UntrustedOrigin, caller, check_headers, check_host, check_program, own_socket,
-    require_own_account,
+    AccessLayer, AccessRequest, Activity, AuthCache, AuthSnapshot, Caller, Guard,
+    NOTEBOOK_USER_HEADER, OPERATOR_USER, StreamCaller, UntrustedOrigin, caller, check_headers,
+    check_host, check_program, notebook_peer, notebook_user, own_socket, require_own_account,
 };
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};

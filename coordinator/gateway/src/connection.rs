@@ -10,6 +10,7 @@ use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use muster_model::Namespace;
+use muster_model::routes::notebook::{GRPC_API_ROUTE, HTTP_API_ROUTE};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_trust::{Connection, Incoming, Peer};
 use tokio::sync::OnceCell;
@@ -18,6 +19,7 @@ use tracing::debug;
 
 use crate::body::{Body, BoxError};
 use crate::gateway::Gateway;
+use crate::notebook::Credentials;
 use crate::pool::Link;
 
 const CONNECTION_TASK: TaskKind =
@@ -33,11 +35,15 @@ pub(crate) enum Client {
         peer: Peer,
         /// Whether it is a program of the coordinator's own user, or else why not.
         is_local: OnceCell<Result<(), String>>,
+        /// Whether it runs as the coordinator's own user, as that user's browser does.
+        is_own_socket: OnceCell<bool>,
     },
     /// A replica, which may call only this route.
     Replica { namespace: Namespace, route: String },
     /// Another member, whose requests name their backends.
     Member,
+    /// A browser behind its user's proxy, which may call only notebooks.
+    Browser(Credentials),
 }
 
 impl Gateway {
@@ -48,7 +54,11 @@ impl Gateway {
             let peer = connection.peer().clone();
             self.accept(
                 Either::Left(connection),
-                Client::External { peer, is_local: OnceCell::new() },
+                Client::External {
+                    peer,
+                    is_local: OnceCell::new(),
+                    is_own_socket: OnceCell::new(),
+                },
             );
         }
         self.pools().iter().for_each(|pool| pool.close());
@@ -57,6 +67,11 @@ impl Gateway {
     pub(crate) async fn serve_upstreams(self: &Arc<Self>) -> Infallible {
         loop {
             let upstream = self.dialer.tunnels.next_upstream().await;
+            if [HTTP_API_ROUTE, GRPC_API_ROUTE].contains(&upstream.route.as_str()) {
+                // Fails only when the coordinator stops.
+                let _ = self.api_connections.send(upstream).await;
+                continue;
+            }
             let client = Client::Replica { namespace: upstream.namespace, route: upstream.route };
             self.accept(Either::Right(Either::Left(upstream.stream)), client);
         }

@@ -4,19 +4,20 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use muster_apiserver::Guard;
+use muster_apiserver::RestContext;
 use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
-use muster_service::Tasks;
-use muster_sessions::{PeerDialer, Tunnels};
+use muster_sessions::{Tunnels, UpstreamConnection};
 use muster_state::State;
 use parking_lot::RwLock;
+use tokio::sync::mpsc;
 
 use crate::backend::{Backend, BackendId};
 use crate::body::Budget;
 use crate::egress::{AllowedHost, Egress};
 use crate::leader::Scaler;
 use crate::metrics::Meters;
+use crate::notebook::NotebookLinks;
 use crate::pool::{Dialer, Pool};
 use crate::relay::Relays;
 use crate::report;
@@ -32,13 +33,13 @@ pub struct Parts {
     pub url: String,
     /// The private hosts that every user's loggers and graphs may call.
     pub allowed_hosts: Vec<AllowedHost>,
-    pub driver: Driver,
-    pub guard: Arc<Guard>,
+    pub api: RestContext,
     pub tunnels: Tunnels,
-    pub peers: PeerDialer,
     pub meters: Meters,
     pub scaler: Scaler,
-    pub tasks: Tasks,
+    pub links: NotebookLinks,
+    /// Takes the connections that notebooks make to the APIs.
+    pub api_connections: mpsc::Sender<UpstreamConnection>,
 }
 
 /// The gateway of one member.
@@ -46,7 +47,9 @@ pub struct Gateway {
     pub(crate) member: MemberId,
     pub(crate) url: String,
     pub(crate) driver: Driver,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) api: RestContext,
+    pub(crate) links: NotebookLinks,
+    pub(crate) api_connections: mpsc::Sender<UpstreamConnection>,
     pub(crate) dialer: Dialer,
     pub(crate) meters: Meters,
     pub(crate) scaler: Scaler,
@@ -65,20 +68,21 @@ impl Gateway {
             member,
             url,
             allowed_hosts,
-            driver,
-            guard,
+            api,
             tunnels,
-            peers,
             meters,
             scaler,
-            tasks,
+            links,
+            api_connections,
         } = parts;
         let gateway = Self {
             member,
             url,
-            driver,
-            guard,
-            dialer: Dialer { tunnels, peers, tasks },
+            driver: api.driver.clone(),
+            dialer: Dialer { tunnels, peers: api.dial.clone(), tasks: api.tasks.clone() },
+            api,
+            links,
+            api_connections,
             meters,
             scaler,
             table: RwLock::default(),
@@ -129,7 +133,9 @@ impl Gateway {
 
     pub(crate) fn pools(&self) -> Vec<Arc<Pool>> {
         let mut pools = self.relays.pools();
-        pools.extend(self.table.read().backends().flat_map(|backend| backend.pools()));
+        let table = self.table.read();
+        pools.extend(table.backends().flat_map(|backend| backend.pools()));
+        pools.extend(table.notebooks().cloned());
         pools
     }
 

@@ -99,7 +99,7 @@ pub(crate) enum Failure {
     Refused(Refusal),
 }
 
-/// An extension of a response that switches protocols: it is cancelled when the replica is to stop.
+/// An extension of a response that switches protocols: cancelling it closes the connection.
 #[derive(Clone)]
 pub(crate) struct Draining(pub(crate) CancellationToken);
 
@@ -180,7 +180,7 @@ impl Pool {
             // This body never ends, so its observers last as long as the upgraded connection.
             let pending = stream::pending::<Result<Frame<Bytes>, Infallible>>();
             let mut response = response.map(|_| Body::streaming(StreamBody::new(pending)));
-            response.extensions_mut().insert(Draining(self.closed.clone()));
+            response.extensions_mut().insert(Draining(self.closed.child_token()));
             return Ok(response);
         }
         let mut response = convert(response);

@@ -19,6 +19,10 @@ pub(crate) enum Refusal {
     Unauthenticated(String),
     #[error("this request needs the role {role} in namespace {namespace}; ask an admin for it")]
     Forbidden { role: AccessRole, namespace: String },
+    #[error("{0}")]
+    Denied(String),
+    #[error("there is no notebook {name:?} in namespace {namespace}; see `muster notebook list`")]
+    NoNotebook { namespace: String, name: String },
     #[error(
         "the request names no service; start its path with {PATH_PREFIX}NAMESPACE/NAME, or send the \
          header `muster-service: NAMESPACE/NAME`"
@@ -65,10 +69,12 @@ impl Refusal {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Unauthenticated(_) => StatusCode::UNAUTHORIZED,
-            Self::Forbidden { .. } => StatusCode::FORBIDDEN,
-            Self::NoAddress | Self::NoRoute { .. } | Self::NoModel(_) | Self::NoBranch(_) => {
-                StatusCode::NOT_FOUND
-            }
+            Self::Forbidden { .. } | Self::Denied(_) => StatusCode::FORBIDDEN,
+            Self::NoAddress
+            | Self::NoNotebook { .. }
+            | Self::NoRoute { .. }
+            | Self::NoModel(_)
+            | Self::NoBranch(_) => StatusCode::NOT_FOUND,
             Self::Ambiguous(_) | Self::Malformed(_) => StatusCode::BAD_REQUEST,
             Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Self::SlowClient => StatusCode::REQUEST_TIMEOUT,

@@ -40,7 +40,7 @@ const RETIRED_HEADER: &str = "muster-retired";
 
 const RECEIVE_TASK: TaskKind =
     TaskKind { name: "gateway-relay", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-const BUFFER_BYTES: usize = 32 << 10;
+pub(crate) const BUFFER_BYTES: usize = 32 << 10;
 /// How long a member that could not be reached is no home, in addition to ten times the attempt.
 const MIN_ABSENCE: Duration = Duration::from_secs(1);
 
@@ -161,19 +161,23 @@ pub(crate) async fn connect(
     Ok(local)
 }
 
-/// Serves a connection that another member has opened, and returns the bytes to send back.
-pub(crate) fn accept(gateway: &Arc<Gateway>, inbound: Streaming<GatewayBytes>) -> Outbound {
+/// Serves a connection that is carried by a gRPC stream, and returns the bytes to send back.
+pub(crate) fn accept(
+    gateway: &Arc<Gateway>,
+    client: Client,
+    inbound: Streaming<GatewayBytes>,
+) -> Outbound {
     let (local, remote) = tokio::io::duplex(BUFFER_BYTES);
     let (reader, writer) = tokio::io::split(remote);
     gateway.dialer.tasks.spawn(RECEIVE_TASK, deliver(inbound, writer));
-    gateway.accept(Either::Right(Either::Right(local)), Client::Member);
+    gateway.accept(Either::Right(Either::Right(local)), client);
     outbound(reader)
 }
 
 /// The bytes that are written to one end of a connection, as messages.
 pub(crate) struct Outbound(ReaderStream<ReadHalf<DuplexStream>>);
 
-fn outbound(reader: ReadHalf<DuplexStream>) -> Outbound {
+pub(crate) fn outbound(reader: ReadHalf<DuplexStream>) -> Outbound {
     Outbound(ReaderStream::with_capacity(reader, BUFFER_BYTES))
 }
 
@@ -189,7 +193,7 @@ impl Stream for Outbound {
     }
 }
 
-async fn deliver(
+pub(crate) async fn deliver(
     mut inbound: Streaming<GatewayBytes>,
     mut writer: WriteHalf<DuplexStream>,
 ) -> Result<(), Infallible> {

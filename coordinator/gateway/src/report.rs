@@ -10,13 +10,13 @@ use muster_driver::DriverError;
 use muster_proto::v1::gateways_client::GatewaysClient;
 use muster_proto::v1::gateways_server::Gateways;
 use muster_proto::v1::{BackendLoad, GatewayBytes, LoadReport, LoadReportReply};
+use muster_sessions::PeerConnection;
 use muster_state::Feature;
 use tokio::time::{sleep, timeout};
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::debug;
 
+use crate::connection::Client;
 use crate::gateway::Gateway;
 use crate::pool::IDLE_TIMEOUT;
 use crate::relay;
@@ -34,7 +34,7 @@ struct Reporter {
     leader: Option<(String, LeaderClient)>,
 }
 
-type LeaderClient = GatewaysClient<InterceptedService<Channel, muster_trust::Credentials>>;
+type LeaderClient = GatewaysClient<PeerConnection>;
 
 impl Reporter {
     /// A report that is lost is not repeated: the next one shows whether requests still wait.
@@ -94,7 +94,7 @@ pub(crate) async fn announce(gateway: &Gateway) -> Result<Infallible, DriverErro
     }
 }
 
-/// The gRPC service that a gateway offers to other members.
+/// The gRPC services that a gateway offers to other members, and to the users of notebooks.
 pub struct GatewayService(pub Arc<Gateway>);
 
 #[tonic::async_trait]
@@ -105,7 +105,9 @@ impl Gateways for GatewayService {
         &self,
         request: Request<Streaming<GatewayBytes>>,
     ) -> Result<Response<Self::ConnectStream>, Status> {
-        Ok(Response::new(relay::accept(&self.0, request.into_inner()).map(Ok).boxed()))
+        Ok(Response::new(
+            relay::accept(&self.0, Client::Member, request.into_inner()).map(Ok).boxed(),
+        ))
     }
 
     async fn report_load(

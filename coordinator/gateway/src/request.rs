@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
@@ -25,6 +25,7 @@ use crate::body::{Body, MAX_BODY_BYTES};
 use crate::call::{Call, Lineage, Purpose, remove_hop_headers};
 use crate::connection::Client;
 use crate::gateway::Gateway;
+use crate::notebook::{self, Entrance, is_notebook_path};
 use crate::pool::Draining;
 use crate::refusal::{Outcome, Refusal, json_response};
 use crate::{grpc, relay};
@@ -34,7 +35,7 @@ const UPGRADE_TASK: TaskKind =
 const DISCARD_TASK: TaskKind =
     TaskKind { name: "gateway-discard", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 /// The service path under which the guard admits users.
-const GUARD_PATH: &str = "/gateway/request";
+pub(crate) const GUARD_PATH: &str = "/gateway/request";
 /// The gateway's own health check, which needs no token.
 const HEALTH_PATH: &str = "/serving/healthz";
 /// How long the body of a refused request is read, so that its sender gets to read the response.
@@ -62,7 +63,16 @@ pub(crate) fn handle(
         let expects_continue = request.headers().contains_key(header::EXPECT);
         let mut call = call_of(request);
         let outcome = match &*client {
-            Client::External { peer, is_local } => {
+            Client::External { peer, is_own_socket, .. }
+                if is_notebook_path(call.target.path()) =>
+            {
+                let entrance = Entrance::Listener { peer, is_own_socket };
+                Box::pin(notebook::serve(&gateway, entrance, &mut call)).await
+            }
+            Client::Browser(credentials) => {
+                Box::pin(notebook::serve(&gateway, Entrance::Proxy(credentials), &mut call)).await
+            }
+            Client::External { peer, is_local, .. } => {
                 serve_external(&gateway, peer, is_local, &mut call).await
             }
             Client::Replica { namespace, route } => {
@@ -110,16 +120,17 @@ fn call_of(request: Request<Incoming>) -> Call {
     let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
     let is_grpc = parts.version == Version::HTTP_2 && grpc::is_grpc(&headers);
     let purpose = Purpose::of(&parts.method, target.path(), is_grpc);
-    // A stream of gRPC messages has no end, and a declared length is checked before it is read.
-    let body = match is_grpc || body.size_hint().exact().is_some() {
-        true => Body::streaming(body),
-        false => Body::streaming(Limited::new(body, MAX_BODY_BYTES)),
-    };
+    // gRPC streams and uploads to notebooks have no limit. A declared length is checked in advance.
+    let body =
+        match is_grpc || is_notebook_path(target.path()) || body.size_hint().exact().is_some() {
+            true => Body::streaming(body),
+            false => Body::streaming(Limited::new(body, MAX_BODY_BYTES)),
+        };
     let lineage = Lineage::default();
     Call { method: parts.method, target, headers, body, is_grpc, purpose, lineage }
 }
 
-fn withhold_headers(call: &mut Call) {
+pub(crate) fn withhold_headers(call: &mut Call) {
     for name in WITHHELD_HEADERS {
         call.headers.remove(name);
     }
@@ -177,17 +188,19 @@ async fn serve(gateway: &Arc<Gateway>, address: Address<'_>, call: &mut Call) ->
     gateway.call(address, call).await
 }
 
+pub(crate) fn bearer_of(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token)
+}
+
 async fn authenticate(
     gateway: &Gateway,
     peer: &Peer,
     is_local: &OnceCell<Result<(), String>>,
     call: &Call,
 ) -> Result<Caller, Refusal> {
-    let authorization = call.headers.get(header::AUTHORIZATION);
-    if authorization.is_some() || peer.subject.is_some() {
-        let parts = authorization.and_then(|value| value.to_str().ok()?.split_once(' '));
-        let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let admitted = gateway.guard.admit(Some(peer), bearer.map(|(_, token)| token), GUARD_PATH);
+    if call.headers.contains_key(header::AUTHORIZATION) || peer.subject.is_some() {
+        let admitted = gateway.api.guard.admit(Some(peer), bearer_of(&call.headers), GUARD_PATH);
         return admitted.map_err(|status| {
             Refusal::Unauthenticated(format!(
                 "the credentials are not accepted; send a token of this cluster as \
@@ -332,7 +345,7 @@ fn switch_protocols(
     let replica = hyper::upgrade::on(&mut response);
     let observers = std::mem::take(response.body_mut());
     gateway.dialer.tasks.spawn(UPGRADE_TASK, async move {
-        let _observers = observers;
+        let _guards = (observers, draining.clone().drop_guard());
         if let (Ok(client), Ok(replica)) = tokio::join!(client, replica) {
             let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
             let copy = tokio::io::copy_bidirectional(&mut client, &mut replica);

@@ -11,6 +11,8 @@ use tokio_util::sync::CancellationToken;
 use crate::address::Address;
 use crate::backend::{Backend, BackendId};
 use crate::metrics::Meters;
+use crate::notebook;
+use crate::pool::Pool;
 
 /// A route with the object that has published it.
 #[derive(Clone)]
@@ -33,6 +35,8 @@ pub(crate) struct Table {
     /// The objects of all namespaces that publish a route of each name, the oldest first.
     names: HashMap<String, Vec<Arc<ObjectKey>>>,
     backends: HashMap<BackendId, Arc<Backend>>,
+    /// The connections to the replicas of notebooks.
+    notebooks: HashMap<JobId, Arc<Pool>>,
 }
 
 impl Table {
@@ -76,6 +80,19 @@ impl Table {
         })
     }
 
+    /// Returns the connections to a notebook's replica, if it is ready.
+    pub(crate) fn notebook(&mut self, job: JobId, stop: &CancellationToken) -> Option<Arc<Pool>> {
+        self.notebooks.get(&job).cloned().or_else(|| {
+            let pool = Pool::new(notebook::destination(self.state.ready_replica(job)?), stop);
+            self.notebooks.insert(job, Arc::clone(&pool));
+            Some(pool)
+        })
+    }
+
+    pub(crate) fn notebooks(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        self.notebooks.values()
+    }
+
     /// Moves on to a newer state. The cost depends on what has changed, and on the backends in use.
     pub(crate) fn update(&mut self, new: Arc<State>, stop: &CancellationToken) {
         let old = std::mem::replace(&mut self.state, Arc::clone(&new));
@@ -84,12 +101,23 @@ impl Table {
         for key in &changed {
             self.index(key, &old, &new);
         }
-        if self.backends.is_empty() {
+        if self.backends.is_empty() && self.notebooks.is_empty() {
             return;
         }
         let jobs: BTreeSet<JobId> = new.services_changed_since(&old);
         if changed.is_empty() && jobs.is_empty() {
             return;
+        }
+        for job in &jobs {
+            let current = new.ready_replica(*job).map(notebook::destination);
+            if self
+                .notebooks
+                .get(job)
+                .is_some_and(|pool| Some(&pool.destination) != current.as_ref())
+                && let Some(pool) = self.notebooks.remove(job)
+            {
+                pool.close();
+            }
         }
         self.backends.retain(|id, backend| {
             let is_affected = changed.contains(&id.object)

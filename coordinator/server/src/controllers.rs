@@ -12,13 +12,14 @@ use muster_controllers::{
 use muster_driver::{Clock, Driver, DriverError};
 use muster_katib::{stopping_rules, suggest};
 use muster_model::{ObjectKey, Reason, Timestamp};
-use muster_sessions::AgentCalls;
+use muster_sessions::{AgentCalls, Tunnels};
 use muster_state::State;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
 use crate::artifacts::all_exist;
 use crate::checks::run_preflights;
+use crate::notebooks::activity;
 
 /// A pass that takes longer than this and finds nothing to do, as for a run with thousands of
 /// steps, is followed by a pause of `PAUSE_FACTOR` times its duration, up to `MAX_PAUSE`. Otherwise
@@ -46,12 +47,13 @@ fn controllers(runs: Runs) -> Vec<Box<dyn Controller>> {
 pub(crate) async fn run(
     driver: Driver,
     agents: Arc<AgentCalls>,
+    tunnels: Tunnels,
     runs: Runs,
 ) -> Result<Infallible, DriverError> {
     loop {
         driver.leads().await?;
         let ended = tokio::select! {
-            ended = lead(&driver, &agents, &runs) => ended,
+            ended = lead(&driver, &agents, &tunnels, &runs) => ended,
             Err(error) = run_preflights(&driver, &agents) => Err(error),
         };
         match ended {
@@ -72,7 +74,12 @@ struct Answered {
 }
 
 /// Runs the controllers until this member loses the leadership.
-async fn lead(driver: &Driver, agents: &Arc<AgentCalls>, runs: &Runs) -> Result<(), DriverError> {
+async fn lead(
+    driver: &Driver,
+    agents: &Arc<AgentCalls>,
+    tunnels: &Tunnels,
+    runs: &Runs,
+) -> Result<(), DriverError> {
     let mut manager = Manager::new(controllers(runs.clone()));
     let mut states = driver.states();
     let mut state = driver.snapshot().await?;
@@ -97,7 +104,13 @@ async fn lead(driver: &Driver, agents: &Arc<AgentCalls>, runs: &Runs) -> Result<
                     });
                 }
                 Task::Ask { object, question } => {
-                    questions.spawn(ask(Arc::clone(&state), Arc::clone(agents), object, question));
+                    questions.spawn(ask(
+                        Arc::clone(&state),
+                        Arc::clone(agents),
+                        tunnels.clone(),
+                        object,
+                        question,
+                    ));
                 }
             }
         }
@@ -122,6 +135,7 @@ async fn lead(driver: &Driver, agents: &Arc<AgentCalls>, runs: &Runs) -> Result<
 async fn ask(
     state: Arc<State>,
     agents: Arc<AgentCalls>,
+    tunnels: Tunnels,
     object: ObjectKey,
     question: Question,
 ) -> Answered {
@@ -135,7 +149,9 @@ async fn ask(
                 .await
                 .map_or_else(unavailable, Answer::StoppingRules)
         }
-        Question::Activity { .. } => Answer::Unavailable("the gateway is not running".into()),
+        Question::Activity { job, base_path, .. } => {
+            activity(&tunnels, state.ready_replica(*job), base_path).await
+        }
         Question::FilesExist { uris } => {
             Answer::FilesExist(all_exist(&agents, &state, namespace, uris).await)
         }

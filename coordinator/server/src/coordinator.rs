@@ -16,7 +16,7 @@ use muster_driver::{
     AddressBook, Driver, DriverConfig, DriverError, Fatal, Opened, Origin, Outbox, Parts,
 };
 use muster_folders::{Arrivals, FolderSource, Store as FolderStore};
-use muster_gateway::{GatewayService, Parts as GatewayParts, Scaler, Traffic};
+use muster_gateway::{GatewayService, NotebookLinks, Parts as GatewayParts, Scaler, Traffic};
 use muster_model::{MemberId, Uid};
 use muster_proto::v1::agents_server::AgentsServer;
 use muster_proto::v1::blobs_server::BlobsServer;
@@ -25,6 +25,7 @@ use muster_proto::v1::folders_server::FoldersServer;
 use muster_proto::v1::gateways_server::GatewaysServer;
 use muster_proto::v1::members_server::MembersServer;
 use muster_proto::v1::muster_server::MusterServer;
+use muster_proto::v1::notebooks_server::NotebooksServer;
 use muster_proto::v1::peers_server::PeersServer;
 use muster_proto::v1::trust_server::TrustServer;
 use muster_proto::v1::witness_server::WitnessServer;
@@ -34,7 +35,7 @@ use muster_trust::{Credentials, Identity, Listener, ListenerLimits, Subject};
 use muster_web::{BrowserGuard, WebService, WebStreams};
 use thiserror::Error;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tracing::info;
@@ -53,7 +54,7 @@ use crate::routes::HttpApis;
 use crate::sessions::{AgentService, SessionContext};
 use crate::trust::{Error as TrustError, Trust, TrustApi};
 use crate::tunnels::TunnelAcceptor;
-use crate::{controllers, folders, idle, token};
+use crate::{controllers, folders, idle, notebooks, token};
 
 const RAFT_TASK: TaskKind =
     TaskKind { name: "raft", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
@@ -69,6 +70,8 @@ const ARTIFACTS_TASK: TaskKind =
     TaskKind { name: "artifacts", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const UTILIZATION_TASK: TaskKind =
     TaskKind { name: "utilization", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const NOTEBOOKS_TASK: TaskKind =
+    TaskKind { name: "notebooks", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const FOLDERS_TASK: TaskKind =
     TaskKind { name: "folders", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const LEADER_TASK: TaskKind =
@@ -431,7 +434,12 @@ impl Coordinator {
         };
         tasks.spawn(
             CONTROLLERS_TASK,
-            run_with_driver(controllers::run(driver.clone(), Arc::clone(&calls), runs)),
+            run_with_driver(controllers::run(
+                driver.clone(),
+                Arc::clone(&calls),
+                tunnels.clone(),
+                runs,
+            )),
         );
         let artifacts = Artifacts {
             root: self.config.pipeline_root().into(),
@@ -494,22 +502,27 @@ impl Coordinator {
             dial: dialer,
             tasks: tasks.clone(),
         };
+        // Only members have these secrets, and all of them have the same.
+        let secret = self.token.as_deref().unwrap_or(https.authority().key_pem());
+        let used_links = self.config.data.join("notebook-links");
+        let links = NotebookLinks::new(secret, used_links, self.gateway.loopback_port);
+        let (api_connections, notebook_connections) = mpsc::channel(1);
         let gateway = GatewayParts {
             member: MemberId(member),
             url: self.gateway.url.clone(),
             allowed_hosts: self.config.gateway.allowed_hosts.clone(),
-            driver: driver.clone(),
-            guard: Arc::clone(&context.guard),
+            api: context.clone(),
             tunnels: tunnels.clone(),
-            peers: context.dial.clone(),
             meters: metrics.gateway.clone(),
             scaler: Scaler::new(traffic),
-            tasks: tasks.clone(),
+            links,
+            api_connections,
         };
         let browsers = Arc::clone(&self.browsers);
         let web = WebService { context: context.clone(), browsers, streams };
         tasks.spawn(UTILIZATION_TASK, run_with_driver(web.clone().record_utilization()));
         let rest = HttpApis { context, web };
+        tasks.spawn(NOTEBOOKS_TASK, notebooks::serve_apis(rest.clone(), notebook_connections));
         let peers = PeerService::new(peers, driver.clone(), rest.clone());
         metrics.track_certificate(https.identity().clone());
         metrics.track_disk(self.config.data.join("coordinator"));
@@ -558,7 +571,7 @@ impl Coordinator {
             tunnels,
             gateway,
         } = apis;
-        let gateway = self.gateway.start(gateway, Arc::clone(&http.calls), &https, &http.metrics);
+        let gateway = self.gateway.start(gateway, &https, &http.metrics);
         let guard = Arc::clone(&rest.context.guard);
         let trust = TrustApi::new(started.driver.clone(), started.trust.clone());
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
@@ -599,7 +612,8 @@ impl Coordinator {
             .add_service(parts)
             .add_service(agents)
             .add_service(peers)
-            .add_service(GatewaysServer::new(GatewayService(gateway)))
+            .add_service(GatewaysServer::new(GatewayService(Arc::clone(&gateway))))
+            .add_service(NotebooksServer::new(GatewayService(gateway)))
             .add_service(WitnessServer::new(WitnessService(started.driver.clone())))
             .add_service(MembersServer::new(members))
             .add_service(TrustServer::new(trust));

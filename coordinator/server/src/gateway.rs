@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use muster_gateway::{AllowedHost, Gateway, Parts};
 use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_sessions::AgentCalls;
 use muster_trust::{Identity, Listener, ListenerLimits};
 use tokio::net::TcpListener;
 use tracing::{info, warn};
@@ -44,7 +43,8 @@ pub struct GatewayConfig {
 #[derive(Debug)]
 pub(crate) struct BoundGateway {
     socket: TcpListener,
-    is_loopback: bool,
+    /// The port, if the listener is on loopback.
+    pub(crate) loopback_port: Option<u16>,
     /// The host by which clients reach the listener itself.
     pub(crate) host: String,
     pub(crate) url: String,
@@ -66,24 +66,25 @@ impl BoundGateway {
             None if host.contains(':') => format!("https://[{host}]:{}", address.port()),
             None => format!("https://{host}:{}", address.port()),
         };
-        Ok(Self { socket, is_loopback, host, url })
+        Ok(Self { socket, loopback_port: is_loopback.then_some(address.port()), host, url })
     }
 
     /// Starts the gateway and the autoscaler. `identity` is the listener's certificate.
     pub(crate) fn start(
         self,
         parts: Parts,
-        calls: Arc<AgentCalls>,
         identity: &Identity,
         metrics: &Metrics,
     ) -> Arc<Gateway> {
         info!(url = %self.url, "the gateway is listening");
-        let tasks = parts.tasks.clone();
-        let scaler = parts.scaler.clone().run(parts.driver.clone(), calls);
+        let tasks = parts.api.tasks.clone();
+        let scaler =
+            parts.scaler.clone().run(parts.api.driver.clone(), Arc::clone(&parts.api.calls));
         tasks.spawn(AUTOSCALER_TASK, run_with_driver(scaler));
         let gateway = Gateway::new(parts);
         tasks.spawn(GATEWAY_TASK, run_with_driver(Arc::clone(&gateway).run()));
-        let new_listener = if self.is_loopback { Listener::tls_or_plain } else { Listener::tls };
+        let new_listener =
+            if self.loopback_port.is_some() { Listener::tls_or_plain } else { Listener::tls };
         let limits = ListenerLimits { anonymous: 16_384, ..ListenerLimits::http() };
         let (incoming, accept_loop) = new_listener(self.socket, identity, limits).open();
         metrics.track_listener("gateway", incoming.counts());

@@ -19,6 +19,7 @@ mod idle;
 mod leader;
 mod lighthouses;
 mod metrics;
+mod notebooks;
 mod peers;
 mod routes;
 mod sessions;

@@ -13,7 +13,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// An idle connection is pinged after this time, and closed if the ping takes as long again.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-type Connection = InterceptedService<Channel, Credentials>;
+/// A connection to another member, with this member's credentials.
+pub type Connection = InterceptedService<Channel, Credentials>;
 
 /// A client of another member.
 pub type PeerClient = PeersClient<Connection>;

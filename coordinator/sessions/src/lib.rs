@@ -16,7 +16,7 @@ pub use calls::{
     AgentCalls, Call, CallError, CallInputs, CallOrder, CallOutput, CallOutputs, ExecInputs,
     ExecOutputs, LogReader, first_input, port_from_member, port_to_member,
 };
-pub use dial::{PeerClient, PeerDialer};
+pub use dial::{Connection as PeerConnection, PeerClient, PeerDialer};
 pub use hub::{HttpWatchGuard, Hub, Inbox, Replaced, SessionChanges, WatchChanges, Watcher};
 pub use location::{NotRunning, ReplicaLocation, locate_running};
 pub use preparation::PreparationProgress;

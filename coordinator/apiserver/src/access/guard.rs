@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 use super::activity::Activity;
 use super::auth::AuthCache;
 use super::caller::{Caller, forbidden};
+use super::notebook_user::grant_of as notebook_grant;
 use super::rbac::AccountToken;
 use crate::audit::{self, AuditLog};
 use crate::grpc_status::with_code;
@@ -100,7 +101,7 @@ impl Guard {
             Subject::User { name } if name == OPERATOR_USER => Caller::Owner,
             // A certificate has the permissions of the token for which it was issued.
             Subject::User { name } => {
-                let grants = self.grants_of(&TokenId(format!("user-{name}"))).ok_or_else(|| {
+                let grants = self.grants_of(name).ok_or_else(|| {
                     unauthenticated(
                         "the user of this certificate is no longer known: the token was removed or has expired; ask an \
                          admin of the cluster for a new one",
@@ -128,7 +129,7 @@ impl Guard {
 
     /// Returns the named user with their current permissions.
     pub(crate) fn user_by_name(&self, name: &str, groups: &[String]) -> Caller {
-        let grants = self.grants_of(&TokenId(format!("user-{name}"))).unwrap_or_default();
+        let grants = self.grants_of(name).unwrap_or_default();
         self.user_with_bindings(name.to_owned(), grants, groups)
     }
 
@@ -145,11 +146,14 @@ impl Guard {
         Caller::User { name, groups: groups.into(), grants: grants.into(), rules }
     }
 
-    /// Returns the permissions of a user token, or `None` if it is unknown, has expired or is a
+    /// Returns the permissions of a user, or `None` if their token is unknown, has expired or is a
     /// join token.
-    fn grants_of(&self, id: &TokenId) -> Option<Vec<Grant>> {
+    fn grants_of(&self, user: &str) -> Option<Vec<Grant>> {
+        if let Some(grant) = notebook_grant(user) {
+            return Some(vec![grant]);
+        }
         let auth = self.auth_cache.snapshot();
-        let token = auth.token(id)?;
+        let token = auth.token(&TokenId(format!("user-{user}")))?;
         match &token.purpose {
             TokenPurpose::User { grants } if !has_expired(token) => Some(grants.clone()),
             _ => None,

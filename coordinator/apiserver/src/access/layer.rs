@@ -14,8 +14,12 @@ use tower_service::Service;
 use tracing::{Instrument as _, Span, debug_span};
 
 use super::guard::Guard;
+use super::notebook_user::{NOTEBOOK_USER_HEADER, grant_of, notebook_peer};
 use super::stream_caller::{CHANGE_STREAM_PATH, StreamCaller};
 use crate::audit::{self, Entry};
+
+/// Whoever may call this method may speak for a notebook.
+const MEMBERS_PATH: &str = "/muster.v1.Peers/Forward";
 
 /// Wraps services so that every request passes the [`Guard`] first.
 #[derive(Debug, Clone)]
@@ -88,7 +92,14 @@ where
 fn admit(guard: &Arc<Guard>, request: &mut http::Request<Body>) -> Result<Span, Status> {
     let bearer = request.headers().get(http::header::AUTHORIZATION);
     let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    let peer = request.extensions().get::<Peer>();
+    let mut peer = request.extensions().get::<Peer>();
+    let notebook;
+    if let Some(user) = request.headers().get(NOTEBOOK_USER_HEADER) {
+        guard.admit(peer, bearer, MEMBERS_PATH)?;
+        let user = user.to_str().ok().filter(|user| grant_of(user).is_some());
+        notebook = notebook_peer(user.ok_or_else(|| Status::invalid_argument("no such notebook"))?);
+        peer = Some(&notebook);
+    }
     let caller = guard.admit(peer, bearer, request.uri().path())?;
     if request.uri().path() == CHANGE_STREAM_PATH {
         let caller = StreamCaller::new(guard, peer, bearer);

@@ -1,0 +1,427 @@
+//! Serves notebooks at `/notebook/NAMESPACE/NAME/`, to editors of their namespace.
+//!
+//! A notebook runs anybody's JavaScript, so a browser sees each one under a host name of its own,
+//! and its cookie is good for that notebook only.
+
+mod links;
+mod page;
+mod proxy;
+mod service;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use muster_apiserver::audit::{self, Entry};
+use muster_apiserver::{Caller, ReceivedRequest, own_socket};
+use muster_driver::Clock;
+use muster_kinds::notebook::STOPPED;
+use muster_model::routes::NotebookRoute;
+use muster_model::routes::notebook::{ENDPOINT, PATH_PREFIX};
+use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_trust::Peer;
+use percent_encoding::percent_decode_str;
+use serde_json::json;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use self::links::{CODE_PARAMETER, Notebook};
+pub use self::links::{NotebookLinks, link_url};
+pub use self::proxy::NotebookProxy;
+use crate::address::Address;
+use crate::body::Body;
+use crate::call::Call;
+use crate::gateway::Gateway;
+use crate::pool::{Destination, Draining, Failure};
+use crate::refusal::{Outcome, Refusal};
+use crate::request::{GUARD_PATH, bearer_of, withhold_headers};
+
+const WATCH_TASK: TaskKind =
+    TaskKind { name: "notebook-access", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+const COOKIE: &str = "muster-notebook";
+/// How long a request waits for a server or an agent that is restarting.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How often an open WebSocket is checked for a token that has expired.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What identifies a user, so that the check can be repeated.
+#[derive(Clone)]
+pub(crate) enum Credentials {
+    Owner,
+    Presented { peer: Option<Peer>, bearer: Option<String> },
+}
+
+impl Credentials {
+    fn caller(&self, gateway: &Gateway) -> Result<Caller, Refusal> {
+        let Self::Presented { peer, bearer } = self else { return Ok(Caller::Owner) };
+        let admitted = gateway.api.guard.admit(peer.as_ref(), bearer.as_deref(), GUARD_PATH);
+        admitted.map_err(|status| Refusal::Unauthenticated(status.message().to_owned()))
+    }
+}
+
+/// The connection on which a request for a notebook has arrived.
+#[derive(Clone, Copy)]
+pub(crate) enum Entrance<'a> {
+    Listener {
+        peer: &'a Peer,
+        /// Whether the client's socket belongs to the coordinator's own user.
+        is_own_socket: &'a OnceCell<bool>,
+    },
+    /// The proxy of a user, which has checked that the browser is that user's.
+    Proxy(&'a Credentials),
+}
+
+pub(crate) fn is_notebook_path(path: &str) -> bool {
+    path.starts_with(PATH_PREFIX)
+}
+
+/// Answers a request for a notebook. A browser gets errors as a page.
+pub(crate) async fn serve(
+    gateway: &Arc<Gateway>,
+    entrance: Entrance<'_>,
+    call: &mut Call,
+) -> Outcome {
+    let wants_page = wants_page(&call.headers);
+    match handle(gateway, entrance, call).await {
+        Err(refusal) if wants_page => Ok(page::refusal(&refusal)),
+        outcome => outcome,
+    }
+}
+
+fn wants_page(headers: &HeaderMap) -> bool {
+    text(headers, "accept").contains("text/html")
+}
+
+fn text<'h>(headers: &'h HeaderMap, name: &str) -> &'h str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call) -> Outcome {
+    let target = call.target.clone();
+    let (address, rest) = split_path(target.path())?;
+    check_site(&call.method, &call.headers)?;
+    let login = || {
+        format!(
+            "run `muster notebook open -n {} {}` for a new link",
+            address.namespace, address.name
+        )
+    };
+    let notebook = Notebook::find(&gateway.state(), address);
+    let prefix = muster_model::routes::notebook::path(address.namespace, address.name);
+    let credentials = match entrance {
+        Entrance::Listener { peer, .. }
+            if peer.subject.is_some() || bearer_of(&call.headers).is_some() =>
+        {
+            let bearer = bearer_of(&call.headers).map(str::to_owned);
+            Credentials::Presented { peer: Some(peer.clone()), bearer }
+        }
+        _ => {
+            let not_logged_in = || {
+                Refusal::Unauthenticated(format!(
+                    "you are not logged in to this notebook; {}",
+                    login()
+                ))
+            };
+            let credentials = browser_of(entrance).await.ok_or_else(not_logged_in)?;
+            let user = credentials.caller(gateway)?.to_string();
+            let host = text(&call.headers, "host").split(':').next().unwrap_or_default();
+            let notebook = notebook.as_ref().filter(|notebook| notebook.host() == host);
+            let (notebook, now) = (notebook.ok_or_else(not_logged_in)?, Clock.now());
+            let mut cookies = cookies(&call.headers).filter_map(session_in);
+            let has_session =
+                cookies.any(|cookie| gateway.links.is_session(cookie, notebook, &user, now));
+            if let Some(code) = target.query().and_then(|query| query.strip_prefix(CODE_PARAMETER))
+            {
+                let session = gateway.links.redeem(code, notebook, &user, now);
+                if session.is_none() && !has_session {
+                    let message = format!("this link was used already, or is too old; {}", login());
+                    return Err(Refusal::Unauthenticated(message));
+                }
+                return Ok(logged_in(&prefix, session));
+            }
+            has_session.then_some(credentials).ok_or_else(not_logged_in)?
+        }
+    };
+    let caller = credentials.caller(gateway)?;
+    links::authorize(&gateway.state(), &caller, address)?;
+    let query = target.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let Some(rest) = rest else { return Ok(redirect(&format!("{prefix}/{query}"))) };
+    let route = route_of(gateway, address)?;
+    if route.is_stopped && call.method == Method::POST && target.query() == Some(page::START_QUERY)
+    {
+        start(gateway, caller, address).await?;
+        return Ok(redirect(&format!("{prefix}/")));
+    }
+    let wants_page = wants_page(&call.headers);
+    prepare(call, &route, &format!("{rest}{query}"))?;
+    let Some(mut response) = send(gateway, address, call).await? else {
+        let route = route_of(gateway, address)?;
+        return match wants_page {
+            true => Ok(page::not_ready(address.name, &prefix, &route)),
+            false => Err(Refusal::Unavailable(page::status_of(&route).to_owned())),
+        };
+    };
+    let policy = HeaderValue::from_static("frame-ancestors 'self'");
+    response.headers_mut().append(header::CONTENT_SECURITY_POLICY, policy);
+    if let Some(Draining(connection)) = response.extensions().get::<Draining>() {
+        close_with_access(gateway, credentials, address, connection.clone());
+    }
+    Ok(response)
+}
+
+/// Returns the notebook in a path, and what follows the slash after its name.
+fn split_path(path: &str) -> Result<(Address<'_>, Option<&str>), Refusal> {
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    if decoded.split(['/', '\\']).any(|segment| segment == "..") {
+        return Err(Refusal::Malformed("the path contains `..`; write it without".into()));
+    }
+    let mut parts = path.strip_prefix(PATH_PREFIX).unwrap_or_default().splitn(3, '/');
+    match (parts.next(), parts.next(), parts.next()) {
+        (Some(namespace), Some(name), rest) if !namespace.is_empty() && !name.is_empty() => {
+            Ok((Address { namespace, name }, rest))
+        }
+        _ => Err(Refusal::Malformed(format!("start the path with {PATH_PREFIX}NAMESPACE/NAME/"))),
+    }
+}
+
+/// Refuses what other pages make a browser send, except for following a link.
+fn check_site(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
+    let is_own_origin = !headers.contains_key(header::ORIGIN)
+        || text(headers, "origin")
+            .split_once("://")
+            .is_some_and(|(_, host)| host == text(headers, "host"));
+    let is_link = *method == Method::GET && text(headers, "sec-fetch-dest") == "document";
+    let is_own_site = matches!(text(headers, "sec-fetch-site"), "" | "none" | "same-origin");
+    if is_own_origin && (is_own_site || is_link) {
+        return Ok(());
+    }
+    Err(Refusal::Denied(
+        "another page sent this request; open the notebook in a tab of its own".into(),
+    ))
+}
+
+/// Returns the user whose browser is at the other end. Cookies know no ports, so one can leak to
+/// another user of the machine, to whom it must be of no use.
+async fn browser_of(entrance: Entrance<'_>) -> Option<Credentials> {
+    match entrance {
+        Entrance::Proxy(credentials) => Some(credentials.clone()),
+        Entrance::Listener { peer, is_own_socket } => {
+            let (from, at) = (peer.address, peer.at);
+            let is_own = is_own_socket.get_or_init(|| is_own_connection(from, at)).await;
+            is_own.then_some(Credentials::Owner)
+        }
+    }
+}
+
+async fn is_own_connection(from: std::net::SocketAddr, at: std::net::SocketAddr) -> bool {
+    tokio::task::spawn_blocking(move || own_socket(from, at).is_ok()).await.unwrap_or(false)
+}
+
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let lines = headers.get_all(header::COOKIE).iter();
+    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
+}
+
+fn session_in(cookie: &[u8]) -> Option<&str> {
+    std::str::from_utf8(cookie).ok()?.strip_prefix(COOKIE)?.strip_prefix('=')
+}
+
+fn redirect(location: &str) -> Response<Body> {
+    let mut response = Response::default();
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    if let Ok(location) = HeaderValue::from_str(location) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    response
+}
+
+fn logged_in(prefix: &str, session: Option<String>) -> Response<Body> {
+    let mut response = redirect(&format!("{prefix}/"));
+    let max_age = links::SESSION_LIFETIME.0 / 1000;
+    let cookie = session.map(|session| {
+        format!("{COOKIE}={session}; Path={prefix}; Max-Age={max_age}; HttpOnly; SameSite=Lax")
+    });
+    if let Some(Ok(cookie)) = cookie.map(HeaderValue::try_from) {
+        response.headers_mut().insert(header::SET_COOKIE, cookie);
+    }
+    response
+}
+
+fn route_of(gateway: &Gateway, address: Address<'_>) -> Result<NotebookRoute, Refusal> {
+    let state = gateway.state();
+    let notebook = Notebook::find(&state, address).ok_or_else(|| links::missing(address))?;
+    Ok(state
+        .routing(&notebook.key)
+        .and_then(|routing| routing.notebook.clone())
+        .unwrap_or_default())
+}
+
+/// Removes the credentials from a call, and applies the notebook's settings.
+fn prepare(call: &mut Call, route: &NotebookRoute, rest: &str) -> Result<(), Refusal> {
+    withhold_headers(call);
+    let others: Vec<&[u8]> = cookies(&call.headers).filter(|it| session_in(it).is_none()).collect();
+    match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
+        Ok(others) if !others.is_empty() => call.headers.insert(header::COOKIE, others),
+        _ => call.headers.remove(header::COOKIE),
+    };
+    for (name, value) in &route.headers {
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
+            // These would change where the request ends.
+            && name != header::CONTENT_LENGTH
+            && name != header::TRANSFER_ENCODING
+        {
+            call.headers.insert(name, value);
+        }
+    }
+    if let Some(base) = &route.rewrite {
+        call.target = PathAndQuery::try_from(format!("{}/{rest}", base.trim_end_matches('/')))
+            .map_err(|error| {
+                Refusal::Malformed(format!("the rewritten path is invalid: {error}"))
+            })?;
+    }
+    Ok(())
+}
+
+/// Sends a call to the notebook's server. Returns `None` if the notebook is not ready.
+async fn send(
+    gateway: &Gateway,
+    address: Address<'_>,
+    call: &mut Call,
+) -> Result<Option<Response<Body>>, Refusal> {
+    let started = Instant::now();
+    loop {
+        let job = route_of(gateway, address)?.job;
+        let stop = gateway.dialer.tasks.token();
+        let Some(pool) = job.and_then(|job| gateway.table.write().notebook(job, stop)) else {
+            return Ok(None);
+        };
+        let cause = match pool.send(&gateway.dialer, call).await {
+            Ok(response) => return Ok(Some(response)),
+            Err(Failure::Refused(refusal)) => return Err(refusal),
+            Err(Failure::Unsent(cause)) => cause,
+            Err(Failure::Lost { cause, has_body: true }) if call.method.is_safe() => cause,
+            Err(Failure::Lost { cause, .. }) => {
+                return Err(Refusal::Broken(format!(
+                    "the notebook's server did not respond: {cause}"
+                )));
+            }
+        };
+        if started.elapsed() > RESTART_TIMEOUT {
+            let message =
+                format!("the notebook's server cannot be reached ({cause}); try again shortly");
+            return Err(Refusal::Unavailable(message));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Returns where the requests for a notebook's replica go.
+pub(crate) fn destination(replica: muster_state::ReadyReplica) -> Destination {
+    let (endpoint, grpc_endpoint) = (ENDPOINT.to_owned(), ENDPOINT.to_owned());
+    Destination::Replica { replica, endpoint, grpc_endpoint, is_http2: false }
+}
+
+/// Starts a stopped notebook in the caller's name.
+async fn start(gateway: &Gateway, caller: Caller, address: Address<'_>) -> Result<(), Refusal> {
+    let Address { namespace, name } = address;
+    let target = format!("/apis/kubeflow.org/v1/namespaces/{namespace}/notebooks/{name}");
+    let entry = Entry::http(gateway.api.guard.audit_log(), &Method::PATCH, &target, None);
+    let mut headers = HeaderMap::new();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/merge-patch+json"));
+    let bytes = json!({"metadata": {"annotations": {STOPPED: null}}}).to_string().into_bytes();
+    let request = ReceivedRequest {
+        caller,
+        method: Method::PATCH,
+        target,
+        headers,
+        bytes,
+        is_forwarded: false,
+    };
+    let patch = async move {
+        audit::caller(&request.caller);
+        let response = muster_apiserver::respond(&gateway.api, request).await;
+        let status =
+            response.map_or_else(|status| status.code(), |response| response.status().as_u16());
+        audit::conclude_http(status);
+        status
+    };
+    let status = entry.record(Box::pin(patch)).await;
+    if status != StatusCode::OK.as_u16() {
+        return Err(Refusal::Unavailable(format!(
+            "the notebook was not started (status {status}); `muster notebook start -n {namespace} {name}` says why"
+        )));
+    }
+    // Otherwise the next page would offer to start it again.
+    let started = Instant::now();
+    while route_of(gateway, address)?.is_stopped && started.elapsed() < RESTART_TIMEOUT {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Cancels `connection` when its user may no longer use the notebook.
+fn close_with_access(
+    gateway: &Arc<Gateway>,
+    credentials: Credentials,
+    address: Address<'_>,
+    connection: CancellationToken,
+) {
+    let (namespace, name) = (address.namespace.to_owned(), address.name.to_owned());
+    let (owned, mut changes) = (Arc::clone(gateway), gateway.api.guard.changes());
+    gateway.dialer.tasks.spawn(WATCH_TASK, async move {
+        let _close = connection.clone().drop_guard();
+        loop {
+            changes.borrow_and_update();
+            let address = Address { namespace: &namespace, name: &name };
+            let caller = credentials.caller(&owned);
+            if caller.and_then(|caller| links::authorize(&owned.state(), &caller, address)).is_err()
+            {
+                break;
+            }
+            tokio::select! {
+                () = connection.cancelled() => break,
+                Ok(()) = changes.changed() => {}
+                () = tokio::time::sleep(RECHECK_INTERVAL) => {}
+            }
+        }
+        Ok::<(), Infallible>(())
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_stays_within_its_notebook() {
+        let address = Address { namespace: "team", name: "lab" };
+        assert_eq!(split_path("/notebook/team/lab"), Ok((address, None)));
+        assert_eq!(split_path("/notebook/team/lab/a/b..c"), Ok((address, Some("a/b..c"))));
+        for path in ["/notebook/team/", "/notebook/team/lab/../x", "/notebook/team/lab/%2e%2E%2fx"]
+        {
+            assert!(split_path(path).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn other_pages_can_only_link_to_a_notebook() {
+        let is_accepted = |method, pairs: &[(&'static str, &'static str)]| {
+            let pairs = pairs.iter().chain(&[("host", "a.localhost:1")]);
+            let header = |(name, value): &(&'static str, &'static str)| {
+                (HeaderName::from_static(name), HeaderValue::from_static(value))
+            };
+            check_site(&method, &pairs.map(header).collect()).is_ok()
+        };
+        let link = [("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")];
+        assert!(is_accepted(Method::GET, &link));
+        assert!(is_accepted(Method::POST, &[("origin", "http://a.localhost:1")]));
+        assert!(!is_accepted(Method::POST, &link));
+        assert!(!is_accepted(Method::GET, &[("sec-fetch-site", "same-site")]));
+        for origin in ["http://b.localhost:1", "http://a.localhost:2", "null"] {
+            assert!(!is_accepted(Method::GET, &[("origin", origin)]), "{origin}");
+        }
+    }
+}
