@@ -27,11 +27,11 @@ pub enum Hint {
     Kind(&'static str),
     /// The kind exists in this resource's `apiVersion`.
     Version(Resource),
-    /// The kind belongs to another scheduler. The text says what takes its place.
+    /// The kind belongs to another system. The text says what takes its place.
     Equivalent(&'static str),
 }
 
-/// What takes the place of a kind of another scheduler.
+/// What takes the place of a kind of another system.
 fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
     let (group, _) = api_version.split_once('/')?;
     Some(match (group, kind) {
@@ -45,6 +45,18 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
             "the pods of a job are always placed together; remove the PodGroup, and name the queue and the priority class in the job"
         }
         ("kueue.x-k8s.io", "Workload") => "submit the job; Muster shows a Workload for each job",
+        ("serving.kserve.io", "LLMInferenceService" | "LLMInferenceServiceConfig") => {
+            "use an InferenceService with the format huggingface, which runs vLLM on a GPU (docs/serving.md)"
+        }
+        ("serving.kserve.io", "TrainedModel") => {
+            "create an InferenceService for each model; with minReplicas: 0, idle ones use no resources"
+        }
+        ("serving.kserve.io", "ClusterStorageContainer") => {
+            "nodes fetch models themselves; for another source, use an init container (docs/model-servers.md)"
+        }
+        ("serving.kserve.io", kind) if kind.starts_with("LocalModel") => {
+            "remove it; every node caches the models that it has fetched"
+        }
         _ => return None,
     })
 }
