@@ -8,7 +8,7 @@ use muster_tuning::{Distribution, Kind, Parameter};
 /// The parameters of a trial.
 pub(crate) type Assignments = BTreeMap<String, String>;
 
-/// A function to minimise.
+/// A function to minimise. Its value is NaN where a trial fails.
 pub(crate) struct Function {
     pub(crate) name: &'static str,
     pub(crate) parameters: Vec<Parameter>,
@@ -46,6 +46,97 @@ pub(crate) fn all() -> Vec<Function> {
         },
         Function { name: "categorical", parameters: training, noise: 0.02, value: categorical },
     ]
+}
+
+/// Functions of integers, choices and logarithmic ranges. Bad settings of all but the first give huge losses.
+pub(crate) fn mixed() -> Vec<Function> {
+    let boosting = vec![
+        logarithmic("eta", Kind::Double, "0.001", "1"),
+        Parameter { step: "50".into(), ..Parameter::number("trees", Kind::Int, "50", "2000") },
+        Parameter::number("depth", Kind::Int, "2", "16"),
+        Parameter::number("sample", Kind::Double, "0.3", "1"),
+        logarithmic("l2", Kind::Double, "0.001", "1000"),
+        Parameter::choice("booster", &["gbdt", "dart", "goss"]),
+        Parameter::choice("unused", &["p", "q", "r", "s", "t"]),
+    ];
+    let language = vec![
+        logarithmic("lr", Kind::Double, "0.00001", "0.1"),
+        logarithmic("batch", Kind::Int, "8", "512"),
+        Parameter::number("dropout", Kind::Double, "0", "0.6"),
+        Parameter::number("layers", Kind::Int, "1", "12"),
+        Parameter::choice("schedule", &["constant", "linear", "cosine"]),
+    ];
+    let mut functions: Vec<Function> = all().pop().into_iter().collect();
+    functions.push(Function { name: "trees", parameters: boosting, noise: 0.0, value: trees });
+    functions.push(Function { name: "perplexity", parameters: language, noise: 0.0, value: perplexity });
+    functions
+}
+
+/// Functions whose best values lie next to a region in which trials fail.
+pub(crate) fn failing() -> Vec<Function> {
+    let width = || Parameter::number("width", Kind::Int, "1", "1000");
+    let wide = vec![width(), Parameter::number("y", Kind::Double, "0", "1")];
+    let large = vec![
+        width(),
+        logarithmic("batch", Kind::Int, "8", "512"),
+        logarithmic("lr", Kind::Double, "0.00001", "1"),
+        Parameter::choice("precision", &["half", "full"]),
+    ];
+    vec![
+        Function { name: "too wide", parameters: wide, noise: 0.0, value: too_wide },
+        Function { name: "out of memory", parameters: large, noise: 0.0, value: out_of_memory },
+    ]
+}
+
+fn logarithmic(name: &str, kind: Kind, min: &str, max: &str) -> Parameter {
+    Parameter { distribution: Distribution::LogUniform, ..Parameter::number(name, kind, min, max) }
+}
+
+fn numbers<const N: usize>(assignments: &Assignments, names: [&str; N]) -> [f64; N] {
+    names.map(|name| assignments[name].parse().expect("a number"))
+}
+
+/// Like the loss of gradient boosting, in which the rate and the number of trees make up for each other.
+fn trees(assignments: &Assignments) -> f64 {
+    let [eta, trees, depth, sample, l2] = numbers(assignments, ["eta", "trees", "depth", "sample", "l2"]);
+    let booster = match &*assignments["booster"] {
+        "dart" => 0.0,
+        "gbdt" => 0.1,
+        _ => 0.2,
+    };
+    let rate = ((eta * trees).log10() - 1.3).powi(2) + 0.15 * (eta.log10() + 1.7).powi(2);
+    let size = 0.008 * (depth - 6.0).powi(2) + 0.03 * (l2.log10() - 0.5).powi(2);
+    let sampling = 1.5 * (sample - 0.8).powi(2) + 0.05 * (1.0 - (18.0 * (sample - 0.8)).cos());
+    (rate + size + sampling + booster).exp_m1()
+}
+
+/// Like the perplexity of a language model, which explodes when the rate is too high for the batch.
+fn perplexity(assignments: &Assignments) -> f64 {
+    let [lr, batch, dropout, layers] = numbers(assignments, ["lr", "batch", "dropout", "layers"]);
+    let schedule = match &*assignments["schedule"] {
+        "cosine" => 0.0,
+        "linear" => 0.05,
+        _ => 0.25,
+    };
+    let excess = lr.log10() + 3.5 - 0.5 * (batch / 64.0).log10();
+    let rate = if excess > 0.0 { 1.5 } else { 0.3 } * excess * excess;
+    let capacity = 2.0 * (dropout - 0.02 * layers).powi(2) + 0.01 * (layers - 9.0).powi(2);
+    20.0 * (rate + capacity + schedule + 0.1 * (batch / 128.0).log10().powi(2)).exp()
+}
+
+fn too_wide(assignments: &Assignments) -> f64 {
+    let [width, y] = numbers(assignments, ["width", "y"]);
+    if width > 700.0 { f64::NAN } else { 1.0 - width / 1000.0 + (y - 0.5).powi(2) }
+}
+
+/// Fails for lack of memory, and diverges at high rates.
+fn out_of_memory(assignments: &Assignments) -> f64 {
+    let [width, batch, lr] = numbers(assignments, ["width", "batch", "lr"]);
+    let [bytes, rounding] = if assignments["precision"] == "half" { [2.0, 0.03] } else { [4.0, 0.0] };
+    if width * batch * bytes > 250_000.0 || lr > 0.1 {
+        return f64::NAN;
+    }
+    1.0 - width / 1000.0 + 0.1 * (512.0 / batch).log10() + 0.1 * (lr.log10() + 1.5).powi(2) + rounding
 }
 
 fn point(assignments: &Assignments) -> Vec<f64> {

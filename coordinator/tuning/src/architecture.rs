@@ -1,7 +1,7 @@
 //! `darts`: the trial itself searches for the architecture. It receives the settings and operations
 //! as text.
 
-use crate::description::{Architecture, Description, Kind, Setting};
+use crate::description::{Architecture, Description, Kind, Operation, Setting};
 use crate::history::Suggestion;
 use crate::problem::{Place, Problem};
 use crate::settings::Settings;
@@ -57,6 +57,17 @@ impl Darts {
         settings.accept_all();
         let architecture = description.architecture.clone().unwrap_or_default();
         check("darts", &architecture, problems);
+        if !architecture.input_sizes.is_empty() || !architecture.output_sizes.is_empty() {
+            settings.warn(Place::Graph, "inputSizes and outputSizes have no effect with darts");
+        }
+        let is_partly_used = |operation: &Operation| {
+            let used = usize::from(operation.kind != "skip_connection");
+            operation.parameters.len() > used || operation.parameters.iter().any(|sizes| sizes.list.is_empty())
+        };
+        if architecture.operations.iter().any(is_partly_used) {
+            let text = "darts uses only the list of each operation's first parameter, as its filter sizes";
+            settings.warn(Place::Operations, text);
+        }
         Self {
             settings: settings_text(&description.settings),
             operations: operations_text(&architecture),
@@ -124,7 +135,7 @@ pub(crate) fn check(algorithm: &str, architecture: &Architecture, problems: &mut
         if operation.kind.is_empty() {
             report(format!("Missing operationType in Operation:\n{location}"));
         }
-        if operation.parameters.is_empty() {
+        if operation.parameters.is_empty() && (algorithm, &*operation.kind) != ("darts", "skip_connection") {
             report(format!("Missing ParameterConfigs in Operation:\n{location}"));
         }
         for parameter in &operation.parameters {

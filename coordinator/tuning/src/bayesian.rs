@@ -2,9 +2,10 @@
 //! expected improvement.
 
 use crate::bfgs::minimize;
-use crate::gaussian_process::{GaussianProcess, Kernel};
+use crate::gaussian_process::{GaussianProcess, Kernel, Prior, normalize};
 use crate::history::{History, Observation};
 use crate::normal::{self, LOG_SQRT_TAU};
+use crate::risk::Risk;
 use crate::rng::SeededRng;
 use crate::sampling::Propose;
 use crate::settings::Settings;
@@ -28,53 +29,55 @@ pub(crate) struct Bayesian {
 
 impl Bayesian {
     pub(crate) fn new(settings: &mut Settings<'_>) -> Self {
-        settings.one_of("base_estimator", &["GP", "RF", "ET", "GBRT"], "Bayesian");
-        settings.one_of("acq_func", &["gp_hedge", "LCB", "EI", "PI", "EIps", "PIps"], "Bayesian");
-        settings.one_of("acq_optimizer", &["auto", "sampling", "lbfgs"], "Bayesian");
+        let estimator = settings.one_of("base_estimator", &["GP", "RF", "ET", "GBRT"], "Bayesian");
+        if estimator.is_some_and(|estimator| estimator != "GP") {
+            settings.ignore("base_estimator", "the model is always a Gaussian process");
+        }
+        let functions = ["gp_hedge", "LCB", "EI", "PI", "EIps", "PIps"];
+        if settings.one_of("acq_func", &functions, "Bayesian").is_some_and(|name| name != "EI") {
+            settings.ignore("acq_func", "the expected improvement (EI) is always used");
+        }
+        let optimizers = ["auto", "sampling", "lbfgs"];
+        if settings.one_of("acq_optimizer", &optimizers, "Bayesian") == Some("sampling") {
+            settings.ignore("acq_optimizer", "the best samples are always refined by BFGS");
+        }
         let message = "n_initial_points should be great or equal than zero";
         let startup = settings.integer("n_initial_points", 0, message);
         Self { startup: startup.map_or(10, |startup| startup as usize) }
     }
 
     pub(crate) fn model<'a>(&self, space: &'a Space, history: &History) -> Model<'a> {
-        let mut model = Model { space, points: Vec::new(), values: Vec::new(), kernel: None };
-        if history.done.len() >= self.startup.max(2) && !space.axes.is_empty() {
-            let observations = select_observations(&history.done);
+        let risk = Risk::new(space, history);
+        let mut model = Model { space, risk, points: Vec::new(), values: Vec::new(), kernel: None };
+        let measured: Vec<&Observation> = history.measured().collect();
+        if history.done.len() >= self.startup && measured.len() >= 2 && !space.axes.is_empty() {
+            let observations = select_observations(measured);
             model.points =
                 observations.iter().map(|observation| observation.point.clone()).collect();
             model.values =
-                standardise(observations.iter().map(|observation| observation.loss).collect());
-            model.kernel = Some(Kernel::fit(space, &model.points, &model.values));
+                normalize(observations.iter().map(|observation| observation.loss).collect());
+            model.kernel = Some(Kernel::fit(space.choice_axes(), Prior::Dense, &model.points, &model.values));
         }
         model
     }
 }
 
 /// Selects the trials that the process is fitted to.
-fn select_observations(done: &[Observation]) -> Vec<&Observation> {
+fn select_observations(done: Vec<&Observation>) -> Vec<&Observation> {
     if done.len() <= MAX_OBSERVATIONS {
-        return done.iter().collect();
+        return done;
     }
     let (old, new) = done.split_at(done.len() - MAX_OBSERVATIONS / 2);
-    let mut best: Vec<&Observation> = old.iter().collect();
+    let mut best: Vec<&Observation> = old.to_vec();
     best.sort_by(|a, b| a.loss.total_cmp(&b.loss));
     best.truncate(MAX_OBSERVATIONS - new.len());
-    best.into_iter().chain(new).collect()
-}
-
-/// Scales the values to mean 0 and standard deviation 1.
-fn standardise(mut values: Vec<f64>) -> Vec<f64> {
-    let len = values.len() as f64;
-    let mean = values.iter().sum::<f64>() / len;
-    let variance = values.iter().map(|value| (value - mean) * (value - mean)).sum::<f64>() / len;
-    let deviation = variance.sqrt().max(f64::MIN_POSITIVE);
-    values.iter_mut().for_each(|value| *value = (*value - mean) / deviation);
-    values
+    [&best[..], new].concat()
 }
 
 /// The model fitted at the start of a batch.
 pub(crate) struct Model<'a> {
     space: &'a Space,
+    risk: Risk,
     points: Vec<Point>,
     values: Vec<f64>,
     /// `None` until there are enough observations.
@@ -117,7 +120,10 @@ impl Propose for Model<'_> {
         let Some((best_loss, best)) = observed.min_by(|(a, _), (b, _)| a.total_cmp(b)) else {
             return random_point;
         };
-        let acquisition = |point: &[f64]| negative_log_improvement(&process, *best_loss, point);
+        let acquisition = |point: &[f64]| match self.risk.excess(point) > 0.0 {
+            true => (f64::INFINITY, vec![0.0; point.len()]),
+            false => negative_log_improvement(&process, *best_loss, point),
+        };
         let samples = (0..ACQUISITION_SAMPLES).map(|_| self.space.draw(rng));
         let mut samples: Vec<(f64, Point)> =
             samples.map(|point| (acquisition(&point).0, point)).collect();

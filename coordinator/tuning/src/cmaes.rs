@@ -57,7 +57,7 @@ impl Cmaes {
     pub(crate) fn model<'a>(&'a self, space: &'a Space, history: &History, seed: u64) -> Model<'a> {
         let numbers = numeric_axes(space);
         let choices = (0..space.axes.len()).filter(|axis| !numbers.contains(axis));
-        let choices = self.choices.model(space, history, choices.map(|axis| vec![axis]).collect());
+        let choices = self.choices.model(space, history, choices.collect());
         Model { space, run: self.replay(&numbers, &history.done, seed), numbers, choices }
     }
 

@@ -48,8 +48,8 @@ impl Enas {
         let operations = operations.fold(0, u64::saturating_add);
         let hidden = int_setting(settings, "controller_hidden_size", 64);
         let steps = int_setting(settings, "controller_train_steps", 50) as f32;
-        // The setting is accepted but unused, because the controller writes no log.
         int_setting(settings, "controller_log_every_steps", 10);
+        settings.ignore("controller_log_every_steps", "the controller writes no log");
         let rate = float_setting(settings, "controller_learning_rate", 5e-5, 1.0);
         let decay = float_setting(settings, "controller_baseline_decay", 0.999, 1.0);
         let config = ControllerConfig {

@@ -2,7 +2,7 @@
 
 use crate::bfgs::minimize;
 use crate::matrix::{Matrix, dot};
-use crate::space::{Point, Space, Values};
+use crate::space::Point;
 
 /// The minimum noise variance, relative to the standardised values.
 const MIN_NOISE: f64 = 1e-6;
@@ -35,15 +35,23 @@ pub(crate) struct Prediction {
     pub(crate) variance_gradient: Vec<f64>,
 }
 
+/// What is assumed about the axes before the values are seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Prior {
+    /// Every axis matters. A search that ignores one too early stays at the first good point.
+    Dense,
+    /// An axis matters only if the values show it, and they may be noisy.
+    Sparse,
+}
+
 impl Kernel {
-    /// Returns the kernel with the maximum posterior probability for the values.
-    pub(crate) fn fit(space: &Space, points: &[Point], values: &[f64]) -> Self {
-        let is_choice =
-            space.axes.iter().map(|axis| matches!(axis.values, Values::Choices(_))).collect();
-        let len = space.axes.len();
+    /// Returns the kernel with the maximum posterior probability for the values. `is_choice` says
+    /// which axes have no order.
+    pub(crate) fn fit(is_choice: Vec<bool>, prior: Prior, points: &[Point], values: &[f64]) -> Self {
+        let len = is_choice.len();
         let initial = Self { scales: vec![1.0; len], is_choice, amplitude: 1.0, noise: 1.0 };
         let negative_log_posterior =
-            |logs: &[f64]| initial.with_logs(logs).negative_log_posterior(points, values);
+            |logs: &[f64]| initial.with_logs(logs).negative_log_posterior(prior, points, values);
         let best = minimize(negative_log_posterior, vec![0.0; len + 2], [-20.0, 8.0], 0.03, 60);
         initial.with_logs(&best.at)
     }
@@ -77,7 +85,7 @@ impl Kernel {
 
     /// Returns the negative log posterior and its gradient with respect to the logarithms of the
     /// hyperparameters.
-    fn negative_log_posterior(&self, points: &[Point], values: &[f64]) -> (f64, Vec<f64>) {
+    fn negative_log_posterior(&self, prior: Prior, points: &[Point], values: &[f64]) -> (f64, Vec<f64>) {
         let len = points.len();
         let pairs = || (0..len).flat_map(|row| (0..row).map(move |column| (row, column)));
         let covariances: Vec<[f64; 2]> =
@@ -109,18 +117,39 @@ impl Kernel {
             *amplitude += sensitivity * self.amplitude;
             *noise += sensitivity * (self.noise - MIN_NOISE);
         }
-        // The prior favours length scales and an amplitude near 1, and little noise. It discourages
-        // ignoring an axis, because a model that does so too early stays at the first good point.
         for (gradient, scale) in scales.iter_mut().zip(&self.scales) {
-            value += 1.0 / scale + 0.1 * scale;
-            *gradient += 0.1 * scale - 1.0 / scale;
+            let [cost, slope] = match prior {
+                Prior::Dense => [1.0 / scale + 0.1 * scale, 0.1 * scale - 1.0 / scale],
+                Prior::Sparse => [scale.sqrt(), 0.5 * scale.sqrt()],
+            };
+            value += cost;
+            *gradient += slope;
         }
+        // Both priors favour an amplitude near 1.
         value += self.amplitude - libm::log(self.amplitude);
         *amplitude += self.amplitude - 1.0;
-        value += 30.0 * self.noise - 0.1 * libm::log(self.noise);
-        *noise += (30.0 - 0.1 / self.noise) * (self.noise - MIN_NOISE);
+        let noise_cost = if prior == Prior::Dense { 30.0 } else { 1.0 };
+        value += noise_cost * self.noise - 0.1 * libm::log(self.noise);
+        *noise += (noise_cost - 0.1 / self.noise) * (self.noise - MIN_NOISE);
         (value, gradient)
     }
+}
+
+/// Scales losses to mean 0 and standard deviation 1. Those above the median are compressed first, so that a few huge ones
+/// do not make all others look equal.
+pub(crate) fn normalize(mut losses: Vec<f64>) -> Vec<f64> {
+    let mut sorted = losses.clone();
+    sorted.sort_by(f64::total_cmp);
+    let Some(&best) = sorted.first() else { return losses };
+    let mut excesses = sorted.iter().map(|loss| loss - best).skip(sorted.len() / 2);
+    if let Some(typical) = excesses.find(|excess| *excess > 0.0) {
+        losses.iter_mut().for_each(|loss| *loss = 1.0 - 1.0 / (1.0 + (*loss - best) / typical));
+    }
+    let len = losses.len() as f64;
+    let mean = losses.iter().sum::<f64>() / len;
+    let variance = losses.iter().map(|loss| (loss - mean) * (loss - mean)).sum::<f64>() / len;
+    let deviation = if variance > 0.0 { variance.sqrt() } else { 1.0 };
+    losses.iter().map(|loss| (loss - mean) / deviation).collect()
 }
 
 impl GaussianProcess {
@@ -137,6 +166,12 @@ impl GaussianProcess {
     pub(crate) fn mean(&self, at: &[f64]) -> f64 {
         let covariances = self.points.iter().map(|point| self.kernel.covariance(at, point)[0]);
         covariances.zip(&self.weights).map(|(covariance, weight)| covariance * weight).sum()
+    }
+
+    /// Returns the mean squared error of predicting each value from all others.
+    pub(crate) fn validation_error(&self) -> f64 {
+        let errors = self.weights.iter().enumerate().map(|(row, weight)| weight / self.inverse[row][row]);
+        errors.map(|error| error * error).sum::<f64>() / self.weights.len() as f64
     }
 
     pub(crate) fn predict(&self, at: &[f64]) -> Prediction {

@@ -22,11 +22,14 @@ const PARENT_LABEL: &str = "muster.dev/parent";
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Halving {
-    /// The parameter that holds a trial's amount of the resource. It is not searched: it ranges
-    /// from a fraction of `max_resource` up to `max_resource`, regardless of its own range.
+    /// The parameter that holds a trial's amount of the resource. It is not searched.
     resource: String,
     is_integer: bool,
+    /// The amounts of the last and of the first rung, both within the parameter's range.
     max_resource: f64,
+    min_resource: f64,
+    /// The amounts that are allowed, if the parameter lists them.
+    listed: Vec<f64>,
     /// The reduction factor: one in `eta` trials is promoted, and gets `eta` times the resource.
     eta: f64,
     /// The maximum number of promotions.
@@ -50,7 +53,7 @@ impl Halving {
     ) -> Self {
         // Katib keeps the state of a search among its settings; here it follows from the trials.
         for name in ["s_max", "b_l", "n", "r", "current_s", "current_i", "evaluating_trials"] {
-            settings.text(name);
+            settings.ignore(name, "the state of the search follows from its trials");
         }
         let resource = settings.text("resource_name");
         if settings.text("r_l").is_none() || resource.is_none() {
@@ -72,10 +75,23 @@ impl Halving {
         }
         // A rounding error must not cost a promotion.
         let promotions = (libm::log(max_resource.max(1.0)) / libm::log(eta) + 1e-9) as u32;
+        let number = |text: &String| text.trim().parse::<f64>().ok().filter(|value| value.is_finite());
+        let listed: Vec<f64> = parameter.iter().flat_map(|found| &found.list).filter_map(number).collect();
+        let ends = parameter.iter().flat_map(|found| [&found.min, &found.max]).filter_map(number);
+        let ends = ends.chain(listed.iter().copied());
+        let low = ends.clone().reduce(f64::min).unwrap_or(f64::MIN);
+        let high = ends.reduce(f64::max).unwrap_or(f64::MAX);
+        let allowed = max_resource.clamp(low, high);
+        if allowed != max_resource {
+            let text = format!("r_l is outside the range of {resource}, so the last rung gets {allowed}");
+            settings.warn(Place::Setting("r_l".to_owned()), text);
+        }
         Self {
             resource: resource.to_owned(),
+            min_resource: (allowed / libm::pow(eta, f64::from(promotions))).clamp(low, high),
+            listed,
             is_integer: parameter.is_none_or(|parameter| parameter.kind != Kind::Double),
-            max_resource,
+            max_resource: allowed,
             eta,
             promotions,
             is_asynchronous: description.algorithm == "asha",
@@ -88,7 +104,17 @@ impl Halving {
 
     /// Returns the resource amount of a trial that has `promotions` promotions left.
     fn amount(&self, promotions: u32) -> String {
-        let amount = self.max_resource / libm::pow(self.eta, f64::from(promotions));
+        let factor = |promotions| libm::pow(self.eta, f64::from(promotions));
+        let mut amount = self.max_resource / factor(promotions);
+        if self.max_resource / factor(self.promotions) < self.min_resource && promotions > 0 {
+            // The rungs move closer together to fit into the range.
+            let rung = f64::from(self.promotions - promotions) / f64::from(self.promotions);
+            amount = self.min_resource * libm::pow(self.max_resource / self.min_resource, rung);
+        }
+        let distance = |listed: &f64| (listed - amount).abs();
+        if let Some(nearest) = self.listed.iter().min_by(|a, b| distance(a).total_cmp(&distance(b))) {
+            return nearest.to_string();
+        }
         match self.is_integer {
             true => (amount + 1e-9).floor().max(1.0).to_string(),
             false => amount.to_string(),

@@ -74,7 +74,7 @@ impl Suggestion {
 /// The trials as points of the space.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
-    /// The trials that have a value, oldest first.
+    /// The trials that have ended, oldest first.
     pub(crate) done: Vec<Observation>,
     /// The trials that have no value yet.
     pub(crate) running: Vec<Point>,
@@ -86,8 +86,14 @@ pub(crate) struct History {
 #[derive(Debug, Clone)]
 pub(crate) struct Observation {
     pub(crate) point: Point,
-    /// The objective as a loss: lower is better.
+    /// The objective as a loss: lower is better. It is infinite if the trial has no result.
     pub(crate) loss: f64,
+}
+
+impl Observation {
+    pub(crate) fn has_failed(&self) -> bool {
+        self.loss.is_infinite()
+    }
 }
 
 impl History {
@@ -102,7 +108,7 @@ impl History {
                     history.done.push(Observation { point, loss: goal.loss(value) });
                 }
                 (Outcome::Running, None) => history.running.push(point),
-                _ => {}
+                (_, None) => history.done.push(Observation { point, loss: f64::INFINITY }),
             }
         }
         history
@@ -112,6 +118,11 @@ impl History {
     pub(crate) fn start(&mut self, space: &Space, point: Point) {
         self.seen.insert(space.key(&point));
         self.running.push(point);
+    }
+
+    /// Returns the trials that have a result.
+    pub(crate) fn measured(&self) -> impl Iterator<Item = &Observation> {
+        self.done.iter().filter(|observation| !observation.has_failed())
     }
 
     pub(crate) fn has_seen(&self, space: &Space, point: &Point) -> bool {

@@ -1,82 +1,119 @@
 //! Estimates how much each parameter affects the trials' results.
+//!
+//! A search moves all parameters together as it improves, so each one alone seems to explain the results. A model of all
+//! parameters tells them apart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of groups that a parameter's values are binned into.
-const MAX_GROUPS: usize = 8;
+use crate::gaussian_process::{GaussianProcess, Kernel, Prior, normalize};
+use crate::space::Point;
 
-/// Returns, for each parameter, the fraction of the results' variance that its value explains, from
-/// 0 to 1. This is ω² of an analysis of variance over a few groups of values, so parameters that
-/// matter only in combination score low.
+/// The model is fitted to an even sample of at most this many trials, since fitting takes cubic time.
+const MAX_TRIALS: usize = 100;
+const MIN_TRIALS: usize = 8;
+/// A model that predicts less of the variance than this may have found only chance.
+const MIN_EXPLAINED: f64 = 0.3;
+/// A range of positive numbers whose ends are further apart than this factor may be logarithmic.
+const LOGARITHMIC_RATIO: f64 = 20.0;
+/// How many values of other trials are substituted into each trial.
+const SUBSTITUTIONS: usize = 8;
+
+/// Returns, for each parameter, the share of the variance of the trials' losses that it accounts for, alone or together with others.
+/// The shares add up to what the model can predict. Returns nothing if the trials do not tell.
 #[must_use]
 pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<String, f64> {
-    let names = trials.iter().flat_map(|(assignments, _)| assignments.keys());
-    let names: std::collections::BTreeSet<&String> = names.collect();
-    let share = |name: &String| {
-        let results = trials
-            .iter()
-            .filter_map(|(assignments, result)| Some((assignments.get(name)?.as_str(), *result)));
-        omega_squared(&groups(results.collect()))
+    let trials: Vec<_> = trials.iter().step_by(trials.len().div_ceil(MAX_TRIALS).max(1)).collect();
+    let names: BTreeSet<&String> = trials.iter().flat_map(|(assignments, _)| assignments.keys()).collect();
+    if trials.len() < MIN_TRIALS.max(2 * names.len()) {
+        return BTreeMap::new();
+    }
+    let (mut points, mut is_choice) = (vec![Point::new(); trials.len()], Vec::new());
+    for name in &names {
+        let texts: Vec<&str> =
+            trials.iter().map(|(assignments, _)| assignments.get(*name).map_or("", String::as_str)).collect();
+        let numbers = coordinates(&texts);
+        is_choice.push(numbers.is_none());
+        let first = |text: &&str| texts.iter().position(|other| other == text).unwrap_or(0) as f64;
+        let column = numbers.unwrap_or_else(|| texts.iter().map(first).collect());
+        points.iter_mut().zip(column).for_each(|(point, at)| point.push(at));
+    }
+    let values = normalize(trials.iter().map(|(_, loss)| *loss).collect());
+    let kernel = Kernel::fit(is_choice, Prior::Sparse, &points, &values);
+    let Some(process) = GaussianProcess::new(kernel, points.clone(), &values) else {
+        return BTreeMap::new();
     };
-    names.into_iter().map(|name| (name.clone(), share(name))).collect()
+    let explained = 1.0 - process.validation_error();
+    let effects: Vec<f64> = (0..names.len()).map(|axis| effect(&process, &points, axis)).collect();
+    let total: f64 = effects.iter().sum();
+    if !(explained >= MIN_EXPLAINED && total > 0.0) {
+        return BTreeMap::new();
+    }
+    names.into_iter().zip(effects).map(|(name, effect)| (name.clone(), explained * effect / total)).collect()
 }
 
-/// Groups the results by parameter value, or by ranges if there are many distinct numbers.
-fn groups(mut results: Vec<(&str, f64)>) -> Vec<Vec<f64>> {
-    let mut by_value: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
-    for (value, result) in &results {
-        by_value.entry(value).or_default().push(*result);
-    }
-    let number = |value: &str| value.parse::<f64>().unwrap_or(f64::NAN);
-    if by_value.len() <= MAX_GROUPS || results.iter().any(|(value, _)| number(value).is_nan()) {
-        return by_value.into_values().collect();
-    }
-    results.sort_by(|(a, _), (b, _)| number(a).total_cmp(&number(b)));
-    let count = results.len().isqrt().clamp(2, MAX_GROUPS);
-    let size = results.len().div_ceil(count);
-    results.chunks(size).map(|group| group.iter().map(|(_, result)| *result).collect()).collect()
+/// Scales numbers to the range from 0 to 1. Returns `None` if a text is not a number.
+fn coordinates(texts: &[&str]) -> Option<Vec<f64>> {
+    let number = |text: &&str| text.trim().parse().ok().filter(|value: &f64| value.is_finite());
+    let numbers: Vec<f64> = texts.iter().map(number).collect::<Option<_>>()?;
+    let mut sorted = numbers.clone();
+    sorted.sort_by(f64::total_cmp);
+    let (low, high) = (*sorted.first()?, *sorted.last()?);
+    // A uniform range has few values in its lowest twentieth.
+    let is_logarithmic = low > 0.0 && sorted[sorted.len() / 10] * LOGARITHMIC_RATIO < high;
+    let scale = |value: f64| if is_logarithmic { libm::log(value) } else { value };
+    let length = (scale(high) - scale(low)).max(f64::MIN_POSITIVE);
+    Some(numbers.into_iter().map(|value| (scale(value) - scale(low)) / length).collect())
 }
 
-fn omega_squared(groups: &[Vec<f64>]) -> f64 {
-    let count: usize = groups.iter().map(Vec::len).sum();
-    if count <= groups.len() || groups.len() < 2 {
-        return 0.0;
+/// Returns how much the predictions change when only one axis takes the values of other trials (Jansen 1999).
+fn effect(process: &GaussianProcess, points: &[Point], axis: usize) -> f64 {
+    let stride = points.len() / (SUBSTITUTIONS + 1);
+    let mut sum = 0.0;
+    for (index, point) in points.iter().enumerate() {
+        let (mean, mut changed) = (process.mean(point), point.clone());
+        for step in 1..=SUBSTITUTIONS {
+            changed[axis] = points[(index + step * stride.max(1)) % points.len()][axis];
+            let difference = process.mean(&changed) - mean;
+            sum += difference * difference;
+        }
     }
-    let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
-    let total_mean = mean(&groups.concat());
-    let square = |difference: f64| difference * difference;
-    let between: f64 =
-        groups.iter().map(|group| group.len() as f64 * square(mean(group) - total_mean)).sum();
-    let within: f64 = groups
-        .iter()
-        .map(|group| group.iter().map(|result| square(result - mean(group))).sum::<f64>())
-        .sum();
-    let noise = within / (count - groups.len()) as f64;
-    let share = (between - (groups.len() - 1) as f64 * noise) / (between + within + noise);
-    if share.is_finite() { share.max(0.0) } else { 0.0 }
+    sum
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Description, Kind, Outcome, Parameter, Search, Trial};
+
+    /// Returns the importances after 30 trials of `tpe`.
+    fn after_search(seed: u64, loss: impl Fn(f64, f64, usize) -> f64) -> BTreeMap<String, f64> {
+        let number = |name| Parameter::number(name, Kind::Double, "0", "1");
+        let parameters = vec![number("x"), number("y"), Parameter::choice("unused", &["a", "b", "c"])];
+        let description = Description { algorithm: "tpe".into(), parameters, ..Description::default() };
+        let search = Search::new(&description).unwrap();
+        let mut trials: Vec<Trial> = Vec::new();
+        for number in 0..30 {
+            let assignments = search.suggest(seed, &trials, 1).trials.remove(0).assignments;
+            let [x, y] = ["x", "y"].map(|name| assignments[name].parse().unwrap());
+            let outcome = Outcome::Succeeded(loss(x, y, number));
+            trials.push(Trial { name: String::new(), assignments, labels: BTreeMap::new(), outcome });
+        }
+        let results = trials.iter().map(|trial| (&trial.assignments, trial.outcome.value().unwrap()));
+        importance(&results.collect::<Vec<_>>())
+    }
 
     #[test]
-    fn what_decides_the_result_explains_it() {
-        let assignments = |index: u32| {
-            let values = [("x", index % 50), ("noise", index * 7919 % 101), ("same", 1)];
-            let named = values.map(|(name, value)| (name.to_owned(), value.to_string()));
-            named.into_iter().chain([("kind".to_owned(), ["a", "b"][index as usize % 2].into())])
-        };
-        let samples: Vec<BTreeMap<String, String>> =
-            (0..200).map(|index| assignments(index).collect()).collect();
-        let result =
-            |sample: &BTreeMap<String, String>| sample["x"].parse::<f64>().unwrap().powi(2);
-        let trials: Vec<_> = samples.iter().map(|sample| (sample, result(sample))).collect();
-        let found = importance(&trials);
-        assert!(found["x"] > 0.9, "{found:?}");
-        assert!(found["noise"] < 0.1 && found["kind"] < 0.1, "{found:?}");
-        assert_eq!(found["same"], 0.0);
+    fn a_parameter_that_the_program_ignores_gets_nothing() {
+        for seed in 0..3 {
+            let found = after_search(seed, |x, y, _| 4.0 * (x - 0.3) * (x - 0.3) + 0.3 * y);
+            assert!(found["x"] > 0.4 && found["y"] > 0.03 && found["unused"] < 0.02, "{found:?}");
+        }
+    }
+
+    #[test]
+    fn chance_and_too_few_trials_tell_nothing() {
+        assert!(after_search(0, |_, _, number| (number * 7919 % 13) as f64).is_empty());
+        assert!(after_search(0, |_, _, _| 1.0).is_empty());
         assert!(importance(&[]).is_empty());
-        assert_eq!(importance(&trials[..1])["x"], 0.0);
     }
 }

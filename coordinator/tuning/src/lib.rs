@@ -23,6 +23,7 @@ pub mod pareto;
 mod parzen;
 mod population;
 mod problem;
+mod risk;
 mod rng;
 mod sampling;
 mod search;
@@ -38,5 +39,6 @@ pub use description::{
 };
 pub use history::{Outcome, Suggestion, Suggestions, Trial};
 pub use importance::importance;
+pub use population::PARENT_LABEL;
 pub use problem::{Place, Problem};
 pub use search::Search;

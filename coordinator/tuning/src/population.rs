@@ -13,7 +13,7 @@ use crate::space::{Axis, Point, Space};
 /// The label for the number of times that a member has been continued.
 const GENERATION_LABEL: &str = "pbt.suggestion.katib.kubeflow.org/generation";
 /// The label for the trial whose checkpoint a trial continues from.
-const PARENT_LABEL: &str = "pbt.suggestion.katib.kubeflow.org/parent";
+pub const PARENT_LABEL: &str = "pbt.suggestion.katib.kubeflow.org/parent";
 /// The label for a trial's index in the population.
 const MEMBER_LABEL: &str = "muster.dev/member";
 /// The alphabet that Kubernetes uses for generated names.
@@ -44,6 +44,11 @@ impl Population {
         if !missing.is_empty() {
             let text = format!("Required params missing: {}", missing.join(", "));
             problems.push(Problem::new(Place::Algorithm, text));
+        }
+        let folder = settings.text("suggestion_trial_dir");
+        if folder.is_some_and(|path| !path.starts_with('/') || path.trim_matches('/').is_empty()) {
+            let text = "suggestion_trial_dir must be an absolute path below /, such as /checkpoints";
+            settings.reject::<()>("suggestion_trial_dir", text);
         }
         let is_share = |share: f64| (0.0..=1.0).contains(&share);
         let size = settings.integer("n_population", 5, "Param(n_population) should be >= 5");
@@ -96,6 +101,12 @@ impl Population {
         suggestions
     }
 
+    /// Returns the trials that are too old to be the parent of a running or later trial.
+    pub(crate) fn obsolete<'a>(&self, trials: &'a [Trial]) -> Vec<&'a Trial> {
+        let behind = self.last(trials).into_iter().map(|last| last.map_or(0, generation)).min();
+        trials.iter().filter(|trial| generation(trial) + 1 < behind.unwrap_or(0)).collect()
+    }
+
     /// The last trial of each member.
     fn last<'a>(&self, trials: &'a [Trial]) -> Vec<Option<&'a Trial>> {
         let mut last: Vec<Option<&Trial>> = vec![None; self.size];
@@ -124,9 +135,7 @@ impl Population {
             return NextTrial { member, generation: 0, parent: None, point: space.draw(rng) };
         };
         let Some(value) = last.outcome.value() else {
-            // Retry a failed trial.
-            let parent = last.labels.get(PARENT_LABEL).cloned();
-            return NextTrial { member, generation: generation(last), parent, point };
+            return self.after_failure(space, goal, trials, last, rng);
         };
         let peers = trials.iter().filter(|trial| generation(trial) == generation(last));
         let peers = peers.filter_map(|trial| Some((goal.loss(trial.outcome.value()?), trial)));
@@ -140,6 +149,42 @@ impl Population {
         let parent_name = Some(parent.name.clone());
         let point = self.explore(space, point, rng);
         NextTrial { member, generation: generation(last) + 1, parent: parent_name, point }
+    }
+
+    /// Repeats a failed trial once. If it fails again, its parameters or its parent's checkpoint are to blame, and the
+    /// member continues from the best trial that it can.
+    fn after_failure(
+        &self,
+        space: &Space,
+        goal: Goal,
+        trials: &[Trial],
+        last: &Trial,
+        rng: &mut SeededRng,
+    ) -> NextTrial {
+        let (own, current) = (member(last), generation(last));
+        let mut next = NextTrial { member: own.unwrap_or(0), generation: current, parent: None, point: space.draw(rng) };
+        let attempts = trials.iter().filter(|trial| member(trial) == own && generation(trial) == current);
+        if let (1, Some(point)) = (attempts.count(), space.read(&last.assignments)) {
+            return NextTrial { parent: last.labels.get(PARENT_LABEL).cloned(), point, ..next };
+        }
+        // A parent with a failed child may be out of reach, with its node.
+        let has_failed_child = |parent: &Trial| {
+            let is_child = |trial: &&Trial| trial.labels.get(PARENT_LABEL) == Some(&parent.name);
+            trials.iter().filter(is_child).any(|child| child.outcome == Outcome::Failed)
+        };
+        let recent = trials.iter().filter(|trial| generation(trial) + 1 >= current);
+        let candidates = recent.filter_map(|trial| {
+            Some((has_failed_child(trial), goal.loss(trial.outcome.value()?), trial))
+        });
+        let best = candidates.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+        if let Some((_, _, parent)) = best
+            && let Some(point) = space.read(&parent.assignments)
+        {
+            next.generation = generation(parent) + 1;
+            next.parent = Some(parent.name.clone());
+            next.point = self.explore(space, point, rng);
+        }
+        next
     }
 
     fn explore(&self, space: &Space, point: Point, rng: &mut SeededRng) -> Point {

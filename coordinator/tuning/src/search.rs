@@ -10,12 +10,16 @@ use crate::halving::Halving;
 use crate::history::{History, Suggestion, Suggestions, Trial};
 use crate::population::Population;
 use crate::problem::{Place, Problem};
+use crate::risk::{Cautious, Risk};
 use crate::rng::SeededRng;
 use crate::sampling::{Batch, Random};
 use crate::settings::Settings;
 use crate::sobol::Sequence;
 use crate::space::Space;
 use crate::tpe::Tpe;
+
+const ALGORITHMS: &str = "random, grid, sobol, tpe, multivariate-tpe, bayesianoptimization, cmaes, hyperband, asha, \
+    pbt, darts, enas";
 
 /// A validated search.
 #[derive(Debug, Clone, PartialEq)]
@@ -25,6 +29,7 @@ pub struct Search {
     method: Method,
     /// The seed from the `random_state` setting.
     seed: Option<u64>,
+    warnings: Vec<Problem>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -60,7 +65,7 @@ impl Search {
                 Method::Grid
             }
             "tpe" | "multivariate-tpe" => {
-                Method::Tpe(Tpe::new(name == "multivariate-tpe", &mut settings))
+                Method::Tpe(Tpe::new(&mut settings))
             }
             "bayesianoptimization" => Method::Bayesian(Bayesian::new(&mut settings)),
             "cmaes" => Method::Cmaes(Cmaes::new(&space, &mut settings, &mut problems)),
@@ -73,13 +78,38 @@ impl Search {
             "darts" => Method::Darts(Darts::new(description, &mut settings, &mut problems)),
             "enas" => Method::Enas(Enas::new(description, &mut settings, &mut problems)),
             _ => {
-                let text = format!("unknown algorithm name {name}");
+                let text = format!("unknown algorithm name {name}; use one of {ALGORITHMS}");
                 return Err(vec![Problem::new(Place::Algorithm, text)]);
             }
         };
-        settings.finish(&mut problems);
+        if matches!(method, Method::Darts(_) | Method::Enas(_)) != description.architecture.is_some()
+            && problems.is_empty()
+        {
+            let text = format!("{name} searches spec.parameters; nasConfig needs darts or enas");
+            problems.push(Problem::new(Place::Algorithm, text));
+        }
+        if name == "grid" && space.axes.iter().any(|axis| !axis.values.is_uniform()) {
+            let text = "grid visits every step once, so distributions have no effect";
+            settings.warn(Place::Algorithm, text);
+        }
+        let warnings = settings.finish(&mut problems);
         let goal = description.goal;
-        if problems.is_empty() { Ok(Self { goal, space, method, seed }) } else { Err(problems) }
+        if problems.is_empty() { Ok(Self { goal, space, method, seed, warnings }) } else { Err(problems) }
+    }
+
+    /// Returns the parts of the description that are valid, but do not have the effect that they ask for.
+    #[must_use]
+    pub fn warnings(&self) -> &[Problem] {
+        &self.warnings
+    }
+
+    /// Returns the trials from whose checkpoints no running or later trial starts.
+    #[must_use]
+    pub fn obsolete_checkpoints<'t>(&self, trials: &'t [Trial]) -> Vec<&'t Trial> {
+        match &self.method {
+            Method::Population(population) => population.obsolete(trials),
+            _ => Vec::new(),
+        }
     }
 
     /// Suggests at most `count` trials. The same arguments give the same result. `trials` must
@@ -96,12 +126,14 @@ impl Search {
             Method::Grid => self.suggest_from_grid(seed, history, count),
             Method::Sobol => batch.sample(space, history, Sequence { space, seed, next: first }),
             Method::Tpe(tpe) => {
-                let model = tpe.model(space, &history, tpe.groups(space));
-                batch.sample(space, history, model)
+                let model = tpe.model(space, &history, (0..space.axes.len()).collect());
+                let risk = Risk::new(space, &history);
+                batch.sample(space, history, Cautious { model, risk })
             }
             Method::Cmaes(cmaes) => {
                 let model = cmaes.model(space, &history, seed);
-                batch.sample(space, history, model)
+                let risk = Risk::new(space, &history);
+                batch.sample(space, history, Cautious { model, risk })
             }
             Method::Bayesian(bayesian) => {
                 let model = bayesian.model(space, &history);

@@ -11,13 +11,14 @@ pub(crate) struct Settings<'a> {
     given: BTreeMap<&'a str, &'a str>,
     known: BTreeSet<&'a str>,
     problems: Vec<Problem>,
+    warnings: Vec<Problem>,
 }
 
 impl<'a> Settings<'a> {
     /// If a name occurs twice, the last value wins.
     pub(crate) fn new(algorithm: &'a str, settings: &'a [Setting]) -> Self {
         let given = settings.iter().map(|setting| (&*setting.name, &*setting.value)).collect();
-        Self { algorithm, given, known: BTreeSet::new(), problems: Vec::new() }
+        Self { algorithm, given, known: BTreeSet::new(), problems: Vec::new(), warnings: Vec::new() }
     }
 
     /// Returns a setting's raw value and marks the setting as known.
@@ -82,6 +83,17 @@ impl<'a> Settings<'a> {
         self.integer("random_state", 0, "random_state should be great or equal than zero")
     }
 
+    pub(crate) fn warn(&mut self, place: Place, text: impl Into<String>) {
+        self.warnings.push(Problem::new(place, text));
+    }
+
+    /// Accepts a setting, with a warning that it has no effect.
+    pub(crate) fn ignore(&mut self, name: &'a str, reason: &str) {
+        if self.text(name).is_some() {
+            self.warn(Place::Setting(name.to_owned()), format!("{name} has no effect: {reason}"));
+        }
+    }
+
     pub(crate) fn reject<T>(&mut self, name: &str, text: &str) -> Option<T> {
         self.problems.push(Problem::new(Place::Setting(name.to_owned()), text));
         None
@@ -92,7 +104,8 @@ impl<'a> Settings<'a> {
     }
 
     /// Appends all problems to `problems`, including one for each setting that was never read.
-    pub(crate) fn finish(mut self, problems: &mut Vec<Problem>) {
+    /// Returns the warnings.
+    pub(crate) fn finish(mut self, problems: &mut Vec<Problem>) -> Vec<Problem> {
         for name in self.given.keys().filter(|name| !self.known.contains(*name)) {
             let text = match self.algorithm {
                 "enas" => format!("Unknown Algorithm Setting name: {name}"),
@@ -101,5 +114,6 @@ impl<'a> Settings<'a> {
             self.problems.push(Problem::new(Place::Setting((*name).to_owned()), text));
         }
         problems.append(&mut self.problems);
+        self.warnings
     }
 }

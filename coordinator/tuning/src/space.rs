@@ -95,6 +95,11 @@ impl Space {
         self.axes.iter().zip(point).map(|(axis, at)| axis.values.cell(*at)).collect()
     }
 
+    /// Returns for each axis whether it has choices instead of numbers.
+    pub(crate) fn choice_axes(&self) -> Vec<bool> {
+        self.axes.iter().map(|axis| matches!(axis.values, Values::Choices(_))).collect()
+    }
+
     /// Samples a point from the prior distributions.
     pub(crate) fn draw(&self, rng: &mut SeededRng) -> Point {
         self.axes.iter().map(|axis| axis.values.draw(rng)).collect()
@@ -196,6 +201,10 @@ impl Values {
             }
             Self::Numbers(numbers) => numbers.scale_by(at, if is_up { 1.2 } else { 0.8 }),
         }
+    }
+
+    pub(crate) fn is_uniform(&self) -> bool {
+        !matches!(self, Self::Numbers(numbers) if numbers.is_logarithmic || numbers.is_normal)
     }
 
     /// The number of different values, if it is finite.

@@ -6,6 +6,9 @@ use crate::description::{Goal, Setting};
 use crate::problem::{Place, Problem};
 use crate::settings::Settings;
 
+/// How many reports in a row that are not finite show that a trial will not recover.
+const DIVERGED_REPORTS: u64 = 3;
+
 /// A value of the objective that a trial reported.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Report {
@@ -84,13 +87,21 @@ impl Stopping {
                 Rule::Rungs { first: start.unwrap_or(1), eta: eta.unwrap_or(3.0) }
             }
             _ => {
-                let text = format!("unknown algorithm name {name}");
+                let text = format!("unknown algorithm name {name}; use medianstop or asha");
                 return Err(vec![Problem::new(Place::Algorithm, text)]);
             }
         };
         let mut problems = Vec::new();
         settings.finish(&mut problems);
         if problems.is_empty() { Ok(Self(rule)) } else { Err(problems) }
+    }
+
+    /// Returns whether to stop a trial whose report number `last` is not finite. `last_finite` is the
+    /// number of the last report that was. A single overflow after good values is tolerated.
+    #[must_use]
+    pub fn has_diverged(&self, last: u64, last_finite: Option<u64>) -> bool {
+        let (Rule::Median { start, .. } | Rule::Rungs { first: start, .. }) = self.0;
+        last >= start && last_finite.is_none_or(|finite| last >= finite + DIVERGED_REPORTS)
     }
 
     /// Returns the first report at which a trial is evaluated and the value that it must reach by

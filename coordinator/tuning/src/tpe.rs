@@ -12,11 +12,10 @@ use crate::space::{Point, Space};
 /// no weight.
 const MAX_BAD_TRIALS: usize = 1000;
 
-/// Settings of both `tpe` and `multivariate-tpe`.
+/// Settings of both `tpe` and `multivariate-tpe`. Both model the parameters jointly, which finds better values than
+/// modelling each alone.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Tpe {
-    /// Whether all parameters are modelled jointly, so that they can depend on each other.
-    is_joint: bool,
     /// The number of initial trials that are sampled at random.
     startup: usize,
     /// The number of candidates from which the best is chosen.
@@ -27,13 +26,13 @@ pub(crate) struct Tpe {
 
 impl Default for Tpe {
     fn default() -> Self {
-        Self { is_joint: false, startup: 10, candidates: 24, gamma: None, prior_weight: 1.0 }
+        Self { startup: 10, candidates: 24, gamma: None, prior_weight: 1.0 }
     }
 }
 
 impl Tpe {
     /// Accepts the settings of both hyperopt and Optuna, which are separate services in Katib.
-    pub(crate) fn new(is_joint: bool, settings: &mut Settings<'_>) -> Self {
+    pub(crate) fn new(settings: &mut Settings<'_>) -> Self {
         let gamma = settings.float(
             "gamma",
             |gamma| 0.0 < gamma && gamma < 1.0,
@@ -52,7 +51,6 @@ impl Tpe {
         let startup = settings.integer("n_startup_trials", 0, message);
         let defaults = Self::default();
         Self {
-            is_joint,
             startup: startup.map_or(defaults.startup, |startup| startup as usize),
             // More candidates than this would only cost time.
             candidates: hyperopt
@@ -72,23 +70,18 @@ impl Tpe {
         (good.ceil() as usize).min(25)
     }
 
-    /// Returns the groups of axes that are sampled together.
-    pub(crate) fn groups(&self, space: &Space) -> Vec<Vec<usize>> {
-        let axes = 0..space.axes.len();
-        if self.is_joint { vec![axes.collect()] } else { axes.map(|axis| vec![axis]).collect() }
-    }
-
     pub(crate) fn model<'a>(
         &'a self,
         space: &'a Space,
         history: &History,
-        groups: Vec<Vec<usize>>,
+        axes: Vec<usize>,
     ) -> Model<'a> {
         let mut order: Vec<usize> = (0..history.done.len()).collect();
         order.sort_by(|a, b| history.done[*a].loss.total_cmp(&history.done[*b].loss));
         let mut is_good = vec![false; order.len()];
-        order[..self.good_count(order.len())].iter().for_each(|index| is_good[*index] = true);
-        Model { tpe: self, space, is_good, groups }
+        let good_count = self.good_count(history.measured().count());
+        order[..good_count].iter().for_each(|index| is_good[*index] = true);
+        Model { tpe: self, space, is_good, axes }
     }
 }
 
@@ -96,14 +89,15 @@ impl Tpe {
 pub(crate) struct Model<'a> {
     tpe: &'a Tpe,
     space: &'a Space,
-    /// One flag for each trial that has a value.
+    /// One flag for each trial that has ended.
     is_good: Vec<bool>,
-    groups: Vec<Vec<usize>>,
+    /// The axes that are modelled. The others are sampled at random.
+    axes: Vec<usize>,
 }
 
 impl Model<'_> {
-    /// Samples the axes of a group and writes them to `point`.
-    fn draw(&self, history: &History, group: &[usize], rng: &mut SeededRng, point: &mut Point) {
+    /// Samples the modelled axes and writes them to `point`.
+    fn draw(&self, history: &History, rng: &mut SeededRng, point: &mut Point) {
         let part = |is_good: bool| {
             let done = history.done.iter().zip(&self.is_good);
             done.filter(move |(_, good)| **good == is_good)
@@ -111,11 +105,11 @@ impl Model<'_> {
         };
         let weight = self.tpe.prior_weight;
         let good: Vec<&Point> = part(true).collect();
-        let good = Density::new(self.space, group, &good, weight);
+        let good = Density::new(self.space, &self.axes, &good, weight);
         // Running trials count as bad, so that parallel trials explore elsewhere.
         let bad: Vec<&Point> = part(false).chain(&history.running).collect();
         let last = &bad[bad.len().saturating_sub(MAX_BAD_TRIALS)..];
-        let bad = Density::new(self.space, group, last, weight);
+        let bad = Density::new(self.space, &self.axes, last, weight);
         let mut best = f64::NEG_INFINITY;
         let mut candidate = point.clone();
         for _ in 0..self.tpe.candidates {
@@ -132,10 +126,8 @@ impl Model<'_> {
 impl Propose for Model<'_> {
     fn propose(&mut self, history: &History, rng: &mut SeededRng) -> Point {
         let mut point = self.space.draw(rng);
-        if history.done.len() >= self.tpe.startup.max(1) {
-            for group in &self.groups {
-                self.draw(history, group, rng, &mut point);
-            }
+        if history.done.len() >= self.tpe.startup && self.is_good.contains(&true) {
+            self.draw(history, rng, &mut point);
         }
         point
     }
