@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::container::{Volume, VolumeMount, VolumeSource};
+use crate::container::{PodSpec, Volume, VolumeMount, VolumeSource};
 use crate::gang::GangSpec;
 use crate::ids::Rank;
 use crate::names::Namespace;
@@ -78,6 +78,27 @@ const METRICS_VOLUME: &str = "muster-metrics";
 /// Where Katib's Python package looks for the namespace.
 const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 
+impl PodSpec {
+    /// Returns the mount of the main container that holds a folder, and adds an empty volume if there is none.
+    pub fn mount_metrics_folder(&mut self, folder: &str) -> Option<VolumeMount> {
+        let folder = Some(folder.trim_end_matches('/')).filter(|folder| !folder.is_empty())?;
+        let mounts = &mut self.containers[self.main].mounts;
+        let holders = mounts.iter().filter(|mount| {
+            let rest = folder.strip_prefix(mount.path.trim_end_matches('/'));
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        });
+        if let Some(innermost) = holders.max_by_key(|mount| mount.path.len()) {
+            return Some(innermost.clone());
+        }
+        let mount =
+            VolumeMount { volume: METRICS_VOLUME.into(), path: folder.into(), ..VolumeMount::default() };
+        mounts.push(mount.clone());
+        let source = VolumeSource::EmptyDir { memory: false, size_limit: None };
+        self.volumes.push(Volume { name: METRICS_VOLUME.into(), source });
+        Some(mount)
+    }
+}
+
 impl GangSpec {
     /// Enables metrics collection and provides what the program expects on Kubernetes: a private
     /// folder for its metrics files, or the namespace file if it pushes metrics.
@@ -86,26 +107,11 @@ impl GangSpec {
         let role = &mut self.roles[role];
         let folder = match &metrics.source {
             MetricsSource::File { path, .. } => path.rsplit_once('/').map(|(folder, _)| folder),
-            MetricsSource::TensorFlowEvents { folder } => Some(folder.trim_end_matches('/')),
+            MetricsSource::TensorFlowEvents { folder } => Some(folder.as_str()),
             _ => None,
         };
-        let main = &mut role.pod.containers[role.pod.main];
-        let is_mounted = |folder: &str| {
-            main.mounts.iter().any(|mount| {
-                let rest = folder.strip_prefix(mount.path.trim_end_matches('/'));
-                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            })
-        };
-        if let Some(folder) = folder.filter(|folder| !folder.is_empty() && !is_mounted(folder)) {
-            main.mounts.push(VolumeMount {
-                volume: METRICS_VOLUME.into(),
-                path: folder.into(),
-                sub_path: String::new(),
-                expands: false,
-                read_only: false,
-            });
-            let source = VolumeSource::EmptyDir { memory: false, size_limit: None };
-            role.pod.volumes.push(Volume { name: METRICS_VOLUME.into(), source });
+        if let Some(folder) = folder {
+            role.pod.mount_metrics_folder(folder);
         }
         if metrics.source == MetricsSource::Pushed {
             let content = Template(vec![Part::Text(namespace.to_string())]);

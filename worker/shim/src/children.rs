@@ -25,6 +25,8 @@ pub(super) enum Role {
     Main,
     /// A sidecar container.
     Sidecar,
+    /// The container that reports a trial's metrics, which may outlast the main container.
+    Collector,
     /// Removes a container whose monitor was killed.
     Removal,
     /// The command of a probe.

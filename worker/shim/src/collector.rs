@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -16,6 +17,8 @@ use crate::metrics::{InvalidFilter, Metrics};
 /// How often files and endpoints are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const READ_CHUNK_BYTES: u64 = 4 << 20;
+/// How many bytes before the read position are compared to notice that a file was written anew.
+const COMPARED_BYTES: usize = 4 << 10;
 /// Longer lines are not expected to contain metrics, and are not buffered.
 const MAX_LINE_BYTES: usize = 64 << 10;
 /// The maximum total size of the files that a pipeline step returns as output values.
@@ -49,6 +52,34 @@ pub(crate) struct Collector {
 struct FileCursor {
     offset: u64,
     lines: Lines,
+    /// The last bytes before `offset`.
+    tail: Vec<u8>,
+    /// The hash of all bytes before `offset`.
+    hasher: DefaultHasher,
+}
+
+impl FileCursor {
+    fn advance(&mut self, chunk: &[u8]) {
+        self.offset += chunk.len() as u64;
+        self.hasher.write(chunk);
+        self.tail = chunk[chunk.len().saturating_sub(COMPARED_BYTES)..].to_vec();
+    }
+
+    /// Whether the file still has the bytes that were read last.
+    fn has_same_tail(&self, path: &Path) -> bool {
+        let found = read_chunk(path, self.offset - self.tail.len() as u64);
+        found.unwrap_or_default().starts_with(&self.tail)
+    }
+
+    /// Whether the file still has all bytes that were read.
+    fn has_same_beginning(&self, path: &Path) -> bool {
+        let mut again = Self::default();
+        while again.offset < self.offset {
+            let Some(chunk) = read_chunk(path, again.offset) else { return false };
+            again.advance(&chunk[..chunk.len().min((self.offset - again.offset) as usize)]);
+        }
+        again.hasher.finish() == self.hasher.finish()
+    }
 }
 
 impl Collector {
@@ -109,9 +140,10 @@ impl Collector {
     pub(crate) fn read_files(&mut self) {
         match self.source.clone() {
             MetricsSource::File { path, format } => {
+                self.restart_unless(FileCursor::has_same_tail);
                 let cursor = self.files.entry(path.clone().into()).or_default();
                 while let Some(chunk) = read_chunk(Path::new(&path), cursor.offset) {
-                    cursor.offset += chunk.len() as u64;
+                    cursor.advance(&chunk);
                     cursor.lines.push(&chunk, |line| match format {
                         MetricsFormat::Text { .. } => self.metrics.line(wall_clock(), line),
                         MetricsFormat::Json => self.metrics.json_line(wall_clock(), line),
@@ -178,8 +210,21 @@ impl Collector {
         outputs
     }
 
-    /// Parses the last line of each file, which may lack a newline.
-    pub(crate) fn finish_files(&mut self) {
+    /// Starts over if the metrics file was written anew, because only what it holds counts.
+    fn restart_unless(&mut self, is_same: fn(&FileCursor, &Path) -> bool) {
+        let MetricsSource::File { path, .. } = &self.source else { return };
+        let path = Path::new(path);
+        if path.exists() && self.files.get(path).is_some_and(|cursor| !is_same(cursor, path)) {
+            self.files.clear();
+            self.metrics.clear();
+        }
+    }
+
+    /// Reads the files for the last time, including a last line without a newline. Must run in the
+    /// container's mount namespace.
+    pub(crate) fn read_files_to_end(&mut self) {
+        self.restart_unless(FileCursor::has_same_beginning);
+        self.read_files();
         if let MetricsSource::File { format, .. } = &self.source {
             for cursor in self.files.values_mut() {
                 let rest = cursor.lines.finish();
@@ -285,9 +330,31 @@ mod tests {
             let taken = collector.take(Instant::now(), true).expect("there is something new");
             assert_eq!(latest(&taken), [value]);
         }
-        collector.finish_files();
+        collector.read_files_to_end();
         assert_eq!(latest(&collector.metrics.all()), ["0.5"]);
         assert_eq!(collector.metrics.all()[0].latest.number, 4);
+    }
+
+    #[test]
+    fn only_what_a_rewritten_file_holds_counts() {
+        let padding = "-\n".repeat(COMPARED_BYTES);
+        for (before, after) in [
+            ("loss=0.1\n".to_owned(), "loss=0.31\n".to_owned()),
+            ("loss=0.1\nloss=0.2\n".to_owned(), "loss=0.31".to_owned()),
+            (format!("loss=0.11\n{padding}"), format!("loss=0.31\n{padding}")),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let path = file.path().display().to_string();
+            let format = MetricsFormat::Text { filters: Vec::new() };
+            let mut collector = collector(MetricsSource::File { path, format });
+            for text in [before, after] {
+                fs::write(&file, text).unwrap();
+                collector.read_files();
+            }
+            collector.read_files_to_end();
+            let loss = &collector.metrics.all()[0];
+            assert_eq!((loss.latest.number, &*loss.latest.value), (1, "0.31"));
+        }
     }
 
     #[test]

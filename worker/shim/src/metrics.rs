@@ -1,6 +1,8 @@
 //! Parses a program's metrics from text, JSON, Prometheus responses and TensorFlow event files.
 
+mod assignment;
 mod events;
+mod json;
 mod last_lines;
 mod text;
 
@@ -12,15 +14,33 @@ use last_lines::LastLines;
 use text::Filters;
 pub(crate) use text::InvalidFilter;
 
+/// How much of a line is kept to explain a missing result.
+const MAX_TELLING_BYTES: usize = 200;
+
+/// Where a value was found. The values of a metric all come from the best origin that has any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    /// A name that only ends in the metric's, such as `val/loss` for `loss`.
+    Suffix,
+    /// A call of `muster.step`.
+    Step,
+    /// The metric's own name, in the source that the specification names.
+    Exact,
+}
+
 /// The metrics collected so far.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     /// The wanted names, in the order of the specification.
     names: Vec<String>,
-    by_name: BTreeMap<String, Metric>,
+    by_name: BTreeMap<String, (Origin, Metric)>,
     filters: Filters,
     /// The end of the output of a pipeline step, which is kept instead of being parsed for metrics.
     last_lines: Option<LastLines>,
+    /// The start of the last line that is not blank.
+    last_line: Vec<u8>,
+    /// The part of the last line that mentions the first metric, while that has no value.
+    near_miss: Vec<u8>,
     changed: bool,
 }
 
@@ -41,23 +61,41 @@ impl Metrics {
             by_name: BTreeMap::new(),
             filters,
             last_lines,
+            last_line: Vec::new(),
+            near_miss: Vec::new(),
             changed: false,
         })
     }
 
     /// Records a value, if the specification lists the metric.
     pub(crate) fn push(&mut self, name: &str, at: Timestamp, value: &str) {
+        self.record(Origin::Exact, name, at, value);
+    }
+
+    /// Records the values of a call of `muster.step`.
+    pub(crate) fn step(&mut self, at: Timestamp, values: &BTreeMap<String, String>) {
+        values.iter().for_each(|(name, value)| self.record(Origin::Step, name, at, value));
+    }
+
+    fn record(&mut self, origin: Origin, name: &str, at: Timestamp, value: &str) {
         if !self.names.iter().any(|wanted| wanted == name) {
             return;
         }
-        self.changed = true;
         match self.by_name.get_mut(name) {
-            Some(metric) => metric.push(at, value.to_owned()),
-            None => {
+            Some((known, _)) if *known > origin => return,
+            Some((known, metric)) if *known == origin => metric.push(at, value.to_owned()),
+            _ => {
                 let metric = Metric::new(name.to_owned(), at, value.to_owned());
-                self.by_name.insert(name.to_owned(), metric);
+                self.by_name.insert(name.to_owned(), (origin, metric));
             }
         }
+        self.changed = true;
+    }
+
+    /// Forgets the values that were read from the source.
+    pub(crate) fn clear(&mut self) {
+        self.by_name.retain(|_, (origin, _)| *origin == Origin::Step);
+        self.changed = true;
     }
 
     /// Parses a line of text that was read at `at`. A timestamp at the start of the line takes
@@ -66,19 +104,49 @@ impl Metrics {
         if let Some(last_lines) = &mut self.last_lines {
             return last_lines.push(line);
         }
+        let line = &*text::without_colours(line);
+        if !line.trim_ascii().is_empty() {
+            line[..line.len().min(MAX_TELLING_BYTES)].clone_into(&mut self.last_line);
+        }
+        self.note_near_miss(line);
         // Most lines have no metrics.
         if !self.names.iter().any(|name| text::contains(line, name.as_bytes())) {
             return;
         }
         let at = text::time_of(line).unwrap_or(at);
         for found in self.filters.find(line, &self.names) {
-            self.push(&found.name, at, &found.value);
+            self.record(found.origin, &found.name, at, &found.value);
         }
+    }
+
+    fn missing_objective(&self) -> Option<&String> {
+        self.names.first().filter(|name| !name.is_empty() && !self.by_name.contains_key(*name))
+    }
+
+    fn note_near_miss(&mut self, line: &[u8]) {
+        let Some(name) = self.missing_objective() else { return };
+        let is_name = |part: &[u8]| part.eq_ignore_ascii_case(name.as_bytes());
+        if let Some(at) = line.windows(name.len()).position(is_name) {
+            let part = &line[at.saturating_sub(MAX_TELLING_BYTES / 2)..];
+            part[..part.len().min(MAX_TELLING_BYTES)].clone_into(&mut self.near_miss);
+        }
+    }
+
+    /// Returns the line that best explains a trial without a result: the last one if the program has failed, and
+    /// otherwise the last one that mentions the objective.
+    pub(crate) fn telling_line(&self, has_failed: bool) -> Option<String> {
+        let line = match has_failed {
+            true => &self.last_line,
+            false => self.missing_objective().map(|_| &self.near_miss)?,
+        };
+        let line = String::from_utf8_lossy(line).replace(char::is_control, " ");
+        Some(line.trim().to_owned()).filter(|line| !line.is_empty())
     }
 
     /// Parses a line with a JSON object.
     pub(crate) fn json_line(&mut self, at: Timestamp, line: &[u8]) {
-        let Ok(serde_json::Value::Object(object)) = serde_json::from_slice(line) else { return };
+        self.note_near_miss(line);
+        let Some(object) = json::object(line) else { return };
         let at = object.get("timestamp").and_then(text::time_in_json).unwrap_or(at);
         for name in self.names.clone() {
             match object.get(&name) {
@@ -133,7 +201,7 @@ impl Metrics {
 
     /// Returns all metrics in the order of the specification.
     pub(crate) fn all(&self) -> Vec<Metric> {
-        self.names.iter().filter_map(|name| self.by_name.get(name)).cloned().collect()
+        self.names.iter().filter_map(|name| Some(self.by_name.get(name)?.1.clone())).collect()
     }
 }
 

@@ -15,7 +15,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent_core::training::{CopierOrder, Reply, Trainers, sanitize_text};
+use muster_agent_core::training::{Call, CopierOrder, Reply, Trainers, sanitize_text};
 use muster_model::{LaunchSpec, Millis, ProcessRank, Stack, Variable};
 
 use connection::{Connection, Frames, Opening, Peer};
@@ -43,6 +43,8 @@ pub(crate) struct Training {
     /// Whether the processes rendezvous at the gang's store. A launcher's own rendezvous cannot
     /// move to another generation.
     can_adopt: bool,
+    /// The values that the first process has given with its steps, until they are taken.
+    pub(crate) step_values: Vec<BTreeMap<String, String>>,
 }
 
 /// A stack collection in progress.
@@ -61,6 +63,7 @@ impl Training {
             collecting: None,
             address: address.to_owned(),
             copier_order: None,
+            step_values: Vec::new(),
             started: Instant::now(),
             now: Millis(0),
             can_adopt: spec.role.env.iter().any(|variable| {
@@ -164,6 +167,11 @@ impl Training {
             },
             Peer::Process(rank) => {
                 let call = connection.parse(line);
+                if let Some(Call::Step { values, .. }) = &call
+                    && self.trainers.connected_ranks().next() == Some(rank)
+                {
+                    self.step_values.push(values.clone());
+                }
                 if let Some(reply) = call.and_then(|call| self.trainers.call(rank, call, self.now))
                 {
                     connection.send(&reply);

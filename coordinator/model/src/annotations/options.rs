@@ -129,6 +129,18 @@ impl<'a> PodOptions<'a> {
         self.text(keys::FOLDER)
     }
 
+    /// The uid of the job whose trial folder this pod's starts as a copy of.
+    #[must_use]
+    pub fn parent_job(self) -> Option<&'a str> {
+        self.text(keys::PARENT_JOB)
+    }
+
+    /// The name of the container that reports the metrics of a trial.
+    #[must_use]
+    pub fn metrics_collector(self) -> Option<&'a str> {
+        self.text(keys::METRICS_COLLECTOR)
+    }
+
     /// The number of ranks, if the pod is a step of a pipeline.
     #[must_use]
     pub fn world_size(self) -> Option<WorldSize<'a>> {

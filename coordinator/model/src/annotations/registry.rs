@@ -325,6 +325,18 @@ keys! {
         default: "",
         description: "The generation in which the replica was started.",
     }
+    PARENT_JOB = "muster.dev/parent-job" {
+        scopes: REPLICA,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The uid of the job whose checkpoints a trial of `pbt` starts from.",
+    }
+    METRICS_COLLECTOR = "muster.dev/metrics-collector" {
+        scopes: REPLICA,
+        value_type: ValueType::Text,
+        default: "",
+        description: "The container that is the `customCollector` of a trial.",
+    }
     DEFAULT_RUN_TIME = "muster.dev/default-run-time" {
         scopes: &[Scope::ClusterQueue],
         value_type: ValueType::Duration,

@@ -35,14 +35,79 @@ fn numbers_behind_names_are_found_as_katib_finds_them() {
         ("2021-12-02T05:27:27Z INFO {metricName: x} loss=3.", "3."),
         ("loss=nan", "nan"),
         ("loss=-inf", "-inf"),
+        ("loss=1,234.5, lr=1", "1234.5"),
+        ("loss=1,lr=2", "1"),
+        ("epoch 1|loss=tensor(0.41, grad_fn=<Mean>)", "0.41"),
+        ("\x1b[1;32mloss\x1b[0m=\x1b[32m0.25\x1b[0m", "0.25"),
     ] {
         assert_eq!(read(&["loss"], &[], &[line]), [format!("loss={value}")], "{line}");
     }
-    for line in ["loss: 0.5", "loss=", "loss=none", "floss=1", "a text about loss", ""] {
+    for line in ["loss: 0.5", "loss=", "loss=none", "floss=1", "a text about loss", "", "loss=0,25", "loss=Huber(1.0)", "loss=infer", "val_loss=1"] {
         assert!(read(&["loss"], &[], &[line]).is_empty(), "{line}");
     }
     let both = ["loss", "val/loss"];
     assert_eq!(read(&both, &[], &["loss=1 val/loss=2"]), ["loss=1", "val/loss=2"]);
+}
+
+#[test]
+fn a_name_may_contain_anything() {
+    for name in ["recall@10", "metrics/mAP50(B)", "val loss", "précision"] {
+        let line = format!("epoch 1: {name}=0.5");
+        assert_eq!(read(&["loss", name], &[], &[&line]), [format!("{name}=0.5")]);
+    }
+}
+
+#[test]
+fn the_exact_name_wins_over_steps_and_those_over_longer_names() {
+    let mut metrics = metrics(&["loss"], &[]);
+    let step = BTreeMap::from([("loss".to_owned(), "2".to_owned())]);
+    let least = |metrics: &Metrics| metrics.all()[0].min.clone().unwrap().value;
+    metrics.line(NOW, b"aux/loss=1");
+    metrics.step(NOW, &step);
+    assert_eq!(least(&metrics), "2");
+    metrics.line(NOW, b"loss=3 aux/loss=1");
+    metrics.step(NOW, &step);
+    assert_eq!(least(&metrics), "3");
+}
+
+#[test]
+fn a_line_explains_a_missing_result() {
+    let mut metrics = metrics(&["loss"], &[]);
+    ["Loss: 0.25", "done", ""].iter().for_each(|line| metrics.line(NOW, line.as_bytes()));
+    assert_eq!(metrics.telling_line(false).as_deref(), Some("Loss: 0.25"));
+    assert_eq!(metrics.telling_line(true).as_deref(), Some("done"));
+    metrics.line(NOW, b"loss=1");
+    assert_eq!(metrics.telling_line(false), None);
+}
+
+#[test]
+fn whatever_is_found_in_any_line_is_a_number() {
+    let pieces: Vec<&str> =
+        "loss=;loss;=; ;-;+;.;,;e;0;123;nan;inf;é;\";\\;\x1b[;m;tensor(;NaN".split(';').collect();
+    let mut state = 1_usize;
+    for length in (0..5_000).map(|round| round % 12) {
+        let mut piece = || {
+            state = (state * 75 + 74) % 65_537;
+            pieces[state % pieces.len()]
+        };
+        let line: String = (0..length).map(|_| piece()).collect();
+        for found in read(&["loss"], &[], &[&line]) {
+            assert!(found["loss=".len()..].parse::<f64>().is_ok(), "{line:?}");
+        }
+        let valid = serde_json::json!({"note": line});
+        assert_eq!(json::object(valid.to_string().as_bytes()).as_ref(), valid.as_object());
+    }
+}
+
+#[test]
+fn json_may_have_the_numbers_of_python() {
+    let mut metrics = metrics(&["loss"], &[]);
+    for (line, latest) in
+        [(r#"{"loss": 0.3, "norm": -Infinity}"#, "0.3"), (r#"{"loss": NaN}"#, "NaN")]
+    {
+        metrics.json_line(NOW, line.as_bytes());
+        assert_eq!(metrics.all()[0].latest.value, latest);
+    }
 }
 
 #[test]

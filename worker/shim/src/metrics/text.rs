@@ -1,13 +1,13 @@
 //! Metrics in lines of text.
 
+use std::borrow::Cow;
+
 use muster_model::Timestamp;
 use regex::bytes::{Regex, RegexBuilder};
 
-/// Matches `name=value`. It accepts the numbers of Katib's default filter, and also `nan` and
-/// `inf`, so that a diverged loss is not mistaken for a missing value.
-const DEFAULT_FILTER: &str =
-    r"([\w|./-]+)\s*=\s*([+-]?(?:(?:\d+(?:\.\d*)?|\.\d+)(?:e[+-]?\d+)?|nan\b|inf(?:inity)?\b))";
+use super::{Origin, assignment};
 
+const ESCAPE: u8 = 0x1b;
 /// The size limit of a compiled regular expression.
 const MAX_REGEX_BYTES: usize = 1 << 20;
 
@@ -19,57 +19,59 @@ pub(crate) struct InvalidFilter {
     source: regex::Error,
 }
 
-/// Regular expressions, each with a group for the name and one for the value.
+/// Regular expressions, each with a group for the name and one for the value. Without any,
+/// `name=value` is matched.
 #[derive(Debug)]
-pub(super) struct Filters {
-    regexes: Vec<Regex>,
-    is_default: bool,
-}
+pub(super) struct Filters(Vec<Regex>);
 
 /// A value in a line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Sample {
     pub(super) name: String,
     pub(super) value: String,
+    pub(super) origin: Origin,
 }
 
 impl Filters {
-    /// Compiles `filters`, or the default filter if there are none.
     pub(super) fn new(filters: &[String]) -> Result<Self, InvalidFilter> {
-        let compile = |text: &str, ignore_case: bool| {
+        let compile = |text: &String| {
             let mut builder = RegexBuilder::new(text);
-            builder.unicode(false).case_insensitive(ignore_case).size_limit(MAX_REGEX_BYTES);
-            builder.build().map_err(|source| InvalidFilter { filter: text.to_owned(), source })
+            builder.unicode(false).size_limit(MAX_REGEX_BYTES);
+            builder.build().map_err(|source| InvalidFilter { filter: text.clone(), source })
         };
-        let regexes = match filters {
-            [] => vec![compile(DEFAULT_FILTER, true)?],
-            custom => custom.iter().map(|text| compile(text, false)).collect::<Result<_, _>>()?,
-        };
-        Ok(Self { regexes, is_default: filters.is_empty() })
+        filters.iter().map(compile).collect::<Result<_, _>>().map(Self)
     }
 
     pub(super) fn find(&self, line: &[u8], wanted: &[String]) -> Vec<Sample> {
+        if self.0.is_empty() {
+            return assignment::find(&String::from_utf8_lossy(line), wanted);
+        }
         let text = |group: Option<regex::bytes::Match<'_>>| {
             let group = group.map(|group| String::from_utf8_lossy(group.as_bytes()));
             group.map(|group| group.trim().to_owned()).filter(|group| !group.is_empty())
         };
-        let matches = self.regexes.iter().flat_map(|filter| filter.captures_iter(line));
-        let found = matches.filter_map(|found| Some((text(found.get(1))?, text(found.get(2))?)));
-        let found = found.filter_map(|(name, value)| {
-            let is_wanted = |name: &str| wanted.iter().any(|wanted| wanted == name);
-            let tail = name.rsplit(['/', '.']).next().unwrap_or_default();
-            // As in Katib, `val/loss=0.3` counts as `loss`, unless `val/loss` is a metric of its
-            // own.
-            match is_wanted(&name) {
-                true => Some(Sample { name, value }),
-                false if self.is_default && is_wanted(tail) => {
-                    Some(Sample { name: tail.to_owned(), value })
-                }
-                false => None,
-            }
+        let matches = self.0.iter().flat_map(|filter| filter.captures_iter(line));
+        let samples = matches.filter_map(|found| {
+            let (name, value) = (text(found.get(1))?, text(found.get(2))?);
+            Some(Sample { name, value, origin: Origin::Exact })
         });
-        found.collect()
+        samples.collect()
     }
+}
+
+/// Removes the control sequences with which terminals are given colours.
+pub(super) fn without_colours(line: &[u8]) -> Cow<'_, [u8]> {
+    if !line.contains(&ESCAPE) {
+        return Cow::Borrowed(line);
+    }
+    let mut parts = line.split(|byte| *byte == ESCAPE);
+    let mut plain = parts.next().unwrap_or_default().to_vec();
+    for part in parts {
+        let sequence = part.strip_prefix(b"[").unwrap_or_default();
+        let end = sequence.iter().position(u8::is_ascii_alphabetic);
+        plain.extend_from_slice(end.map_or(part, |end| &sequence[end + 1..]));
+    }
+    Cow::Owned(plain)
 }
 
 /// Whether `line` contains `text`.

@@ -115,11 +115,23 @@ impl MountTable {
                 ))
             })?;
         }
+        let failed = |error: io::Error| Failure::transient(format!("cannot create the mount point: {error}"));
+        let mut outermost = None;
         let created = missing.create(directory, |created| {
             self.open.insert(created.to_owned());
+            outermost.get_or_insert_with(|| created.to_owned());
         });
-        created
-            .map_err(|error| Failure::transient(format!("cannot create the mount point: {error}")))
+        let target = created.map_err(failed)?;
+        // As in a container, the program may write next to the mount. A mount of its own keeps the
+        // new directory writable when the cover becomes read-only.
+        let is_in_cover =
+            self.open.contains(&missing.parent) && self.read_only.contains(&missing.parent);
+        if let Some(outermost) = outermost.filter(|path| is_in_cover && *path != target) {
+            open_path(&outermost)
+                .and_then(|source| bind_fd(&source, &outermost))
+                .map_err(|error| failed(error.into()))?;
+        }
+        Ok(target)
     }
 
     /// Whether mount points can be created in a directory without changing the host.

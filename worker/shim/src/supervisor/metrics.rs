@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use muster_model::{ExitStatus, HostPathKind, Metric, MetricsSource, StepOutputs, VolumeSource};
 
 use super::{Phase, Supervisor};
-use crate::collector::Collector;
+use crate::collector::{Collector, wall_clock};
 use crate::events::Event;
 use crate::image::User;
 use crate::probe;
@@ -63,8 +63,18 @@ impl Supervisor {
         pod.init_containers.len() + pod.main
     }
 
+    /// Records the values that the program has given to `muster.step`.
+    fn record_steps(&mut self) {
+        for values in self.training.step_values.drain(..) {
+            if let Some(collector) = &mut self.metrics {
+                collector.metrics.step(wall_clock(), &values);
+            }
+        }
+    }
+
     /// Polls and reports metrics when they are due.
     pub(super) fn poll_metrics(&mut self) {
+        self.record_steps();
         let (main, now) = (self.main_index(), Instant::now());
         let is_running = self.phase == Phase::Running;
         let Some(collector) = &mut self.metrics else { return };
@@ -114,14 +124,14 @@ impl Supervisor {
 
     /// Sends the final metrics report, which precedes the exit report. Returns all metrics.
     pub(super) fn finish_metrics(&mut self) -> Vec<Metric> {
+        self.record_steps();
         let main = self.main_index();
         let Some(collector) = &mut self.metrics else { return Vec::new() };
         if collector.reads_files() {
-            let read = self.namespaces.within(main, || collector.read_files());
+            let read = self.namespaces.within(main, || collector.read_files_to_end());
             if let Err(error) = read {
                 self.control.notice(format!("the last metrics cannot be read: {error}"));
             }
-            collector.finish_files();
         }
         if let Some(metrics) = collector.take(Instant::now(), true) {
             self.control.metrics(metrics);

@@ -290,8 +290,12 @@ impl Supervisor {
         let pod = &self.launch.spec.role.pod;
         let (first, main, count) = (pod.init_containers.len(), pod.main, pod.containers.len());
         for index in 0..count {
+            let collector = self.launch.spec.role.pod.options().metrics_collector();
+            let is_collector = collector == Some(self.container(first + index).spec.name.as_str());
             let (role, processes) = match index == main {
                 true => (Role::Main, self.launch.spec.role.processes.max(1)),
+                // The other replicas of the role have nobody to report to.
+                false if is_collector => (Role::Collector, u32::from(self.metrics.is_some())),
                 false => (Role::Sidecar, 1),
             };
             for local_rank in 0..processes {

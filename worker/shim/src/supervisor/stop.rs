@@ -17,6 +17,8 @@ use crate::termination_log;
 
 /// How often a failed write of the exit status is retried.
 const WRITE_RETRY_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 300_000_000 };
+/// How long a trial's collector may take to report after the main container has succeeded.
+const COLLECTOR_TIMEOUT: Millis = Millis(60_000);
 
 impl Supervisor {
     pub(super) fn handle_exit(&mut self, ended: &ExitedChild) {
@@ -32,13 +34,18 @@ impl Supervisor {
                 );
                 self.control.notice(text);
             }
-            Role::Sidecar | Role::Removal => {}
+            Role::Collector if !ended.status.is_success() && !self.stop_requested => {
+                let name = &self.container(ended.container).spec.name;
+                let text = format!("the collector {name} has ended: {}", ended.status);
+                self.control.notice(text);
+            }
+            Role::Sidecar | Role::Collector | Role::Removal => {}
             Role::Exec => self.execs.ended(ended.pid, &ended.status),
         }
     }
 
     pub(super) fn all_started_exited(&self) -> bool {
-        [Role::Init, Role::Main, Role::Sidecar].into_iter().all(|role| !self.children.any(role))
+        [Role::Init, Role::Main, Role::Sidecar, Role::Collector].into_iter().all(|role| !self.children.any(role))
     }
 
     fn init_ended(&mut self, ended: &ExitedChild) {
@@ -72,10 +79,13 @@ impl Supervisor {
             return;
         }
         let grace = self.launch.spec.role.pod.termination_grace;
+        let has_succeeded = self.exit_status.as_ref().is_some_and(ExitStatus::is_success);
         if any_running && self.exit_status.is_some() {
             self.terminate(|role| role == Role::Main, grace);
-        } else if !any_running && self.children.any(Role::Sidecar) {
-            self.terminate(|role| role == Role::Sidecar, grace);
+        } else if has_succeeded && self.children.any(Role::Collector) {
+            self.terminate(|role| role == Role::Sidecar, grace.max(COLLECTOR_TIMEOUT));
+        } else if !any_running && !self.all_started_exited() {
+            self.terminate(|role| matches!(role, Role::Sidecar | Role::Collector), grace);
         } else if !any_running {
             self.terminate_orphans();
         }
@@ -205,7 +215,8 @@ impl Supervisor {
             .or_else(|| {
                 self.output.last_output.as_mut().filter(|_| !self.stop_requested)?.last_lines()
             })
-            .or(self.output.exception.take().filter(|_| has_failed));
+            .or(self.output.exception.take().filter(|_| has_failed))
+            .or_else(|| self.metrics.as_ref()?.metrics.telling_line(has_failed));
         let exit = Exit { status, after_stop: self.stop_requested, message };
         let record = ExitRecord { exit: exit.clone(), metrics, outputs };
         let mut written = record::write(&self.directory, EXIT_FILE, &record);
