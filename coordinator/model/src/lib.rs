@@ -54,6 +54,7 @@ mod template;
 mod time;
 mod topology;
 mod training;
+mod trial_folder;
 mod usage;
 mod user;
 mod view;

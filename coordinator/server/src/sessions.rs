@@ -32,7 +32,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::{Instrument, info, info_span, warn};
 
-use crate::grpc::exec_in_peer;
+use crate::grpc::{Chunks, exec_in_peer, parent_folder};
 use crate::leader::{Leader, Outbound};
 use crate::lighthouses::{self, Lighthouses};
 use crate::metrics::DISK_PRESSURE;
@@ -226,6 +226,7 @@ impl wire::agents_server::Agents for AgentService {
     type SessionStream = ReceiverStream<Result<wire::CoordinatorMessage, Status>>;
     type ServeCallStream = BoxStream<'static, Result<wire::CallInput, Status>>;
     type ExecStream = BoxStream<'static, Result<wire::ExecInput, Status>>;
+    type GetParentFolderStream = Chunks;
     type ExecInPeerStream = ExecOutputs;
     type LighthouseStream = lighthouses::Replies;
 
@@ -297,6 +298,14 @@ impl wire::agents_server::Agents for AgentService {
     ) -> Result<Response<Self::ExecInPeerStream>, Status> {
         let SessionContext { driver, calls, .. } = &self.context;
         exec_in_peer(driver, calls, request).await.map(Response::new)
+    }
+
+    async fn get_parent_folder(
+        &self,
+        request: Request<wire::ExecSource>,
+    ) -> Result<Response<Chunks>, Status> {
+        let SessionContext { driver, calls, .. } = &self.context;
+        parent_folder(driver, calls, request).await.map(Response::new)
     }
 
     async fn lighthouse(

@@ -4,6 +4,7 @@
 #[cfg(test)]
 const RECORDED: &[&str] = &[
     "Agents/ExecInPeer",
+    "Agents/GetParentFolder",
     "Folders/SendFolder",
     "Members/Backup",
     "Members/RemoveMember",

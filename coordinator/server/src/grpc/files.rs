@@ -1,9 +1,16 @@
-//! The `GetFiles` call: streams files that ranks have written from their node to a client.
+//! The `GetFiles` and `GetParentFolder` calls: stream files that ranks have written from their node to a client, or to
+//! the node of a trial that continues from them.
+
+use std::path::Path;
+use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
-use muster_apiserver::{audit, caller, require_own_account, with_code};
-use muster_model::{AccessRole, ErrorCode, Rank, ReplicaId};
+use muster_apiserver::{Caller, audit, caller, require_own_account, status_of, with_code};
+use muster_driver::Driver;
+use muster_model::{AccessRole, ErrorCode, JobId, NodeId, Rank, ReplicaId, Uid};
 use muster_proto::v1 as wire;
+use muster_sessions::AgentCalls;
+use muster_state::State;
 use tokio_stream::Stream;
 use tonic::{Code, Request, Status};
 
@@ -11,7 +18,7 @@ use super::api::ApiContext;
 use super::apply::namespace;
 
 /// The chunks of a tar archive.
-pub(super) type Chunks =
+pub(crate) type Chunks =
     std::pin::Pin<Box<dyn Stream<Item = Result<wire::FilesPiece, Status>> + Send + 'static>>;
 
 /// Starts streaming files from the working directory of a running or finished replica.
@@ -28,23 +35,13 @@ pub(super) async fn files(
     let (id, _) = context.find(&kind, &job_namespace, &name).await?;
     let wanted = replica.clone();
     let location = context.read(move |state| {
-        let (job, gang) = (state.job(id)?, state.gang(id)?);
+        let job = state.job(id)?;
         let is_wanted = |rank: &Rank| wanted.is_empty() || job.gang.rank_name(*rank) == wanted;
         let rank = job.gang.ranks().map(|(rank, ..)| rank).find(is_wanted)?;
-        let record = state.replica(ReplicaId { job: id, rank });
-        let request = wire::FilesCall {
-            job_uid: job.uid.to_string(),
-            replica: job.gang.rank_name(rank),
-            generation: record.map_or(gang.generation, |record| record.fence.generation).0,
-            files: files.map(|files| wire::FilesWanted {
-                directory: job.submit_dir.clone().unwrap_or_default(),
-                ..files
-            }),
-            claims_of: None,
-        };
-        Some((require_own_account(&caller, job), record.map(|record| record.node), request))
+        let source = FileSource::of(state, id, rank, files.unwrap_or_default())?;
+        Some((require_own_account(&caller, job), source))
     });
-    let Some((permission, node, request)) = location.await? else {
+    let Some((permission, FileSource { node, request })) = location.await? else {
         let message = format!("job {name} has no replica {replica:?}");
         return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
     };
@@ -53,4 +50,85 @@ pub(super) async fn files(
     Ok(Box::pin(
         chunks.map_err(|error| with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())),
     ))
+}
+
+/// Streams the trial folder of a job's parent to the agent that prepares a replica of that job.
+pub(crate) async fn parent_folder(
+    driver: &Driver,
+    calls: &Arc<AgentCalls>,
+    request: Request<wire::ExecSource>,
+) -> Result<Chunks, Status> {
+    let caller = caller(&request)?;
+    let child = request.into_inner();
+    let source = driver.read_linearizable(move |state| locate_parent(state, &child, &caller)).await;
+    let FileSource { node, request } = source.map_err(|error| status_of(&error))??;
+    let chunks = calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
+    Ok(Box::pin(chunks.map_err(|error| Status::unavailable(error.to_string()))))
+}
+
+fn locate_parent(
+    state: &State,
+    child: &wire::ExecSource,
+    caller: &Caller,
+) -> Result<FileSource, Status> {
+    let job_with = |uid: &str| {
+        let id = state.job_by_uid(&Uid(uid.to_owned()))?;
+        Some((id, state.job(id)?))
+    };
+    let denied = || Status::permission_denied("the replica may not read that folder");
+    let (id, job) = job_with(&child.job_uid).ok_or_else(denied)?;
+    audit::object("jobs", job.key.namespace.as_str(), job.key.name.as_str());
+    let rank = Rank(child.rank);
+    let replica = state.replica(ReplicaId { job: id, rank }).ok_or_else(denied)?;
+    // An agent may act only for the ranks on its own node.
+    if let Caller::Agent { node, .. } = caller
+        && state.node(replica.node).is_none_or(|own| own.name.as_str() != node)
+    {
+        return Err(denied());
+    }
+    let parent = job.gang.role(replica.role).pod.options().parent_job().ok_or_else(denied)?;
+    let deleted = || Status::not_found("its job has been deleted");
+    let (parent_id, parent) = job_with(parent).ok_or_else(deleted)?;
+    // A manifest can set the annotation, too.
+    if parent.key.namespace != job.key.namespace || parent.owner != job.owner {
+        return Err(denied());
+    }
+    let rank = parent.gang.metrics.as_ref().map_or(Rank(0), |metrics| metrics.rank);
+    let files = wire::FilesWanted {
+        path: ".".into(),
+        name: "folder".into(),
+        in_trial_folder: true,
+        ..wire::FilesWanted::default()
+    };
+    FileSource::of(state, parent_id, rank, files).ok_or_else(deleted)
+}
+
+/// A request for files, and the node that has them if that is known.
+struct FileSource {
+    node: Option<NodeId>,
+    request: wire::FilesCall,
+}
+
+impl FileSource {
+    fn of(state: &State, id: JobId, rank: Rank, mut files: wire::FilesWanted) -> Option<Self> {
+        let (job, gang) = (state.job(id)?, state.gang(id)?);
+        let trial_folder = job.gang.role(job.gang.place(rank)?.0).pod.trial_folder();
+        let inside = trial_folder.and_then(|folder| {
+            Some(Path::new(&files.path).strip_prefix(folder).ok()?.display().to_string())
+        });
+        if let Some(inside) = inside {
+            files.path = inside;
+            files.in_trial_folder = true;
+        }
+        files.directory = job.submit_dir.clone().unwrap_or_default();
+        let record = state.replica(ReplicaId { job: id, rank });
+        let request = wire::FilesCall {
+            job_uid: job.uid.to_string(),
+            replica: job.gang.rank_name(rank),
+            generation: record.map_or(gang.generation, |record| record.fence.generation).0,
+            files: Some(files),
+            ..wire::FilesCall::default()
+        };
+        Some(Self { node: record.map(|record| record.node), request })
+    }
 }

@@ -25,6 +25,7 @@ mod watch_objects;
 
 pub(crate) use api::{Api, ApiContext};
 pub(crate) use apply::request_id;
+pub(crate) use files::{Chunks, parent_folder};
 pub(crate) use folders::FoldersApi;
 pub(crate) use members::MembersApi;
 pub(crate) use programs::exec_in_peer;

@@ -142,6 +142,20 @@ impl Images for MappedImages {
         }
     }
 
+    fn fetch_parent_folder(
+        &self,
+        spec: &LaunchSpec,
+        archive: &mut std::fs::File,
+    ) -> Result<(), ImageError> {
+        match &self.folders {
+            Some(folders) => folders.fetch_parent(spec, archive).map_err(|error| ImageError {
+                reason: error.to_string(),
+                permanent: error.is_permanent(),
+            }),
+            None => Err(ImageError { reason: "this agent has no cluster".into(), permanent: true }),
+        }
+    }
+
     fn environment_for(
         &self,
         request: &ImageRequest<'_>,

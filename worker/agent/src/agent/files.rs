@@ -35,6 +35,7 @@ pub(super) async fn send(
             let namespace = Namespace::new(namespace).map_err(io::Error::other)?;
             runtime.claims_folder(&query, &namespace)?
         }
+        None if wanted.in_trial_folder => runtime.trial_folder(&query)?,
         None => runtime
             .working_folder(&query, Path::new(&wanted.directory))
             .map_err(io::Error::other)?,

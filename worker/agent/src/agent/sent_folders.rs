@@ -1,18 +1,26 @@
 //! Fetches the folders that were sent with jobs. It tries the upstream agent of the gang first,
-//! then the members, and then the other agents of the gang.
+//! then the members, and then the other agents of the gang. Also fetches the folders that trials start from.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use muster_blobs::{Digest, Peer, Source};
 use muster_folders::{Arrivals, FetchError, FolderSource, List, Store, fetch};
 use muster_model::LaunchSpec;
+use muster_proto::v1 as wire;
+use tonic::{Code, Status};
 
 use super::blobs::other_agent;
 use super::caches::{CacheKind, NodeCaches};
-use super::link::Link;
+use super::link::{Link, explain};
+
+/// How long a parent's folder may be unavailable, as it is while a leader is elected or an agent restarts.
+const PARENT_TIMEOUT: Duration = Duration::from_secs(30);
+const PARENT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a job's folder could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -28,12 +36,19 @@ pub(super) enum Error {
     Runtime(io::Error),
     #[error("the folder that the job runs in cannot be written: {0}")]
     Store(#[from] muster_folders::Error),
+    #[error("{}", explain(.0))]
+    Parent(#[from] Status),
+    #[error(transparent)]
+    Archive(#[from] io::Error),
 }
 
 impl Error {
     /// Whether a retry would fail in the same way.
     pub(super) fn is_permanent(&self) -> bool {
-        matches!(self, Self::InvalidName)
+        match self {
+            Self::Parent(status) => matches!(status.code(), Code::NotFound | Code::PermissionDenied),
+            other => matches!(other, Self::InvalidName),
+        }
     }
 }
 
@@ -84,6 +99,39 @@ impl SentFolders {
             // Without this copy, the next job only takes longer to start.
             let _ = store.prepare(folder, caches.share(CacheKind::Folders));
         });
+        Ok(())
+    }
+
+    /// Writes a tar archive of the trial folder that a replica starts from. Blocks.
+    pub(super) fn fetch_parent(&self, spec: &LaunchSpec, archive: &mut File) -> Result<(), Error> {
+        let mut deadline = None;
+        loop {
+            match muster_service::block_on(self.download_parent(spec, archive))? {
+                Err(error @ Error::Parent(_)) if !error.is_permanent() => {
+                    let now = Instant::now();
+                    if now >= *deadline.get_or_insert(now + PARENT_TIMEOUT) {
+                        return Err(error);
+                    }
+                    thread::sleep(PARENT_RETRY_INTERVAL);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn download_parent(&self, spec: &LaunchSpec, archive: &mut File) -> Result<(), Error> {
+        archive.set_len(0)?;
+        archive.rewind()?;
+        let child = wire::ExecSource {
+            job_uid: spec.job_uid.to_string(),
+            rank: spec.id.rank.0,
+            attempt: spec.fence.attempt.0,
+            generation: spec.fence.generation.0,
+        };
+        let mut pieces = self.link.client().get_parent_folder(child).await?.into_inner();
+        while let Some(piece) = pieces.message().await? {
+            archive.write_all(&piece.data)?;
+        }
         Ok(())
     }
 

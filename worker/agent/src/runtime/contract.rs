@@ -114,6 +114,14 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(WorkingFolder { path: submitted.to_owned(), sent: None, rights: None })
     }
 
+    /// Returns the trial folder of a replica's job.
+    ///
+    /// # Errors
+    /// When the replica has no log on this node.
+    fn trial_folder(&self, _query: &LogQuery) -> io::Result<WorkingFolder> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns the folder that holds the claims of a replica's namespace.
     ///
     /// # Errors

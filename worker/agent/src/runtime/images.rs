@@ -45,6 +45,19 @@ pub trait Images: Send + Sync + 'static {
         Err(ImageError { reason: "this agent cannot fetch folders".into(), permanent: true })
     }
 
+    /// Writes a tar archive of the trial folder that a replica starts from to `archive`. It is
+    /// called on a thread that may block.
+    ///
+    /// # Errors
+    /// When the folder cannot be fetched or written.
+    fn fetch_parent_folder(
+        &self,
+        _spec: &LaunchSpec,
+        _archive: &mut std::fs::File,
+    ) -> Result<(), ImageError> {
+        Err(ImageError { reason: "this agent cannot fetch folders".into(), permanent: true })
+    }
+
     /// Returns the agent at a peer address, as a source of models.
     fn peer(&self, _address: &str) -> Option<Arc<dyn muster_blobs::Source>> {
         None

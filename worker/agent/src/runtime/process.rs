@@ -19,6 +19,7 @@ mod shim_link;
 mod stacks;
 mod standby;
 mod sweep;
+mod trial_folder;
 mod usage;
 mod warm;
 
@@ -164,6 +165,15 @@ impl Runtime for ProcessRuntime {
         let is_confined = self.shared.config.isolates_users && account.uid != 0;
         let rights = is_confined.then(|| isolation::file_rights(data, &query.job, account));
         Ok(WorkingFolder { rights, ..folder::working_folder(data, &query.job, submitted) })
+    }
+
+    fn trial_folder(&self, query: &LogQuery) -> io::Result<WorkingFolder> {
+        let path = self.shared.data.trial_folder_of(&query.job);
+        let mut rights = self.working_folder(query, &path).map_err(io::Error::other)?.rights;
+        if let Some(rights) = &mut rights {
+            rights.paths.push(path.clone());
+        }
+        Ok(WorkingFolder { path, sent: None, rights })
     }
 
     fn claims_folder(

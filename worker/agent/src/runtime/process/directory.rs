@@ -6,6 +6,7 @@
 //! <data>/claims/<namespace>/<claim>/                     PersistentVolumeClaims (default location)
 //! <data>/logs/<job uid>/<role>-<index>.g<generation>.log      its output; stays when the replica is removed
 //! <data>/folders/<job uid>/copy/<name>/                  the folder that was sent for a job; stays as long as its logs
+//! <data>/folders/<job uid>/trial/                        the checkpoints of a trial; stay as long as its logs
 //! <data>/parts/                                          cached parts of sent folders
 //! <data>/models/                                         the cache of models
 //! <data>/warm/                                           the program and the sockets of fork servers
@@ -82,6 +83,10 @@ impl DataDirectory {
     /// The directory with a job's copy of its folder, and with what the job writes next to it.
     pub(super) fn copies_of(&self, job: &Uid) -> PathBuf {
         self.folder_of(job).join("copy")
+    }
+
+    pub(super) fn trial_folder_of(&self, job: &Uid) -> PathBuf {
+        self.folder_of(job).join("trial")
     }
 
     pub(super) fn accounts(&self) -> PathBuf {

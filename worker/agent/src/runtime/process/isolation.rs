@@ -70,6 +70,7 @@ pub(super) fn plan(
         data.copies_of(&spec.job_uid),
     ];
     paths.extend_from_slice(&chosen.model_paths);
+    paths.extend(Some(data.trial_folder_of(&spec.job_uid)).filter(|folder| folder.exists()));
     let agent_path = |name| value_of(&launch.node.agent, name).map(Path::new);
     paths.extend(agent_path(AGENT_SOCKET).and_then(Path::parent).map(Path::to_owned));
     paths.extend(agent_path(BINARY_VARIABLE).map(Path::to_owned));

@@ -25,6 +25,7 @@ use super::prepare::{self, Environments, StartedShim};
 use super::shared::{Handle, Key, Orders, Shared};
 use super::shim_link::ShimLink;
 use super::sweep;
+use super::trial_folder;
 use crate::runtime::contract::EventKind;
 
 const REPLICA: TaskKind = TaskKind { name: "replica", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -167,6 +168,7 @@ impl Replica {
             let mut chosen = self.choose_account(&spec).await?;
             let owner = chosen.as_ref().map(|chosen| &chosen.account);
             let spec = folder::materialize(&self.shared, self.key, spec, owner).await?;
+            let spec = trial_folder::create(&self.shared, self.key, spec, owner).await?;
             let (spec, leases) =
                 models::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
             let environments =
