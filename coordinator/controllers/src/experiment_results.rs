@@ -15,6 +15,8 @@ pub struct ExperimentResults {
     pub maximizes: bool,
     /// The names of the parameters.
     pub parameters: Vec<String>,
+    /// The names of the objective metric and of the additional ones.
+    pub metrics: Vec<String>,
     /// The trials, in the order in which they were started.
     pub trials: Vec<Trial>,
 }
@@ -27,6 +29,8 @@ pub struct Trial {
     pub state: String,
     /// Parameter values by name.
     pub values: BTreeMap<String, String>,
+    /// The value of each metric that was reported, under its strategy.
+    pub metrics: BTreeMap<String, String>,
     /// The objective value, if it is a finite number.
     pub result: Option<f64>,
 }
@@ -56,9 +60,11 @@ impl ExperimentResults {
                 let assigned = trial["spec"]["parameterAssignments"].as_array();
                 let assigned = assigned.into_iter().flatten();
                 let observed = trial["status"]["observation"]["metrics"].as_array();
-                let value = observed.into_iter().flatten().find(|entry| entry["name"] == *metric);
-                let value =
-                    value.and_then(|entry| metric_value(objective, entry)?.trim().parse().ok());
+                let metrics = observed.into_iter().flatten().filter_map(|entry| {
+                    Some((text(&entry["name"]), metric_value(objective, entry)?.to_owned()))
+                });
+                let metrics: BTreeMap<String, String> = metrics.collect();
+                let value = metrics.get(&metric).and_then(|value| value.trim().parse().ok());
                 let last = trial["status"]["conditions"]
                     .as_array()
                     .and_then(|conditions| conditions.last());
@@ -68,14 +74,17 @@ impl ExperimentResults {
                     values: assigned
                         .map(|entry| (text(&entry["name"]), text(&entry["value"])))
                         .collect(),
+                    metrics,
                     result: value.filter(|value: &f64| value.is_finite()),
                 }
             })
             .collect();
         let names: BTreeSet<&String> =
             trials.iter().flat_map(|trial| trial.values.keys()).collect();
+        let additional = objective["additionalMetricNames"].as_array().into_iter().flatten();
         Self {
             experiment: text(&experiment["metadata"]["name"]),
+            metrics: [metric.clone()].into_iter().chain(additional.map(text)).collect(),
             metric,
             maximizes: objective["type"] == "maximize",
             parameters: names.into_iter().cloned().collect(),
@@ -108,10 +117,11 @@ impl ExperimentResults {
     }
 
     /// Returns each parameter with the share of the variation in results that it explains, largest
-    /// first.
+    /// first. Returns nothing while the trials do not tell.
     pub fn importance(&self) -> Vec<(String, f64)> {
+        let sign = if self.maximizes { -1.0 } else { 1.0 };
         let trials: Vec<_> =
-            self.measured().map(|measured| (&measured.trial.values, measured.result)).collect();
+            self.measured().map(|measured| (&measured.trial.values, sign * measured.result)).collect();
         let mut shares: Vec<_> = muster_tuning::importance(&trials).into_iter().collect();
         shares.sort_by(|(_, a), (_, b)| b.total_cmp(a));
         shares

@@ -5,6 +5,7 @@
 
 mod error;
 mod history;
+mod jobs;
 mod pareto;
 mod service;
 mod status;
@@ -15,7 +16,7 @@ mod warm_start;
 use muster_kinds::experiment::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
 use muster_model::{Millis, ObjectKey};
-use muster_state::{Owned, State, Step};
+use muster_state::{Object, Owned, State, Step};
 use muster_tuning::Search;
 use serde_json::Value;
 
@@ -36,6 +37,11 @@ const MAX_TRIALS_PER_STEP: usize = 500;
 pub struct Experiments;
 
 impl Experiments {
+    /// Returns the objective value of an experiment's best trial.
+    pub(crate) fn best(experiment: &Object) -> Option<f64> {
+        ExperimentStatus::read(experiment.status.as_deref()).best()
+    }
+
     /// Returns the folders in which unfinished experiments start their trials.
     pub fn folders(state: &State) -> impl Iterator<Item = String> {
         let experiments = state.objects_of(EXPERIMENTS);
@@ -97,19 +103,27 @@ impl Experiment<'_> {
         let tally = Tally::of(self.view.owned);
         let mut status = old.clone();
         status.mark_created(now);
-        self.collect_results(&mut status, &tally);
+        let mut outcome = Outcome::default();
+        let beaten = self.collect_results(&mut status, &tally);
+        outcome.step.delete = self.jobs_of_beaten(&beaten);
+        if status.first_failure.is_none() {
+            status.first_failure = self.first_failure();
+        }
         if status.is_completed() && self.can_resume(&status, &tally) {
             status.restart(now);
         }
-        let mut outcome = Outcome::default();
+        let was_completed = status.is_completed();
         if !status.is_completed() {
             self.complete_if_done(&mut status, &tally);
             if status.is_completed() && ExperimentOptions::of(self.object).stop_at_goal {
-                outcome.step.delete = self.active_jobs();
+                outcome.step.delete.extend(self.active_jobs());
             }
         }
         if !status.is_completed() {
             self.scale(&mut status, &tally, &mut outcome);
+        }
+        if !was_completed {
+            outcome.step.events.extend(status.final_event());
         }
         outcome.finished = status.is_completed();
         outcome.step.put.extend(self.suggestion(&status));
@@ -152,8 +166,21 @@ impl Experiment<'_> {
             status.fail(&message, now);
         } else if self.spec.max_trial_count.is_some_and(|max| tally.completed() >= max as usize) {
             let message = "Experiment has succeeded because max trial count has reached";
-            status.succeed("ExperimentMaxTrialsReached", message, now);
+            self.finish(status, "ExperimentMaxTrialsReached", message);
         }
+    }
+
+    /// Ends an experiment that has no more trials to run. It succeeds only if it has a result.
+    fn finish(&self, status: &mut ExperimentStatus, reason: &str, message: &str) {
+        if status.best_trial().is_some() {
+            return status.succeed(reason, message, self.view.now);
+        }
+        let metric = &self.spec.objective.objective_metric_name;
+        let mut message = format!("Experiment has failed because no trial has a result for {metric}");
+        if let Some(last) = self.last_failure() {
+            message += &format!(". The last: {last}");
+        }
+        status.fail(&message, self.view.now);
     }
 
     /// Starts or deletes trials to match the parallelism.
@@ -161,7 +188,7 @@ impl Experiment<'_> {
         let now = self.view.now;
         let count = match scaling(self.spec, tally) {
             Scaling::Down(count) => {
-                outcome.step.delete = self.newest_active_trials(count);
+                outcome.step.delete.extend(self.newest_active_trials(count));
                 return status.mark_running(None, now);
             }
             Scaling::Up(count) => count,
@@ -174,10 +201,13 @@ impl Experiment<'_> {
                         started.is_over && started.trials.is_empty() && tally.active() == 0;
                     status.count_started(started.trials.len());
                     status.save_settings(started.settings);
+                    if !started.trials.is_empty() {
+                        outcome.step.delete.extend(self.jobs_of_ancestors(status));
+                    }
                     outcome.step.put = started.trials;
                     if is_exhausted {
                         let message = "Experiment has succeeded because suggestion service has reached the end";
-                        return status.succeed("ExperimentSuggestionEndReached", message, now);
+                        return self.finish(status, "ExperimentSuggestionEndReached", message);
                     }
                 }
                 Err(StartError::Unanswered(question)) => {
@@ -203,6 +233,11 @@ impl Experiment<'_> {
     fn refusal_message(&self) -> Option<String> {
         let trial = self.trials_in(phase::REFUSED).next()?;
         self.message_of(trial, "Running")
+    }
+
+    fn first_failure(&self) -> Option<String> {
+        let first = |phase| self.message_of(self.trials_in(phase).next()?, phase);
+        [phase::FAILED, phase::UNAVAILABLE].into_iter().find_map(first)
     }
 
     fn last_failure(&self) -> Option<String> {

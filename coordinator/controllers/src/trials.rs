@@ -1,5 +1,6 @@
 //! The controller of trials. A trial runs one job and reports its result.
 
+mod folder;
 mod metrics;
 mod status;
 mod stopping;
@@ -7,10 +8,11 @@ mod warm;
 
 use muster_kinds::experiment::{Match, TrialSpec, find_match};
 use muster_model::{EnvSource, EnvVar, JobId, JobPhase, Millis, Uid};
-use muster_state::{CreateJob, Owned, Step};
+use muster_state::{CreateJob, FailJob, Owned, Step};
 
 use crate::admission::{AdmissionError, admit_job};
 use crate::controller::{Controller, Outcome, View};
+use crate::experiments::Experiments;
 use crate::jobs::{creation, shown_job};
 pub(crate) use muster_kinds::experiment::TRIALS;
 pub(crate) use status::{Observed, TrialStatus};
@@ -24,7 +26,7 @@ const TRIAL_LABEL: &str = "katib.kubeflow.org/trial";
 const TRIAL_VARIABLE: &str = "KATIB_TRIAL_NAME";
 /// The minimum time for which a finished job is kept, so that its trial sees the result.
 const MIN_JOB_TTL: Millis = Millis(60_000);
-/// The maximum number of failed trials of an experiment that keep their jobs.
+/// The maximum number of an experiment's trials without a result that keep their jobs.
 const MAX_RETAINED_FAILED_JOBS: usize = 20;
 /// The delay before asking an unavailable early stopping service again.
 const RULES_RETRY_INTERVAL: Millis = Millis(2_000);
@@ -43,6 +45,8 @@ pub(crate) mod phase {
     pub(crate) const KILLED: &str = "Killed";
     pub(crate) const EARLY_STOPPED: &str = "EarlyStopped";
     pub(crate) const UNAVAILABLE: &str = "MetricsUnavailable";
+    pub(crate) const ALL: [&str; 8] =
+        [NEW, RUNNING, REFUSED, SUCCEEDED, FAILED, KILLED, EARLY_STOPPED, UNAVAILABLE];
 }
 
 /// The controller of trials.
@@ -124,19 +128,26 @@ fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionEr
             container.env.push(EnvVar { name: TRIAL_VARIABLE.into(), source });
         }
     }
+    folder::attach(view, spec, &mut admitted.gang);
     if let Some(metrics) = metrics::metrics_spec(spec, &admitted) {
+        metrics::add_collector(view, spec, &mut admitted.gang, metrics.rank)?;
         admitted.gang.measure(metrics, &admitted.key.namespace);
     }
     let ttl = &mut admitted.gang.run_policy.ttl_after_finished;
     *ttl = ttl.filter(|_| spec.retain_run).map(|ttl| ttl.max(MIN_JOB_TTL));
-    let uid = Uid(format!("{}-job", view.object.uid));
+    let uid = job_uid(&view.object.uid);
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, uid, String::new(), warnings))
+}
+
+fn job_uid(trial: &Uid) -> Uid {
+    Uid(format!("{trial}-job"))
 }
 
 /// Returns the step that ends the trial, if its job has ended or should be stopped early.
 fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId) -> Option<Step> {
     let phase = view.state.status(job)?.phase;
+    let has_metrics = || view.state.tables().metrics.get(&view.object.uid).is_some();
     let object = shown_job(view.state, job, 0, None)?.to_string();
     let failed = find_match(&object, &spec.failure_condition);
     let succeeded = find_match(&object, &spec.success_condition);
@@ -146,27 +157,46 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
         (None, Some(cause), _) => status.succeeded(spec, &cause, view),
         (None, None, JobPhase::Succeeded) => status.succeeded(spec, &Match::default(), view),
         (None, None, JobPhase::Failed) => status.failed(&Match::default(), view.now),
+        _ if !has_metrics() => return None,
         _ => {
             let cause = match &status.early_stopping_rules {
                 Some(rules) => stopping::reason_by_rules(view, spec, rules),
                 None => stopping::reason_by_algorithm(view, spec),
             };
-            let step = status.stopped(spec, &cause?, view);
-            return Some(Step { delete: vec![Owned::Job(job)], ..step });
+            status.stopped(spec, &cause?, view)
         }
     };
-    let keeps_job = spec.retain_run || phase == JobPhase::Failed && keeps_failed_job(view);
-    let delete = if keeps_job { Vec::new() } else { vec![Owned::Job(job)] };
-    Some(Step { delete, ..step })
+    if !keeps_job(view, spec, &step.phase) {
+        return Some(Step { delete: vec![Owned::Job(job)], ..step });
+    }
+    // As in Katib, a retained job that has met a condition may run on.
+    if phase.is_final() || spec.retain_run && step.phase != phase::EARLY_STOPPED {
+        return Some(step);
+    }
+    let message = format!("The job was stopped, because its trial is {}.", step.phase);
+    Some(Step { fail: vec![FailJob { job, message }], ..step })
 }
 
-/// Returns whether a failed trial keeps its job, so that its log can be read. It does not in a
-/// namespace with a quota, where the job could keep later trials from starting.
-fn keeps_failed_job(view: &View<'_>) -> bool {
-    let trials =
-        stopping::experiment(view).and_then(|experiment| view.state.owned_index(&experiment.uid));
-    view.state.quotas(&view.key.namespace).next().is_none()
-        && trials.is_some_and(|owned| {
-            owned.count_objects(TRIALS, phase::FAILED) < MAX_RETAINED_FAILED_JOBS
-        })
+/// Returns whether a trial that ends in this phase keeps its job, and with it the log and the
+/// checkpoints. The experiment deletes the job of a trial with a result later.
+fn keeps_job(view: &View<'_>, spec: &TrialSpec, end: &str) -> bool {
+    let has_failed = [phase::FAILED, phase::UNAVAILABLE].contains(&end);
+    if spec.retain_run || !has_failed && folder::path(view).is_some() {
+        return true;
+    }
+    // Finished jobs count against such a quota, and could keep later trials from starting.
+    if view.state.quotas(&view.key.namespace).any(|(_, quota)| !quota.jobs.is_empty()) {
+        return false;
+    }
+    let Some(experiment) = stopping::experiment(view) else { return false };
+    if has_failed {
+        let count = |phase| {
+            let trials = view.state.owned_index(&experiment.uid);
+            trials.map_or(0, |trials| trials.count_objects(TRIALS, phase))
+        };
+        return count(phase::FAILED) + count(phase::UNAVAILABLE) < MAX_RETAINED_FAILED_JOBS;
+    }
+    let value = status::observe(&spec.objective, view).value(&spec.objective);
+    Experiments::best(experiment)
+        .is_none_or(|best| value.is_some_and(|value| spec.objective.is_better(value, best)))
 }

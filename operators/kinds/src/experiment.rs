@@ -1,6 +1,7 @@
 //! The specs of Katib experiments (`kubeflow.org/v1beta1`), shared by admission and the
 //! controllers.
 
+mod collector;
 mod condition;
 mod filter;
 mod search;
@@ -8,10 +9,12 @@ mod spec;
 mod template;
 #[cfg(test)]
 mod tests;
+mod words;
 
+pub use collector::{collector_job, is_started_by_shell};
 pub use condition::{Match, find_match};
 pub use filter::filter;
-pub use search::{description, metric_value, settings};
+pub use search::{UNAVAILABLE, description, metric_value, settings, trial_folder};
 pub use spec::{
     Algorithm, Assignment, Comparison, ConfigMapSource, ExperimentSpec, Objective, ObjectiveType,
     ResumePolicy, Setting, StoppingRule, Strategy, StrategyKind, TrialParameter, TrialSpec,

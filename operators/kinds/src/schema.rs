@@ -114,11 +114,6 @@ pub(crate) const fn descriptive(name: &'static str, kind: Type) -> Field {
     Field { name, kind, support }
 }
 
-/// As [`descriptive`].
-pub(crate) const fn ignored_silently(name: &'static str, kind: Type) -> Field {
-    descriptive(name, kind)
-}
-
 /// As [`ignored`], without a warning for the values that describe what Muster does anyway.
 pub(crate) const fn ignored_unless(
     name: &'static str,

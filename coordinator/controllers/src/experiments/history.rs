@@ -1,16 +1,19 @@
-//! The parsed trials that an experiment has seen, cached so that thousands of them are not parsed again for each new one.
+//! The parsed trials that an experiment has seen, cached so that a new trial costs the same among thousands.
 
 use std::collections::BTreeMap;
 
 use muster_model::{ObjectKey, Uid};
-use muster_state::Index;
+use muster_state::{Index, State};
 use muster_tuning::Trial;
 
-/// The trials of one experiment, in the order of their creation.
+use crate::trials::{TRIALS, phase};
+
+/// The trials of one experiment, in the order of their uids, which begin with their number.
 #[derive(Debug, Default)]
 struct ParsedTrials {
-    /// The key of each trial, and the version that was parsed.
-    versions: Vec<(ObjectKey, Index)>,
+    /// The log index up to which changes have been read.
+    seen: u64,
+    uids: Vec<Uid>,
     trials: Vec<Trial>,
 }
 
@@ -20,62 +23,39 @@ struct ParsedTrials {
 pub(super) struct History(BTreeMap<Uid, ParsedTrials>);
 
 impl History {
-    /// Returns the trials with these keys and versions, calling `parse` for those that are new or changed.
-    pub(super) fn refresh<'k>(
+    /// Returns the trials of an experiment, calling `parse` for those that are new or changed.
+    pub(super) fn refresh(
         &mut self,
+        state: &State,
         experiment: &Uid,
-        keys: impl Iterator<Item = (&'k ObjectKey, Index)>,
         parse: impl Fn(&ObjectKey) -> Trial,
     ) -> &[Trial] {
-        let ParsedTrials { versions, trials } = self.0.entry(experiment.clone()).or_default();
-        let mut count = 0;
-        for (key, version) in keys {
-            if versions.get(count).is_some_and(|(cached, _)| cached != key) {
-                // An earlier trial was deleted.
-                versions.truncate(count);
-                trials.truncate(count);
-            }
-            match versions.get_mut(count) {
-                None => {
-                    versions.push((key.clone(), version));
-                    trials.push(parse(key));
+        let Some(owned) = state.owned_index(experiment) else { return &[] };
+        let update = |parsed: &mut ParsedTrials| {
+            let seen = Index(parsed.seen);
+            let changed = phase::ALL.into_iter().flat_map(|phase| owned.objects_since(TRIALS, phase, seen));
+            let mut changed: Vec<_> =
+                changed.filter_map(|key| Some((&state.tables().objects.get(key)?.uid, key))).collect();
+            changed.sort();
+            for (uid, key) in changed {
+                match parsed.uids.binary_search(uid) {
+                    Ok(position) => parsed.trials[position] = parse(key),
+                    Err(position) => {
+                        parsed.uids.insert(position, uid.clone());
+                        parsed.trials.insert(position, parse(key));
+                    }
                 }
-                Some((_, cached)) if *cached != version => {
-                    *cached = version;
-                    trials[count] = parse(key);
-                }
-                Some(_) => {}
             }
-            count += 1;
-        }
-        versions.truncate(count);
-        trials.truncate(count);
-        trials
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_tuning::Outcome;
-
-    use super::*;
-
-    #[test]
-    fn a_trial_is_parsed_again_only_when_it_has_changed() {
-        let mut history = History::default();
-        let key = ObjectKey { resource: "t".into(), namespace: "n".into(), name: "a".into() };
-        let mut outcome = |version, value| {
-            let parse = |_: &ObjectKey| Trial {
-                name: String::new(),
-                assignments: BTreeMap::new(),
-                labels: BTreeMap::new(),
-                outcome: Outcome::Succeeded(value),
-            };
-            let keys = [(&key, Index(version))].into_iter();
-            history.refresh(&Uid("experiment".into()), keys, parse)[0].outcome
+            parsed.seen = state.applied().0;
         };
-        assert_eq!(outcome(1, 1.0), Outcome::Succeeded(1.0));
-        assert_eq!(outcome(1, 2.0), Outcome::Succeeded(1.0));
-        assert_eq!(outcome(2, 3.0), Outcome::Succeeded(3.0));
+        let parsed = self.0.entry(experiment.clone()).or_default();
+        update(parsed);
+        let count: usize = phase::ALL.into_iter().map(|phase| owned.count_objects(TRIALS, phase)).sum();
+        if parsed.trials.len() != count {
+            // A trial was deleted.
+            *parsed = ParsedTrials::default();
+            update(parsed);
+        }
+        &parsed.trials
     }
 }

@@ -2,8 +2,8 @@
 
 use muster_kinds::experiment::{Assignment, Setting};
 use muster_kinds::rfc3339;
-use muster_model::{Millis, Timestamp};
-use muster_state::{Index, OwnedIndex};
+use muster_model::{Millis, Severity, Timestamp};
+use muster_state::{Index, Notice, OwnedIndex};
 use serde::{Deserialize, Serialize};
 
 use super::Experiment;
@@ -25,6 +25,9 @@ pub(super) struct ExperimentStatus {
     /// Why a running experiment cannot start trials at the moment. Katib has no such field.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting_for: Option<String>,
+    /// The first trial that ended without a result, and why. Katib has no such field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) first_failure: Option<String>,
     current_optimal_trial: Optimal,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pareto_front: Vec<ParetoTrial>,
@@ -233,6 +236,20 @@ impl ExperimentStatus {
         self.memory.best
     }
 
+    /// Returns the name of the best trial.
+    pub(super) fn best_trial(&self) -> Option<&str> {
+        Some(self.current_optimal_trial.best_trial_name.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// Returns the event for the end of the experiment, if it has ended.
+    pub(super) fn final_event(&self) -> Option<Notice> {
+        let kinds = [("Succeeded", Severity::Normal), ("Failed", Severity::Warning)];
+        let (kind, severity) = kinds.into_iter().find(|(kind, _)| self.conditions.is_true(kind))?;
+        let condition = self.conditions.get(kind)?;
+        let (reason, message) = (condition.reason.as_str().into(), condition.message.clone());
+        Some(Notice { severity, reason, message })
+    }
+
     /// Returns the number of trials ever started.
     pub(super) fn trials_started(&self) -> u64 {
         self.memory.started
@@ -245,7 +262,8 @@ impl ExperimentStatus {
 
 impl Experiment<'_> {
     /// Counts the trials, and compares those that ended since the last reconcile with the best one.
-    pub(super) fn collect_results(&self, status: &mut ExperimentStatus, tally: &Tally) {
+    /// Returns the names of the trials that lost.
+    pub(super) fn collect_results(&self, status: &mut ExperimentStatus, tally: &Tally) -> Vec<String> {
         status.counts = Counts {
             trials: tally.total(),
             trials_succeeded: tally.succeeded,
@@ -277,13 +295,21 @@ impl Experiment<'_> {
         let mut ended: Vec<_> = ended.map(|key| (objects.version(key), key)).collect();
         // Among equal results, the one that ended first wins.
         ended.sort();
+        let mut compared: Vec<String> = ended.iter().map(|(_, key)| key.name.clone()).collect();
+        compared.extend(status.best_trial().map(str::to_owned));
         for (_, key) in ended {
             self.update_front(&mut status.pareto_front, key);
             let observation = trial::status(self.view, key).and_then(|status| status.observation);
             let Some(observation) = observation else { continue };
-            let Some(value) = observation.value(&self.spec.objective) else { continue };
-            if status.memory.best.is_none_or(|best| self.spec.objective.is_better(value, best)) {
-                status.memory.best = Some(value);
+            let objective = &self.spec.objective;
+            let value = observation.value(objective);
+            let is_best = match value {
+                Some(value) => status.memory.best.is_none_or(|best| objective.is_better(value, best)),
+                // Texts, such as the architecture that `darts` has found, cannot be compared.
+                None => observation.has_result(objective) && status.best_trial().is_none(),
+            };
+            if is_best {
+                status.memory.best = value;
                 status.current_optimal_trial = Optimal {
                     best_trial_name: key.name.clone(),
                     parameter_assignments: trial::assignments(self.view, key),
@@ -292,5 +318,7 @@ impl Experiment<'_> {
             }
         }
         status.memory.seen = self.view.state.applied().0;
+        compared.retain(|name| status.best_trial() != Some(name.as_str()));
+        compared
     }
 }

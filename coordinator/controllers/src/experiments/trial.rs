@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::experiment::{
-    Assignment, ConfigMapSource, Setting, TemplateText, TrialName, TrialSpec,
+    Assignment, ConfigMapSource, Setting, TemplateText, TrialName, TrialSpec, is_started_by_shell,
 };
-use muster_model::annotations::{FOLDER, SUBMIT_DIR};
+use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};
 use muster_model::{ObjectKey, Uid};
 use muster_state::{PutObject, PutOwned};
 use muster_tuning::{Outcome, Suggestion, Trial};
@@ -114,6 +114,10 @@ impl Experiment<'_> {
             (Some(job), _) => TemplateText::Inline(job),
             (None, text) => TemplateText::Yaml(text),
         };
+        if matches!(template, TemplateText::Yaml(_)) {
+            let checked = template.check_names(&self.spec.trial_template.trial_parameters);
+            checked.map_err(|source| StartError::InvalidTemplate { source, is_inline: false })?;
+        }
         let mut number = status.trials_started();
         let trials = suggestions.trials.iter().map(|suggestion| {
             number += 1;
@@ -129,14 +133,6 @@ impl Experiment<'_> {
         experiment: &Uid,
         inspect: impl FnOnce(&[Trial]) -> T,
     ) -> T {
-        let objects = &self.view.state.tables().objects;
-        let trials =
-            self.view.state.owned_index(experiment).into_iter().flat_map(|owned| owned.objects());
-        let trials = trials.filter(|key| key.resource == TRIALS);
-        let mut trials: Vec<_> =
-            trials.filter_map(|key| Some((&objects.get(key)?.uid, key))).collect();
-        // A trial's uid begins with its number.
-        trials.sort();
         let parse = |key: &ObjectKey| {
             // Admission rejects a trial that does not parse.
             let manifest = trial_manifest(self.view, key).unwrap_or_default();
@@ -150,10 +146,9 @@ impl Experiment<'_> {
                 outcome: self.outcome(key),
             }
         };
-        let keys = trials.into_iter().filter_map(|(_, key)| Some((key, objects.version(key)?)));
         self.view
             .cache
-            .with(|history: &mut History| inspect(history.refresh(experiment, keys, parse)))
+            .with(|history: &mut History| inspect(history.refresh(self.view.state, experiment, parse)))
     }
 
     fn outcome(&self, trial: &ObjectKey) -> Outcome {
@@ -214,7 +209,11 @@ impl Experiment<'_> {
         let trial = TrialName { namespace, name: &name };
         let parameters = &spec.trial_template.trial_parameters;
         let is_inline = matches!(template, TemplateText::Inline(_));
-        let job = template.job(parameters, &assignments, trial);
+        // The words of `muster run -- PROGRAM` have been through the user's shell already.
+        let in_shell =
+            is_started_by_shell(&spec.metrics_collector_spec) && JobOptions::of(object).run.is_none();
+        let in_shell = in_shell.then_some(spec.trial_template.primary_container_name.as_str());
+        let job = template.job(parameters, &assignments, trial, in_shell);
         let mut job = job.map_err(|source| StartError::InvalidTemplate { source, is_inline })?;
         let annotations = &object["metadata"]["annotations"];
         for name in INHERITED_ANNOTATIONS.into_iter().filter(|name| annotations[*name].is_string())

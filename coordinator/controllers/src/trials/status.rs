@@ -1,17 +1,14 @@
 //! The status of a trial.
 
-use muster_kinds::experiment::{Match, Objective, StoppingRule, StrategyKind, TrialSpec};
+use muster_kinds::experiment::{Match, Objective, StoppingRule, StrategyKind, TrialSpec, UNAVAILABLE};
 use muster_kinds::rfc3339;
-use muster_model::{Metric, Sample, Timestamp};
-use muster_state::Step;
+use muster_model::{Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
+use muster_state::{Notice, Step};
 use serde::{Deserialize, Serialize};
 
-use super::phase;
+use super::{job_of, metrics, phase};
 use crate::conditions::Conditions;
 use crate::controller::View;
-
-/// The value shown for a metric that was not reported or is not a number.
-const UNAVAILABLE: &str = "unavailable";
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -53,7 +50,16 @@ impl TrialStatus {
 
     pub(crate) fn step(&self, phase: &str) -> Step {
         let status = serde_json::to_string(self).ok();
-        Step { status, phase: phase.into(), ..Step::default() }
+        // Every phase except that of a refused trial has a condition of its name.
+        let event = self.conditions.get(phase).map(|condition| {
+            let is_warning = [phase::FAILED, phase::UNAVAILABLE, phase::KILLED].contains(&phase);
+            Notice {
+                severity: if is_warning { Severity::Warning } else { Severity::Normal },
+                reason: format!("Trial{phase}").as_str().into(),
+                message: condition.message.clone(),
+            }
+        });
+        Step { status, phase: phase.into(), events: event.into_iter().collect(), ..Step::default() }
     }
 
     /// Returns the status of a new trial.
@@ -106,8 +112,7 @@ impl TrialStatus {
 
     /// Ends a trial that was stopped early.
     pub(super) fn stopped(mut self, spec: &TrialSpec, reason: &str, view: &View<'_>) -> Step {
-        let measured = view.state.tables().metrics.get(&view.object.uid);
-        self.observation = Some(observe(&spec.objective, measured.map_or(&[], |metrics| metrics)));
+        self.observation = Some(observe(&spec.objective, view));
         let message = format!("Trial is early stopped: {reason}");
         self.end("EarlyStopped", ("TrialEarlyStopped", &message), view.now)
             .step(phase::EARLY_STOPPED)
@@ -116,19 +121,40 @@ impl TrialStatus {
     /// Ends a trial whose job succeeded. The trial succeeds only if it reported the objective
     /// metric.
     pub(super) fn succeeded(mut self, spec: &TrialSpec, job: &Match, view: &View<'_>) -> Step {
-        let measured = view.state.tables().metrics.get(&view.object.uid);
-        let observation = observe(&spec.objective, measured.map_or(&[], |metrics| metrics));
-        let is_available = observation.value(&spec.objective).is_some();
+        let observation = observe(&spec.objective, view);
+        let is_available = observation.has_result(&spec.objective);
         self.observation = Some(observation);
-        let (kind, reason, message, phase) = if is_available {
-            ("Succeeded", "TrialSucceeded", "Trial has succeeded", phase::SUCCEEDED)
+        let (reason, message, phase) = if is_available {
+            ("TrialSucceeded", with_message("Trial has succeeded", job), phase::SUCCEEDED)
         } else {
-            let text = "Metrics are not available";
-            ("MetricsUnavailable", "MetricsUnavailable", text, phase::UNAVAILABLE)
+            let message = format!("Metrics are not available: {}", explain_missing(spec, view));
+            ("MetricsUnavailable", message, phase::UNAVAILABLE)
         };
-        let (reason, message) = (with_reason(reason, job), with_message(message, job));
-        self.end(kind, (&reason, &message), view.now).step(phase)
+        self.end(phase, (&with_reason(reason, job), &message), view.now).step(phase)
     }
+}
+
+/// Returns a metric that the trial has reported.
+pub(super) fn measured<'v>(view: &View<'v>, name: &str) -> Option<&'v Metric> {
+    view.state.tables().metrics.get(&view.object.uid)?.iter().find(|metric| metric.name == name)
+}
+
+/// Says why a trial whose job succeeded has no result.
+fn explain_missing(spec: &TrialSpec, view: &View<'_>) -> String {
+    if let Some(metric) = measured(view, &spec.objective.objective_metric_name) {
+        return format!("the last value of {} is {}", metric.name, metric.latest.value);
+    }
+    // The shim reports the line that came closest as the termination message.
+    let closest = || {
+        let job = job_of(view)?;
+        let rank = view.state.job(job)?.gang.metrics.as_ref()?.rank;
+        match &view.state.replica(ReplicaId { job, rank })?.phase {
+            ReplicaPhase::Exited { exit, .. } => exit.message.clone(),
+            _ => None,
+        }
+    };
+    let closest = closest().map(|line| format!("; the closest line is {line:?}"));
+    format!("expected {}{}", metrics::describe_source(spec), closest.unwrap_or_default())
 }
 
 fn with_reason(reason: &str, job: &Match) -> String {
@@ -148,15 +174,16 @@ fn with_message(message: &str, job: &Match) -> String {
 }
 
 /// Extracts the metrics that an objective names.
-fn observe(objective: &Objective, measured: &[Metric]) -> Observation {
+pub(super) fn observe(objective: &Objective, view: &View<'_>) -> Observation {
     let names =
         [&objective.objective_metric_name].into_iter().chain(&objective.additional_metric_names);
     let text = |sample: Option<&Sample>| {
-        let number = sample.filter(|sample| sample.as_number().is_some());
-        number.map_or_else(|| UNAVAILABLE.to_owned(), |sample| sample.value.clone())
+        let value = sample.map(|sample| sample.value.as_str()).filter(|text| !text.trim().is_empty());
+        let value = value.filter(|text| text.trim().parse().ok().is_none_or(f64::is_finite));
+        value.unwrap_or(UNAVAILABLE).to_owned()
     };
     let observed = |name: &String| {
-        let metric = measured.iter().find(|metric| metric.name == *name);
+        let metric = measured(view, name);
         Observed {
             name: name.clone(),
             min: text(metric.and_then(|metric| metric.min.as_ref())),
@@ -168,6 +195,12 @@ fn observe(objective: &Objective, measured: &[Metric]) -> Observation {
 }
 
 impl Observation {
+    /// Returns whether the objective ended with a finite number or with a text.
+    pub(crate) fn has_result(&self, objective: &Objective) -> bool {
+        let name = &objective.objective_metric_name;
+        self.metrics.iter().any(|metric| metric.name == *name && metric.latest != UNAVAILABLE)
+    }
+
     /// Returns the objective's value under its strategy, if the metric was reported and its latest
     /// value is a finite number.
     pub(crate) fn value(&self, objective: &Objective) -> Option<f64> {

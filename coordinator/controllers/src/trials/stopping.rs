@@ -9,7 +9,7 @@ use muster_tuning::Goal;
 use muster_tuning::stopping::{Curve, Report, Stopping};
 use serde_json::Value;
 
-use super::{TRIALS, phase};
+use super::{TRIALS, phase, status};
 use crate::controller::View;
 use crate::question::{Answer, Question};
 use crate::services::stopping_services;
@@ -82,11 +82,20 @@ pub(super) fn reason_by_rules(
 /// decides so.
 pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<String> {
     let metric = &spec.objective.objective_metric_name;
+    let experiment = experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
     let own_reports = reports(view, &view.object.uid, metric)?;
-    let experiment = experiment(view)?;
     let experiment_spec: Value = experiment.spec()?;
     let config = &experiment_spec["earlyStopping"];
     let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
+    let measured = status::measured(view, metric)?;
+    let Sample { number, value, .. } = &measured.latest;
+    // The curve has only every `stride`-th report, so those up to the next one may be numbers.
+    let last_finite = own_reports.last().map(|report| report.number + measured.stride - 1);
+    if value.trim().parse().is_ok_and(|value: f64| !value.is_finite())
+        && stopping.has_diverged(*number, last_finite)
+    {
+        return Some(format!("its {metric} after {number} reports is {value}"));
+    }
     let owned = view.state.owned_index(&experiment.uid)?;
     let mut others = Vec::new();
     for phase in COMPARED_PHASES {

@@ -115,6 +115,10 @@ impl World {
             .collect()
     }
 
+    fn jobs(&self) -> Vec<String> {
+        self.member.state.tables().jobs.iter().map(|(_, job)| job.key.name.to_string()).collect()
+    }
+
     /// Places the waiting jobs and advances each program by one phase.
     fn run(&mut self, program: Program) -> bool {
         self.node.advance(&mut self.member, |job| play(program, job))
@@ -147,7 +151,7 @@ fn an_experiment_ends_with_its_best_trial() {
     let rate: f64 = best["parameterAssignments"][0]["value"].as_str().unwrap().parse().unwrap();
     assert_eq!(metric["min"], distance(rate).0.unwrap());
     assert_eq!(best["observation"]["metrics"][1]["latest"], "unavailable");
-    assert!(world.member.state.tables().jobs.is_empty(), "jobs go with the end of their trials");
+    assert_eq!(json!(world.jobs()), json!([best["bestTrialName"]]), "only the best keeps its job");
     let types: Vec<&str> = status["conditions"]
         .as_array()
         .unwrap()
@@ -234,9 +238,51 @@ fn a_goal_ends_it_at_once_and_what_is_no_number_is_never_the_best() {
     let mut world = World::new(&manifest);
     world.finish(|_| (Some("nan".into()), 0));
     let status = world.status();
-    assert_eq!(world.last_condition().0, "ExperimentMaxTrialsReached");
-    assert_eq!(status["trialMetricsUnavailable"], 12);
+    let (reason, message) = world.last_condition();
+    assert_eq!(reason, "ExperimentFailed");
+    assert!(message.ends_with("the last value of loss is nan"), "{message}");
+    assert!(status["firstFailure"].is_string());
+    assert_eq!((&status["trialMetricsUnavailable"], world.jobs().len()), (&json!(12), 12));
     assert_eq!(status["currentOptimalTrial"]["bestTrialName"], Value::Null);
+}
+
+#[test]
+fn a_text_is_a_result() {
+    let mut world = World::new(&experiment());
+    world.finish(|_| (Some("Genotype(normal=[])".into()), 0));
+    let status = world.status();
+    assert_eq!((&status["trialsSucceeded"], world.jobs().len()), (&json!(12), 1));
+    let metric = &status["currentOptimalTrial"]["observation"]["metrics"][0];
+    assert_eq!(metric["latest"], "Genotype(normal=[])");
+}
+
+#[test]
+fn a_trial_of_pbt_finds_the_job_of_its_parent_and_old_jobs_go() {
+    let mut manifest = experiment();
+    manifest["spec"]["maxTrialCount"] = json!(40);
+    manifest["spec"]["algorithm"] = json!({"algorithmName": "pbt", "algorithmSettings": [
+        {"name": "suggestion_trial_dir", "value": "/state"},
+        {"name": "n_population", "value": "5"},
+        {"name": "truncation_threshold", "value": "0.4"},
+    ]});
+    let mut world = World::new(&manifest);
+    let mut children = BTreeSet::new();
+    world.member.settle();
+    while world.run(distance) {
+        world.member.settle();
+        let state = &world.member.state;
+        for (id, job) in state.tables().jobs.iter() {
+            let pod = &job.gang.roles[0].pod;
+            assert_eq!(pod.trial_folder(), Some("/state"));
+            let is_active = state.status(*id).is_some_and(|status| !status.phase.is_final());
+            if let Some(parent) = pod.options().parent_job().filter(|_| is_active) {
+                assert!(state.job_by_uid(&Uid(parent.into())).is_some(), "{}", job.key);
+                children.insert(*id);
+            }
+        }
+    }
+    assert_eq!(children.len(), 35);
+    assert!(world.jobs().len() <= 16, "{:?}", world.jobs());
 }
 
 #[test]
@@ -293,7 +339,7 @@ fn a_trial_that_gets_nowhere_is_stopped_while_it_runs() {
     world.finish(|_| (Some("9".into()), KEEPS_RUNNING));
     let status = world.status();
     assert_eq!((&status["trialsSucceeded"], &status["trialsEarlyStopped"]), (&json!(3), &json!(1)));
-    assert!(world.member.state.tables().jobs.is_empty());
+    assert_eq!(world.jobs().len(), 1);
     let trials = world.trials().into_iter();
     let states = trials.map(|key| world.member.state.tables().objects.get(&key).unwrap());
     let stopped = states.filter(|trial| trial.phase == "EarlyStopped");
@@ -303,6 +349,16 @@ fn a_trial_that_gets_nowhere_is_stopped_while_it_runs() {
         status_text.contains("best value after 1 reports is 9; the median of 3 other trials"),
         "{status_text}"
     );
+}
+
+#[test]
+fn a_diverged_trial_is_stopped_and_its_retained_job_stays() {
+    let mut manifest = experiment();
+    manifest["spec"]["trialTemplate"]["retain"] = json!(true);
+    manifest["spec"]["earlyStopping"] = json!({"algorithmName": "asha"});
+    let mut world = World::new(&manifest);
+    world.finish(|_| (Some("nan".into()), KEEPS_RUNNING));
+    assert_eq!((&world.status()["trialsEarlyStopped"], world.jobs().len()), (&json!(12), 12));
 }
 
 #[test]
@@ -439,6 +495,12 @@ fn the_experiment_says_why_its_trials_do_not_run() {
         "{:?}",
         world.last_condition()
     );
+    let version = world.member.state.tables().objects.version(&key("configmaps", "default", "t"));
+    let other_name = job.to_string().replace(".rate}", ".momentum}");
+    world.member.command(Body::PutObject(put(other_name, version))).into_result().unwrap();
+    world.member.clock_offset += 10_000;
+    world.member.settle();
+    assert!(world.last_condition().1.ends_with("momentum}, which is not in trialParameters"));
     let version = world.member.state.tables().objects.version(&key("configmaps", "default", "t"));
     world.member.command(Body::PutObject(put(job.to_string(), version))).into_result().unwrap();
     world.member.clock_offset += 10_000;

@@ -190,7 +190,7 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
 
 /// Converts an observed metric, using the value that the objective's strategy selects.
 fn metric(observed: &Value, spec: &Value) -> wire::Metric {
-    let value = metric_value(&spec["objective"], observed).filter(|value| *value != "unavailable");
+    let value = metric_value(&spec["objective"], observed);
     let value = value.map_or_else(|| text(&observed["latest"]), str::to_owned);
     wire::Metric { name: text(&observed["name"]), value }
 }

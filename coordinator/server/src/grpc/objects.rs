@@ -10,10 +10,12 @@ use muster_apiserver::{
     pod_name, replica_pod, status_of, waiting_event, with_code,
 };
 use muster_driver::DriverError;
+use muster_kinds::experiment::{EXPERIMENTS, TRIALS};
 use muster_kinds::{Resource, Source};
 use muster_model::{
     ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId,
 };
+use muster_model::ObjectKey;
 use muster_proto::v1 as wire;
 use muster_state::{Job, State};
 use serde_json::Value;
@@ -22,6 +24,26 @@ use tonic::{Code, Status};
 use super::api::ApiContext;
 use super::apply;
 use super::selection::{Selection, job_reference};
+
+/// Says what to do about a name that no job has.
+fn advice_for(state: &State, namespace: &str, name: &str) -> String {
+    let exists = |resource: &str| {
+        let key = ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() };
+        state.tables().objects.get(&key).is_some()
+    };
+    if exists(EXPERIMENTS) {
+        format!(
+            "it is an experiment, whose trials are jobs: `muster describe experiment {name}` names the best one, and \
+             `muster delete experiment {name}` ends all"
+        )
+    } else if exists(TRIALS) {
+        "it is a trial without a job: only the best trial and the first failed ones keep their jobs and logs, unless the \
+         experiment sets trialTemplate.retain"
+            .to_owned()
+    } else {
+        "`muster get -A` lists what there is".to_owned()
+    }
+}
 
 /// The type of object that a request refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -337,13 +359,12 @@ impl ApiContext {
             (0, _, Some(job)) if object_type != ObjectType::AnyJob => {
                 Err(status_of(&DriverError::Rejected(Reason::JobNotFound { job })))
             }
-            (0, ..) => Err(with_code(
-                Code::NotFound,
-                ErrorCode::NOT_FOUND,
-                format!(
-                    "job {name} not found in namespace {namespace}; `muster get -A` lists what there is"
-                ),
-            )),
+            (0, ..) => {
+                let (namespace, name) = (namespace.to_string(), name.to_string());
+                let missing = format!("job {name} not found in namespace {namespace}");
+                let advice = self.read(move |state| advice_for(state, &namespace, &name)).await?;
+                Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{missing}; {advice}")))
+            }
             _ => Err(with_code(
                 Code::InvalidArgument,
                 ErrorCode::AMBIGUOUS_NAME,

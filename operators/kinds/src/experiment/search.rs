@@ -5,6 +5,9 @@ use muster_tuning::{
 };
 use serde_json::Value;
 
+/// What a trial's observation has in place of a value that was not reported or is not finite.
+pub const UNAVAILABLE: &str = "unavailable";
+
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
@@ -13,13 +16,23 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Returns the value of an observed metric that the objective's strategy selects.
+/// Returns the value of an observed metric that the objective's strategy selects, or the latest one
+/// if they are not numbers. A metric that did not end with a value has none.
 #[must_use]
 pub fn metric_value<'o>(objective: &Value, observed: &'o Value) -> Option<&'o str> {
     let strategy =
         items(&objective["metricStrategies"]).find(|strategy| strategy["name"] == observed["name"]);
     let strategy = strategy.and_then(|strategy| strategy["value"].as_str());
-    observed[strategy.unwrap_or("latest")].as_str()
+    let value = |field: &str| observed[field].as_str().filter(|text| *text != UNAVAILABLE);
+    let latest = value("latest")?;
+    Some(strategy.and_then(value).unwrap_or(latest))
+}
+
+/// Returns the path at which trials have a folder for checkpoints, given `spec.algorithm`.
+#[must_use]
+pub fn trial_folder(algorithm: &Value) -> Option<&str> {
+    let settings = items(&algorithm["algorithmSettings"]);
+    settings.filter(|setting| setting["name"] == "suggestion_trial_dir").last()?["value"].as_str()
 }
 
 /// Builds the search description from an experiment's `spec`. Missing or invalid fields read

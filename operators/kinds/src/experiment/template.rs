@@ -6,11 +6,14 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 
 use super::spec::{Assignment, TrialParameter};
+use super::words;
 use crate::document::parse_documents;
 
 /// The delimiters of a placeholder.
 const PLACEHOLDER_OPEN: &str = "${trialParameters.";
 const PLACEHOLDER_CLOSE: char = '}';
+/// What stands for the delimiters while YAML is parsed, because a placeholder is not valid in every position.
+const MARKERS: [&str; 2] = ["\u{e000}", "\u{e001}"];
 /// The trial metadata that a parameter can refer to, for messages.
 pub(crate) const METADATA_REFERENCES: &str = "${trialSpec.Name}, ${trialSpec.Namespace}, ${trialSpec.Kind}, ${trialSpec.APIVersion}, \
                                ${trialSpec.Annotations[KEY]} or ${trialSpec.Labels[KEY]}";
@@ -48,6 +51,18 @@ pub enum TemplateError {
         /// The name of the parameter.
         reference: String,
     },
+    /// The template has a placeholder that is not a trial parameter.
+    #[error("the template uses ${{trialParameters.{name}}}, which is not in trialParameters")]
+    Undefined {
+        /// The name in the placeholder.
+        name: String,
+    },
+    /// The template has no placeholder for a trial parameter.
+    #[error("the template does not use {name}; write ${{trialParameters.{name}}} where its value belongs")]
+    Unused {
+        /// The name of the trial parameter.
+        name: String,
+    },
     /// The rendered text is not a manifest of one object.
     #[error("the template is not a manifest of one object: {reason}")]
     NoManifest {
@@ -71,7 +86,22 @@ impl TemplateText<'_> {
         names
     }
 
-    /// Renders the job of a trial.
+    /// Checks that the template's placeholders are exactly the trial parameters.
+    ///
+    /// # Errors
+    /// The first name that only one of them has.
+    pub fn check_names(&self, parameters: &[TrialParameter]) -> Result<(), TemplateError> {
+        let used = self.names();
+        let defined: BTreeSet<String> = parameters.iter().map(|parameter| parameter.name.clone()).collect();
+        match (used.difference(&defined).next(), defined.difference(&used).next()) {
+            (Some(name), _) => Err(TemplateError::Undefined { name: name.clone() }),
+            (None, Some(name)) => Err(TemplateError::Unused { name: name.clone() }),
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Renders the job of a trial. The command of the container `in_shell` is split into words as a
+    /// shell would split it.
     ///
     /// # Errors
     /// See [`TemplateError`].
@@ -80,13 +110,16 @@ impl TemplateText<'_> {
         parameters: &[TrialParameter],
         assignments: &[Assignment],
         trial: TrialName<'_>,
+        in_shell: Option<&str>,
     ) -> Result<Value, TemplateError> {
         let unrendered = match self {
             Self::Inline(template) => (*template).clone(),
-            // Only the metadata is needed here. Use a dummy value, because a placeholder is not
-            // valid YAML in every position.
             Self::Yaml(text) => {
-                parse(&substitute_text(text, &mut |_| Some("x".into()))).unwrap_or_default()
+                let [open, close] = MARKERS;
+                let marked = substitute_text(text, &mut |name| Some([open, name, close].concat()));
+                let json = parse(&marked).unwrap_or_default().to_string();
+                let json = json.replace(open, PLACEHOLDER_OPEN).replace(close, "}");
+                serde_json::from_str(&json).unwrap_or_default()
             }
         };
         let mut values = BTreeMap::new();
@@ -113,12 +146,60 @@ impl TemplateText<'_> {
         if !job.is_object() {
             return Err(TemplateError::NoManifest { reason: "it has no fields".into() });
         }
+        if let Some(container) = in_shell {
+            split_commands(&mut job, &unrendered, container, &mut value_of);
+        }
         if !job["metadata"].is_object() {
             job["metadata"] = Value::Object(Map::new());
         }
         job["metadata"]["name"] = trial.name.into();
         job["metadata"]["namespace"] = trial.namespace.into();
         Ok(job)
+    }
+}
+
+/// Replaces the commands of the containers named `primary`, which `template` has at the same places as `job`.
+fn split_commands(
+    job: &mut Value,
+    template: &Value,
+    primary: &str,
+    value_of: &mut dyn FnMut(&str) -> Option<String>,
+) {
+    let Value::Object(fields) = job else { return };
+    for (name, field) in fields {
+        let template = &template[name.as_str()];
+        match field {
+            // The trainer of a TrainJob is a container without a name.
+            Value::Object(_) if name == "trainer" => split_command(field, template, value_of),
+            Value::Array(items) if name == "containers" => {
+                if let Some(index) = items.iter().position(|item| item["name"] == primary) {
+                    split_command(&mut items[index], &template[index], value_of);
+                }
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter_mut().enumerate() {
+                    split_commands(item, &template[index], primary, value_of);
+                }
+            }
+            _ => split_commands(field, template, primary, value_of),
+        }
+    }
+}
+
+fn split_command(
+    container: &mut Value,
+    template: &Value,
+    value_of: &mut dyn FnMut(&str) -> Option<String>,
+) {
+    let Some(words) = words::split(template) else { return };
+    let words: Value = words.iter().map(|word| substitute_text(word, value_of)).collect();
+    if !template["command"][0].is_string() {
+        container["args"] = words;
+        return;
+    }
+    container["command"] = words;
+    if !container["args"].is_null() {
+        container["args"] = Value::Array(Vec::new());
     }
 }
 

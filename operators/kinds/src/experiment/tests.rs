@@ -25,7 +25,7 @@ fn what_was_suggested_is_filled_in() {
     let parameters = [parameter("lr", "rate"), parameter("all", "${trialSpec.Labels[team]}")];
     let assigned = [Assignment { name: "rate".into(), value: "0.1 \"x\"".into() }];
     let template = template();
-    let job = TemplateText::Inline(&template).job(&parameters, &assigned, TRIAL).unwrap();
+    let job = TemplateText::Inline(&template).job(&parameters, &assigned, TRIAL, None).unwrap();
     assert_eq!(job["spec"]["args"], json!(["--lr=0.1 \"x\" 0.1 \"x\"", "a", "${HOME}"]));
     assert_eq!(job["metadata"]["name"], "lr-b2c4");
     assert_eq!(job["metadata"]["namespace"], "team-a");
@@ -38,9 +38,9 @@ fn a_value_in_a_config_map_can_become_a_number() {
         "kind: Job\nspec: {completions: ${trialParameters.n}, name: '${trialParameters.k}'}\n";
     let parameters = [parameter("n", "n"), parameter("k", "${trialSpec.Kind}")];
     let assigned = [Assignment { name: "n".into(), value: "3".into() }];
-    let job = TemplateText::Yaml(text).job(&parameters, &assigned, TRIAL).unwrap();
+    let job = TemplateText::Yaml(text).job(&parameters, &assigned, TRIAL, None).unwrap();
     assert_eq!(job["spec"], json!({"completions": 3, "name": "Job"}));
-    let refused = TemplateText::Yaml("a: [").job(&[], &[], TRIAL).unwrap_err();
+    let refused = TemplateText::Yaml("a: [").job(&[], &[], TRIAL, None).unwrap_err();
     assert!(matches!(refused, TemplateError::NoManifest { .. }), "{refused}");
 }
 
@@ -59,7 +59,7 @@ fn every_reference_to_the_trial_is_known_and_what_leads_nowhere_is_named() {
     ] {
         let template = template();
         let parameters = [parameter("lr", reference)];
-        let job = TemplateText::Inline(&template).job(&parameters, &[], TRIAL);
+        let job = TemplateText::Inline(&template).job(&parameters, &[], TRIAL, None);
         let filled = job.ok().map(|job| job["spec"]["args"][0].clone());
         assert_eq!(
             filled,
@@ -67,6 +67,32 @@ fn every_reference_to_the_trial_is_known_and_what_leads_nowhere_is_named() {
             "{reference}"
         );
     }
+}
+
+#[test]
+fn a_command_is_split_before_its_values_are_filled_in() {
+    let containers = json!([
+        {"name": "other", "command": ["run", "--a b"]},
+        {"name": "main", "command": ["run"], "args": ["--a=\"${trialParameters.a}\""]},
+    ]);
+    let template = json!({"spec": {"containers": containers}});
+    let text = template.to_string();
+    let assigned = [Assignment { name: "a".into(), value: "['x', 'y z']".into() }];
+    for template in [TemplateText::Inline(&template), TemplateText::Yaml(&text)] {
+        let job = template.job(&[parameter("a", "a")], &assigned, TRIAL, Some("main")).unwrap();
+        let containers = &job["spec"]["containers"];
+        assert_eq!(containers[0]["command"], json!(["run", "--a b"]));
+        assert_eq!(containers[1]["command"], json!(["run", "--a=['x', 'y z']"]));
+        assert_eq!(containers[1]["args"], json!([]));
+    }
+}
+
+#[test]
+fn placeholders_and_trial_parameters_have_to_agree() {
+    let check = |text| TemplateText::Yaml(text).check_names(&[parameter("x", "x")]);
+    assert_eq!(check("a: ${trialParameters.x}"), Ok(()));
+    assert_eq!(check("a: ${trialParameters.y}"), Err(TemplateError::Undefined { name: "y".into() }));
+    assert_eq!(check("a: 1"), Err(TemplateError::Unused { name: "x".into() }));
 }
 
 #[test]

@@ -112,7 +112,7 @@ impl Definition for Experiment {
         let invalid_parameters = parameters::check(&spec, findings);
         algorithm::check(&spec, &invalid_parameters, &context.services, findings);
         template::check(&with_defaults, context, findings);
-        collector::check(&spec.field("metricsCollectorSpec"), findings);
+        collector::check(&spec.field("metricsCollectorSpec"), context, findings);
     }
 
     fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
@@ -193,6 +193,17 @@ fn check_objective(objective: &Node<'_>, findings: &mut Findings) {
     for strategy in objective.field("metricStrategies").items() {
         let value = strategy.field("value");
         let known = ["min", "max", "latest"];
+        let name = strategy.field("name");
+        let is_collected = |name: &str| {
+            metric.text() == Some(name) || additional.texts().iter().any(|other| other == name)
+        };
+        if !name.text().is_some_and(is_collected) {
+            let note = "has no effect: this metric is not collected; add it to additionalMetricNames";
+            findings.note(name.path(), note);
+        }
+        if value.nonempty().is_none() {
+            findings.required(value.path(), "must be min, max or latest");
+        }
         if let Some(text) = value.nonempty().filter(|text| !known.contains(text)) {
             findings.not_supported(value.path(), text, &known);
         }

@@ -4,18 +4,19 @@ use muster_apimachinery::{Column, ResourceInfo};
 use serde_json::Value;
 
 use super::experiment::{INFO, OBJECTIVE, STATUS, TYPE, remove_katib_finalizers};
+use crate::experiment::metric_value;
 use crate::findings::Findings;
 use crate::node::Node;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, List, Map, Object as Obj, Text};
-use crate::schema::{Object, used};
+use crate::schema::{Object, ignored_with_advice, used};
 
 static SPEC: Object = Object {
     name: "TrialSpec",
     fields: &[
         used("objective", Obj(&OBJECTIVE)),
         used("parameterAssignments", List(&Obj(&ASSIGNMENT))),
-        used("earlyStoppingRules", List(&Any)),
+        ignored_with_advice("earlyStoppingRules", List(&Any), "set earlyStopping in an Experiment"),
         used("runSpec", Any),
         used("retainRun", Flag),
         used("metricsCollector", Any),
@@ -23,7 +24,7 @@ static SPEC: Object = Object {
         used("primaryContainerName", Text),
         used("successCondition", Text),
         used("failureCondition", Text),
-        used("labels", Map(&Text)),
+        ignored_with_advice("labels", Map(&Text), "use metadata.labels"),
     ],
 };
 
@@ -44,6 +45,7 @@ impl Definition for Trial {
                 TYPE,
                 STATUS,
                 Column::AGE,
+                Column::text("Objective", |trial, _| objective(trial).unwrap_or_default().into()).wide(),
                 Column::text("Parameters", |trial, _| assignments(trial).into()).wide(),
             ]
         }
@@ -81,6 +83,12 @@ impl Definition for Trial {
     fn normalize(&self, trial: &mut Value) {
         remove_katib_finalizers(trial);
     }
+}
+
+fn objective(trial: &Value) -> Option<&str> {
+    let objective = &trial["spec"]["objective"];
+    let mut observed = trial["status"]["observation"]["metrics"].as_array()?.iter();
+    metric_value(objective, observed.find(|metric| metric["name"] == objective["objectiveMetricName"])?)
 }
 
 fn assignments(trial: &Value) -> String {

@@ -24,13 +24,19 @@ pub(super) fn check(
         let name = spec_value[field]["algorithmName"].as_str().unwrap_or_default();
         services.contains(&format!("{field}/{name}"))
     };
-    if is_named(&algorithm, findings)
-        && !is_service("algorithm")
-        && let Err(problems) = Search::new(&description(spec_value))
-    {
-        let is_reported = |problem: &Problem| matches!(&problem.place, Place::Parameter(name) if invalid_parameters.contains(name));
-        let problems = problems.into_iter().filter(|problem| !is_reported(problem));
-        problems.for_each(|problem| report(spec, &algorithm, problem, findings));
+    if is_named(&algorithm, findings) && !is_service("algorithm") {
+        match Search::new(&description(spec_value)) {
+            Ok(search) => {
+                for warning in search.warnings() {
+                    findings.note(field_of(spec, &algorithm, &warning.place).path(), &warning.text);
+                }
+            }
+            Err(problems) => {
+                let is_reported = |problem: &Problem| matches!(&problem.place, Place::Parameter(name) if invalid_parameters.contains(name));
+                let problems = problems.into_iter().filter(|problem| !is_reported(problem));
+                problems.for_each(|problem| report(spec, &algorithm, problem, findings));
+            }
+        }
     }
     let stopping = spec.field("earlyStopping");
     if stopping.is_set()
@@ -55,24 +61,26 @@ fn is_named(algorithm: &Node<'_>, findings: &mut Findings) -> bool {
     name.nonempty().is_some()
 }
 
-/// Reports a problem at the field where it can be fixed.
-fn report(spec: &Node<'_>, algorithm: &Node<'_>, problem: Problem, findings: &mut Findings) {
-    let field = match &problem.place {
+/// Returns the field where a problem can be fixed.
+fn field_of<'m>(spec: &Node<'m>, algorithm: &Node<'m>, place: &Place) -> Node<'m> {
+    let settings = || algorithm.field("algorithmSettings");
+    match place {
         Place::Algorithm => algorithm.field("algorithmName"),
-        Place::Setting(name) => match named(algorithm.field("algorithmSettings"), name) {
-            Some(setting) => setting.field("value"),
+        Place::Setting(name) => named(settings(), name).map_or_else(
             // A required setting is missing.
-            None => {
-                return findings
-                    .required(algorithm.field("algorithmSettings").path(), problem.text);
-            }
-        },
+            || Node::new(None, settings().path().clone()),
+            |setting| setting.field("value"),
+        ),
         Place::Parameter(name) => named(spec.field("parameters"), name)
             .map_or_else(|| spec.field("parameters"), |parameter| parameter.field("feasibleSpace")),
         Place::MaxTrials => spec.field("maxTrialCount"),
         Place::Graph => spec.field("nasConfig").field("graphConfig"),
         Place::Operations => spec.field("nasConfig").field("operations"),
-    };
+    }
+}
+
+fn report(spec: &Node<'_>, algorithm: &Node<'_>, problem: Problem, findings: &mut Findings) {
+    let field = field_of(spec, algorithm, &problem.place);
     match field.value() {
         Some(value) if !value.is_object() && !value.is_array() => {
             findings.invalid(field.path(), value.clone(), problem.text);

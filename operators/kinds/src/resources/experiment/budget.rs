@@ -27,6 +27,17 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
             }
         }
     }
+    // Otherwise the experiment would run without a budget.
+    let is_mistyped = |name: &&str| {
+        let name = name.to_ascii_lowercase();
+        name.starts_with("max") && name.contains("trial") && !name.contains("fail")
+    };
+    if let Some(name) = spec.entries().map(|(name, _)| name).find(is_mistyped)
+        && name != "maxTrialCount"
+        && !max_trials.is_set()
+    {
+        findings.required(max_trials.path(), format!("did you mean maxTrialCount by {name}?"));
+    }
     let policy = spec.field("resumePolicy");
     if let Some(text) = policy.nonempty().filter(|text| !POLICIES.contains(text)) {
         findings.not_supported(policy.path(), text, &POLICIES);

@@ -1,15 +1,18 @@
 //! Where the metrics of an experiment's trials come from.
 
+use muster_model::FieldPath;
 use serde_json::Value;
 
-use crate::experiment::filter;
+use crate::admit::{AdmitContext, Rejection};
+use crate::experiment::{collector_job, filter};
 use crate::findings::Findings;
 use crate::node::Node;
+use crate::registry::Resource;
 
 const KINDS: [&str; 6] =
     ["StdOut", "File", "TensorFlowEvent", "PrometheusMetric", "Push", "Custom"];
 
-pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
+pub(super) fn check(spec: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
     let (source, collector) = (spec.field("source"), spec.field("collector"));
     let (file, kind) = (source.field("fileSystemPath"), collector.field("kind"));
     let path = file.field("path");
@@ -61,6 +64,7 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
                 findings
                     .required(custom.path(), "describe the container that collects the metrics");
             }
+            check_container(&custom, context, findings);
             if file.is_set() && !is_absolute {
                 findings.invalid(path.path(), path.text(), "must be absolute");
             }
@@ -70,6 +74,7 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
         }
         other => findings.not_supported(kind.path(), other, &KINDS),
     }
+    warn_of_unused(spec, findings);
     for format in source.field("filter").field("metricsFormat").items() {
         let Some(text) = format.text() else { continue };
         match groups(text) {
@@ -87,6 +92,44 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
             Ok(_) => {}
         }
     }
+}
+
+/// Warns about the fields that belong to another kind of collector.
+fn warn_of_unused(spec: &Node<'_>, findings: &mut Findings) {
+    let (source, collector) = (spec.field("source"), spec.field("collector"));
+    let kind = collector.field("kind").text().unwrap_or_default();
+    let file = source.field("fileSystemPath");
+    for (field, kinds) in [
+        (source.field("filter"), &["StdOut", "File"][..]),
+        (source.field("httpGet"), &["PrometheusMetric"][..]),
+        (collector.field("customCollector"), &["Custom"][..]),
+        (file.field("format"), &["File", "StdOut", "Push", "PrometheusMetric"][..]),
+        (file, &["File", "TensorFlowEvent", "Custom"][..]),
+    ] {
+        if field.is_set() && !kinds.contains(&kind) {
+            findings.note(field.path(), format!("has no effect with the collector {kind}"));
+        }
+    }
+}
+
+/// Validates a `customCollector` as the container of a job.
+fn check_container(custom: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+    let Some(job) = custom.value().map(collector_job) else { return };
+    let Ok(resource) = Resource::of_manifest(&job) else { return };
+    let found = match resource.admit(&job, context) {
+        Ok(admission) => Findings::of(Vec::new(), admission.warnings().to_vec()),
+        Err(Rejection::Invalid { errors, .. }) => Findings::of(errors, Vec::new()),
+        Err(_) => return,
+    };
+    findings.absorb(found, |path: FieldPath| {
+        let path = path.to_string();
+        let inside = path.split_once("containers[0].").map(|(_, inside)| inside);
+        let steps = inside.into_iter().flat_map(|inside| inside.split(['.', '[']));
+        steps.fold(custom.path().clone(), |path, step| {
+            let step = step.trim_end_matches(']');
+            step.parse().map_or_else(|_| path.field(step), |index| path.index(index))
+        })
+    });
 }
 
 fn one_of(node: &Node<'_>, known: &[&str], findings: &mut Findings) {

@@ -1,7 +1,7 @@
 //! The fields of an experiment.
 
 use crate::schema::Type::{Any, Flag, Int32, IntOrText, List, Map, Number, Object as Obj, Text};
-use crate::schema::{Object, ignored_silently, used};
+use crate::schema::{Object, descriptive, ignored_unless, ignored_with_advice, used};
 
 pub(super) static SPEC: Object = Object {
     name: "ExperimentSpec",
@@ -36,7 +36,8 @@ static FEASIBLE_SPACE: Object = Object {
         used("max", Text),
         used("step", Text),
         used("list", List(&Text)),
-        used("distribution", Text),
+        // A client sends a list here; the parameters check the type.
+        used("distribution", Any),
     ],
 };
 
@@ -100,9 +101,9 @@ static HTTP_GET: Object = Object {
     fields: &[
         used("path", Text),
         used("port", IntOrText),
-        ignored_silently("host", Text),
-        ignored_silently("scheme", Text),
-        ignored_silently("httpHeaders", Any),
+        ignored_unless("host", Text, &["localhost", "127.0.0.1"]),
+        ignored_unless("scheme", Text, &["HTTP"]),
+        ignored_with_advice("httpHeaders", Any, "the metrics are requested without headers"),
     ],
 };
 
@@ -142,5 +143,5 @@ static CONFIG_MAP: Object = Object {
 
 static TRIAL_PARAMETER: Object = Object {
     name: "TrialParameterSpec",
-    fields: &[used("name", Text), used("description", Text), used("reference", Text)],
+    fields: &[used("name", Text), descriptive("description", Text), used("reference", Text)],
 };

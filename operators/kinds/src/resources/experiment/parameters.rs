@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::Value;
+
 use crate::findings::Findings;
 use crate::node::Node;
 
@@ -34,7 +36,11 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String
             Some(_) => {}
         }
         check_parameter(&parameter, findings);
-        if findings.errors() > before {
+        // The schema has reported the fields that are not strings.
+        let space = parameter.field("feasibleSpace");
+        let fields = ["min", "max", "step"].map(|name| space.field(name));
+        let mut fields = fields.into_iter().chain(space.field("list").items());
+        if findings.errors() > before || fields.any(|field| field.is_set() && field.text().is_none()) {
             invalid_names.insert(name.text().unwrap_or_default().to_owned());
         }
     }
@@ -58,6 +64,9 @@ fn check_parameter(parameter: &Node<'_>, findings: &mut Findings) {
     if let Some(text) = distribution.nonempty().filter(|text| !DISTRIBUTIONS.contains(text)) {
         findings.not_supported(distribution.path(), text, &DISTRIBUTIONS);
     }
+    if distribution.is_set() && distribution.text().is_none() {
+        findings.not_a_string(distribution.path(), distribution.value().unwrap_or(&Value::Null));
+    }
     if !space.is_set() {
         return findings.required(space.path(), "feasibleSpace must be specified");
     }
@@ -73,6 +82,11 @@ fn check_list(kind: &str, space: &Node<'_>, findings: &mut Findings) {
         if bound.nonempty().is_some() {
             findings.forbidden(bound.path(), format!("is not supported for parameterType: {kind}"));
         }
+    }
+    let distribution = space.field("distribution");
+    if distribution.nonempty().is_some_and(|text| text != "uniform") {
+        let note = format!("has no effect: all values of a {kind} parameter are equally likely");
+        findings.note(distribution.path(), note);
     }
     let list = space.field("list");
     if list.items().next().is_none() {
@@ -107,7 +121,7 @@ fn check_range(kind: &str, space: &Node<'_>, findings: &mut Findings) {
     for name in ["min", "max"] {
         let bound = space.field(name);
         if bound.text().is_none_or(str::is_empty)
-            && bound.value().is_none_or(serde_json::Value::is_string)
+            && bound.value().is_none_or(Value::is_string)
         {
             let advice = format!(
                 "feasibleSpace.max and feasibleSpace.min must be specified for parameterType: {kind}"

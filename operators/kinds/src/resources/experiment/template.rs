@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use muster_apimachinery::ResourceInfo;
 use muster_model::FieldPath;
 use serde_json::Value;
 
-use crate::admit::{Admission, AdmitContext, Rejection};
+use crate::admit::{Admission, AdmitContext, Admitted, Rejection};
 use crate::experiment::{
     Assignment, METADATA_REFERENCES, TemplateText, TrialName, TrialParameter, is_metadata_reference,
 };
@@ -175,19 +176,18 @@ fn check_job(
     let trial = TrialName { namespace: &namespace, name: &name };
     let known = spec.field("parameters").items().map(|parameter| sample_assignment(&parameter));
     let assignments: Vec<Assignment> = known.chain(dummy_assignments(parameters)).collect();
-    let job = match TemplateText::Inline(template).job(parameters, &assignments, trial) {
+    let job = match TemplateText::Inline(template).job(parameters, &assignments, trial, None) {
         Ok(job) => job,
         Err(error) => return findings.invalid(&path, Value::Null, error.to_string()),
     };
     let resource = match Resource::of_manifest(&job) {
         Ok(resource) if resource.is_job() => resource,
-        Ok(resource) => {
-            let advice = "a trial has to be a job, such as Job, PyTorchJob or TrainJob";
-            return findings.invalid(&path.field("kind"), resource.info().kind, advice);
-        }
-        Err(unknown) => {
-            let kind = template["kind"].clone();
-            return findings.invalid(&path.field("kind"), kind, unknown.to_string());
+        _ => {
+            let jobs = Resource::all().filter(|resource| resource.is_job());
+            let kinds: BTreeSet<String> = jobs.map(|resource| kind_name(resource.info())).collect();
+            let kinds: Vec<String> = kinds.into_iter().collect();
+            let advice = format!("a trial has to be a job of one of these kinds: {}", kinds.join(", "));
+            return findings.invalid(&path.field("kind"), template["kind"].clone(), advice);
         }
     };
     let rebase = |found: FieldPath| found.within(&path);
@@ -207,6 +207,7 @@ fn check_job(
                 );
                 findings.invalid(primary.path(), name, advice);
             }
+            check_primary(&spec, &job, findings);
             findings.absorb(Findings::of(Vec::new(), job.warnings), rebase);
         }
         Ok(Admission::Object(_)) => {}
@@ -214,6 +215,31 @@ fn check_job(
             findings.absorb(Findings::of(errors, Vec::new()), rebase);
         }
         Err(Rejection::Kind(unknown)) => findings.invalid(&path, Value::Null, unknown.to_string()),
+    }
+}
+
+fn kind_name(info: &ResourceInfo) -> String {
+    match info.group {
+        "" => format!("{} ({})", info.kind, info.version),
+        group => format!("{} ({group}/{})", info.kind, info.version),
+    }
+}
+
+/// Reports what cannot work with the containers of the job.
+fn check_primary(spec: &Node<'_>, job: &Admitted, findings: &mut Findings) {
+    let primary = spec.field("trialTemplate").field("primaryContainerName");
+    let collector = spec.field("metricsCollectorSpec").field("collector");
+    let custom = collector.field("customCollector").field("name");
+    let pods = || job.gang.roles.iter().map(|role| &role.pod);
+    let has = |name: &str| pods().flat_map(|pod| &pod.containers).any(|other| other.name == name);
+    if let Some(name) = custom.text().filter(|name| has(name)) {
+        findings.duplicate(custom.path(), name, "the trial's pod has a container of that name");
+    }
+    if let Some(name) = primary.text().filter(|name| has(name))
+        && pods().all(|pod| pod.main_container().name != name)
+    {
+        let note = "metrics are read from the main container of the pod, which is another one";
+        findings.note(primary.path(), note);
     }
 }
 

@@ -259,3 +259,106 @@ fn only_the_budget_can_change_and_an_end_is_one_unless_the_policy_says_otherwise
     let label = ("metadata.labels", json!({"a": "b"}));
     assert_eq!(change("Never", reached, &[label]), [""; 0]);
 }
+
+/// The warnings of a valid experiment with some values set.
+fn warnings(changes: &[(&str, Value)]) -> String {
+    let manifest = with(experiment(), changes);
+    let admission = Resource::of_manifest(&manifest).unwrap().admit(&manifest, &context()).unwrap();
+    admission.warnings().iter().map(|warning| format!("{warning}\n")).collect()
+}
+
+#[test]
+fn settings_without_an_effect_get_a_warning() {
+    let estimator = json!([{"name": "base_estimator", "value": "RF"}]);
+    for (field, value, expected) in [
+        (
+            "spec.algorithm",
+            json!({"algorithmName": "bayesianoptimization", "algorithmSettings": estimator}),
+            "base_estimator has no effect",
+        ),
+        (
+            "spec.metricsCollectorSpec",
+            json!({"source": {"fileSystemPath": {"path": "/a"}}}),
+            "fileSystemPath: has no effect with the collector StdOut",
+        ),
+        (
+            "spec.metricsCollectorSpec",
+            json!({"collector": {"kind": "PrometheusMetric"}, "source": {"httpGet": {"scheme": "HTTPS"}}}),
+            "httpGet.scheme",
+        ),
+        ("spec.objective.metricStrategies", json!([{"name": "other", "value": "max"}]), "not collected"),
+    ] {
+        let found = warnings(&[(field, value)]);
+        assert!(found.contains(expected), "{found}");
+    }
+}
+
+#[test]
+fn a_slip_gets_one_message_that_helps() {
+    let unquoted = json!([
+        {"name": "lr", "parameterType": "double", "feasibleSpace": {"min": 0.001, "max": "1"}},
+        // Katib's client sends a list in this way.
+        {"name": "optimizer", "parameterType": "categorical", "feasibleSpace": {"distribution": ["a", 1]}},
+    ]);
+    let custom = json!({"collector": {"kind": "Custom", "customCollector": {"name": "a", "image": "b", "args": [1]}}});
+    for (field, value, expected) in [
+        ("spec.parameters", unquoted, "put it in quotes"),
+        ("spec.algorithm.algorithmName", json!("bayes"), "bayesianoptimization"),
+        ("spec.trialTemplate.trialSpec.kind", json!("Workflow"), "Job (batch/v1)"),
+        ("spec.metricsCollectorSpec", custom, "customCollector.args[0]"),
+    ] {
+        let found = errors(&[(field, value)]);
+        assert!(found.iter().any(|error| error.contains(expected)), "{found:?}");
+        assert!(found.iter().all(|error| !error.contains("not \"\"") && !error.contains("optimizer")), "{found:?}");
+    }
+    let found = errors(&[("spec.maxTrialCount", Value::Null), ("spec.maxTrials", json!(20))]);
+    assert!(found[0].contains("did you mean maxTrialCount"), "{found:?}");
+}
+
+#[test]
+fn every_field_reaches_the_controllers() {
+    use muster_tuning::Search;
+
+    use crate::experiment::{ExperimentSpec, description};
+
+    let outcome = |manifest: &Value| {
+        let admission = Resource::of_manifest(manifest).ok()?.admit(manifest, &context()).ok()?;
+        let spec = &admission.manifest()["spec"];
+        let typed: ExperimentSpec = serde_json::from_value(spec.clone()).ok()?;
+        Some((typed, Search::new(&description(spec)).ok()?, admission.warnings().to_vec()))
+    };
+    let file = json!({"path": "/a/b", "kind": "File", "format": "TEXT"});
+    let search = with(experiment(), &[
+        ("spec.objective.additionalMetricNames", json!(["accuracy"])),
+        ("spec.objective.metricStrategies", json!([{"name": "accuracy", "value": "max"}])),
+        ("spec.algorithm.algorithmSettings", json!([{"name": "random_state", "value": "1"}])),
+        ("spec.earlyStopping", json!({"algorithmName": "medianstop"})),
+        ("spec.resumePolicy", json!("LongRunning")),
+        ("spec.trialTemplate.retain", json!(true)),
+        ("spec.trialTemplate.primaryPodLabels", json!({"a": "b"})),
+        ("spec.trialTemplate.successCondition", json!("status.a")),
+        ("spec.trialTemplate.failureCondition", json!("status.b")),
+        ("spec.metricsCollectorSpec", json!({"collector": {"kind": "File"}, "source": {"fileSystemPath": file, "filter": {"metricsFormat": ["(a)(b)"]}}})),
+    ]);
+    let space = json!({"min": "1", "max": "9", "step": "2", "distribution": "logUniform"});
+    let operation = json!({"operationType": "conv", "parameters": [{"name": "size", "parameterType": "int", "feasibleSpace": space}]});
+    let graph = json!({"numLayers": 2, "inputSizes": [8], "outputSizes": [2]});
+    let config_map = json!({"configMapName": "a", "configMapNamespace": "b", "templatePath": "c"});
+    let architecture = with(search.clone(), &[
+        ("spec.parameters", Value::Null),
+        ("spec.algorithm", json!({"algorithmName": "enas"})),
+        ("spec.nasConfig", json!({"graphConfig": graph, "operations": [operation]})),
+        ("spec.trialTemplate.trialSpec", Value::Null),
+        ("spec.trialTemplate.configMap", config_map),
+        ("spec.metricsCollectorSpec", json!({"collector": {"kind": "PrometheusMetric"}, "source": {"httpGet": {"path": "/m", "port": 81}}})),
+    ]);
+    let mut custom = experiment();
+    custom["spec"]["parameters"][0]["feasibleSpace"] = space;
+    custom["spec"]["metricsCollectorSpec"] =
+        json!({"collector": {"kind": "Custom", "customCollector": {"name": "a", "image": "b", "command": ["c"]}}});
+    let mut coverage = crate::schema::coverage::Coverage::default();
+    for example in [search, architecture, custom] {
+        coverage.examine(&super::fields::SPEC, &example, outcome);
+    }
+    coverage.assert_complete();
+}

@@ -1,0 +1,45 @@
+//! Deletes the jobs that finished trials have kept, once they are of no more use.
+
+use muster_kinds::experiment::trial_folder;
+use muster_state::Owned;
+use muster_tuning::Trial;
+
+use super::{Experiment, ExperimentStatus};
+use crate::trials::phase;
+
+impl Experiment<'_> {
+    fn has_trial_folders(&self) -> bool {
+        trial_folder(&self.object["spec"]["algorithm"]).is_some()
+    }
+
+    /// Returns the jobs that trials have kept because they were, or might have been, the best.
+    pub(super) fn jobs_of_beaten(&self, trials: &[String]) -> Vec<Owned> {
+        if self.has_trial_folders() {
+            return Vec::new();
+        }
+        trials.iter().filter_map(|name| self.unretained_job(name)).collect()
+    }
+
+    /// Returns the jobs whose checkpoints no later trial can start from, except for the best one.
+    pub(super) fn jobs_of_ancestors(&self, status: &ExperimentStatus) -> Vec<Owned> {
+        let Some(Ok(search)) = self.has_trial_folders().then(|| self.search()) else {
+            return Vec::new();
+        };
+        self.with_history(&self.view.object.uid, |trials| {
+            let is_best = |trial: &Trial| status.best_trial() == Some(trial.name.as_str());
+            let obsolete = search.obsolete_checkpoints(trials).into_iter();
+            let obsolete = obsolete.filter(|trial| !is_best(trial));
+            obsolete.filter_map(|trial| self.unretained_job(&trial.name)).collect()
+        })
+    }
+
+    /// Returns the job of a trial with a result, unless the experiment retains all jobs.
+    fn unretained_job(&self, trial: &str) -> Option<Owned> {
+        let state = self.view.state;
+        let trial = state.tables().objects.get(&self.trial_key(trial))?;
+        let has_result = [phase::SUCCEEDED, phase::EARLY_STOPPED].contains(&&*trial.phase);
+        let Some(Owned::Job(job)) = state.owned(&trial.uid).next() else { return None };
+        let exists = state.job(job)?.deleting.is_none();
+        (exists && has_result && !self.spec.trial_template.retain).then_some(Owned::Job(job))
+    }
+}

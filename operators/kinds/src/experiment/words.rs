@@ -1,0 +1,132 @@
+//! Splits the command of a trial into words.
+//!
+//! Katib joins the command and its arguments with spaces and runs the result with `sh -c`, and its manifests rely on
+//! that. The items that can only be meant for a shell are split here, before the values are filled in, so a value always
+//! arrives whole and is never run as code.
+
+use serde_json::Value;
+
+const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ash", "zsh"];
+const OPERATORS: [&str; 7] = ["&&", "||", "|", ">", ">>", "2>", "2>&1"];
+
+/// Returns `command` and `args` of a container as one list of words, or `None` if they are right as they are.
+pub(super) fn split(container: &Value) -> Option<Vec<String>> {
+    let items = ["command", "args"].into_iter().filter_map(|name| container[name].as_array());
+    let items: Vec<&str> = items.flatten().map(Value::as_str).collect::<Option<_>>()?;
+    let has_command = container["command"][0].is_string();
+    let program = items.first()?.rsplit('/').next()?;
+    if has_command && SHELLS.contains(&program) && items.iter().any(|item| is_script_option(item)) {
+        return None;
+    }
+    let mut words = Vec::new();
+    for (index, item) in items.iter().enumerate() {
+        let is_program = has_command && index == 0 && !item.starts_with(['/', '.']);
+        let is_script = index > 0 && items[index - 1] == "-c";
+        let is_split = !is_script && (is_program || is_for_shell(item));
+        let split = is_split.then(|| tokens(item)).flatten();
+        words.extend(split.unwrap_or_else(|| vec![(*item).to_owned()]));
+    }
+    if has_command && words.iter().any(|word| OPERATORS.contains(&word.as_str())) {
+        return Some(in_shell(words));
+    }
+    (words != items).then_some(words)
+}
+
+/// Whether an item is `-c`, alone or with other flags of a shell.
+fn is_script_option(item: &str) -> bool {
+    item.starts_with('-') && !item.starts_with("--") && item.ends_with('c')
+}
+
+/// Whether an item is an option with its value after a blank, several options, or a value in quotes.
+fn is_for_shell(item: &str) -> bool {
+    let is_quoted = |text: &str| {
+        text.len() > 1 && ['"', '\''].iter().any(|&q| text.starts_with(q) && text.ends_with(q))
+    };
+    if !item.starts_with('-') {
+        return is_quoted(item) && item.contains("${trialParameters.");
+    }
+    let rest = item.trim_start_matches(|c: char| c.is_alphanumeric() || "-_.".contains(c));
+    match rest.strip_prefix('=') {
+        Some(value) => is_quoted(value) || value.contains(" --"),
+        None => rest.starts_with(' '),
+    }
+}
+
+/// Splits a text at blanks and removes its quotes, as a shell does. Returns `None` if a quote is not closed.
+fn tokens(text: &str) -> Option<Vec<String>> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        match (quote, character) {
+            (None, blank) if blank.is_whitespace() => words.extend(word.take()),
+            (None, '"' | '\'') => {
+                word.get_or_insert_default();
+                quote = Some(character);
+            }
+            (Some(open), _) if open == character => quote = None,
+            (None | Some('"'), '\\') => {
+                let escaped = characters.next_if(|next| quote.is_none() || "\"\\".contains(*next));
+                word.get_or_insert_default().push(escaped.unwrap_or(character));
+            }
+            _ => word.get_or_insert_default().push(character),
+        }
+    }
+    words.extend(word);
+    quote.is_none().then_some(words)
+}
+
+/// Runs words with operators in a shell. The script has only the operators and refers to all other words by position.
+fn in_shell(words: Vec<String>) -> Vec<String> {
+    let (mut script, mut arguments) = (Vec::new(), Vec::new());
+    for word in words {
+        if OPERATORS.contains(&word.as_str()) {
+            script.push(word);
+        } else {
+            arguments.push(word);
+            script.push(format!("\"${{{}}}\"", arguments.len()));
+        }
+    }
+    [vec!["sh".into(), "-c".into(), script.join(" "), "sh".into()], arguments].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_is_written_for_a_shell_is_split() {
+        for (command, expected) in [
+            (json!(["run", "--a=\"${x}\"", "--b='1 2'"]), "run;--a=${x};--b=1 2"),
+            (json!(["run", "--a ${x}", "--b=1 --c=2"]), "run;--a;${x};--b=1;--c=2"),
+            (json!(["python3 a.py --a=${x}"]), "python3;a.py;--a=${x}"),
+            (json!(["run", "'${trialParameters.x}'"]), "run;${trialParameters.x}"),
+            (json!(["cd", "a", "&&", "b"]), r#"sh;-c;"${1}" "${2}" && "${3}";sh;cd;a;b"#),
+        ] {
+            assert_eq!(split(&json!({"command": command})).unwrap().join(";"), expected);
+        }
+    }
+
+    #[test]
+    fn scripts_and_values_stay_whole() {
+        for command in [
+            json!(["sh", "-ec", "echo \"$1\" && x", "sh", "--a=\"b\""]),
+            json!(["python", "-c", "'a' + '${trialParameters.x}'"]),
+            json!(["awk", "BEGIN{j=\"${x}\"}"]),
+            json!(["/my programs/run", "--name=my run", "--json={\"a\": 1}", "--a it's"]),
+        ] {
+            assert_eq!(split(&json!({"command": command})), None, "{command}");
+        }
+    }
+
+    #[test]
+    fn any_quoted_word_comes_back() {
+        let letters = [' ', '"', '\'', '\\', 'a', 'é', '$'];
+        for seed in 0..2_401 {
+            let word: String = [1, 7, 49, 343].map(|step| letters[seed / step % 7]).iter().collect();
+            let quoted = format!("-x \"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""));
+            assert_eq!(tokens(&quoted), Some(vec!["-x".to_owned(), word]));
+        }
+    }
+}
