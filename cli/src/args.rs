@@ -39,7 +39,7 @@ pub(crate) use pipeline::{
 };
 pub(crate) use queue::{CreateQueue, Queue, QueueCommand, ReplayTrace};
 pub(crate) use registries::Registries;
-pub(crate) use run::{Export, Program, Run};
+pub(crate) use run::{Export, Program, Run, Search};
 pub(crate) use serve::Serve;
 pub(crate) use teams::{Account, AccountCommand, Team, TeamCommand, TeamMembers, user};
 pub(crate) use trust::{Kubeconfig, Login, Token, TokenCommand, TokenCreate};
@@ -131,7 +131,7 @@ pub(crate) enum Command {
     Get(Get),
     /// Show the details of a job or another object.
     Describe(NamedObject),
-    /// Plot the results of an experiment, or serve Katib's gRPC APIs.
+    /// Plot or export the results of an experiment, or serve Katib's gRPC APIs.
     #[command(subcommand)]
     Experiment(ExperimentCommand),
     /// Run compiled pipelines and inspect their results.
@@ -592,8 +592,30 @@ pub(crate) enum ExperimentCommand {
     /// Write an HTML page with an experiment's plots: history, parallel coordinates, slices and
     /// importance.
     Plot(Plot),
+    /// Print the parameters and metrics of all trials of an experiment.
+    Export(ExportExperiment),
     /// Serve Katib's gRPC APIs: suggestions from Muster's algorithms, and the metrics of trials.
     Serve(ServeExperiments),
+}
+
+/// `muster experiment export`
+#[derive(Debug, Args)]
+pub(crate) struct ExportExperiment {
+    /// The name of the experiment.
+    #[arg(value_name = "EXPERIMENT")]
+    pub(crate) experiment: String,
+    /// The output format.
+    #[arg(long, short, value_enum, default_value = "csv")]
+    pub(crate) output: ExportFormat,
+}
+
+/// An output format of `muster experiment export`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ExportFormat {
+    /// CSV, for spreadsheets.
+    Csv,
+    /// JSON, for scripts.
+    Json,
 }
 
 /// `muster experiment serve`
@@ -619,7 +641,8 @@ pub(crate) struct Plot {
 /// `muster cp`
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
-    /// JOB:PATH or JOB/RANK:PATH. The path is relative to the job's working directory.
+    /// JOB:PATH or JOB/RANK:PATH. The path is relative to the job's working directory, or is the
+    /// checkpoint folder of a trial of pbt.
     #[arg(value_name = "JOB[/RANK]:PATH")]
     pub(crate) from: String,
     /// The destination: an existing directory, or the name of the copy.

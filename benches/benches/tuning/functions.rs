@@ -68,7 +68,12 @@ pub(crate) fn mixed() -> Vec<Function> {
     ];
     let mut functions: Vec<Function> = all().pop().into_iter().collect();
     functions.push(Function { name: "trees", parameters: boosting, noise: 0.0, value: trees });
-    functions.push(Function { name: "perplexity", parameters: language, noise: 0.0, value: perplexity });
+    functions.push(Function {
+        name: "perplexity",
+        parameters: language,
+        noise: 0.0,
+        value: perplexity,
+    });
     functions
 }
 
@@ -98,7 +103,8 @@ fn numbers<const N: usize>(assignments: &Assignments, names: [&str; N]) -> [f64;
 
 /// Like the loss of gradient boosting, in which the rate and the number of trees make up for each other.
 fn trees(assignments: &Assignments) -> f64 {
-    let [eta, trees, depth, sample, l2] = numbers(assignments, ["eta", "trees", "depth", "sample", "l2"]);
+    let [eta, trees, depth, sample, l2] =
+        numbers(assignments, ["eta", "trees", "depth", "sample", "l2"]);
     let booster = match &*assignments["booster"] {
         "dart" => 0.0,
         "gbdt" => 0.1,
@@ -132,11 +138,15 @@ fn too_wide(assignments: &Assignments) -> f64 {
 /// Fails for lack of memory, and diverges at high rates.
 fn out_of_memory(assignments: &Assignments) -> f64 {
     let [width, batch, lr] = numbers(assignments, ["width", "batch", "lr"]);
-    let [bytes, rounding] = if assignments["precision"] == "half" { [2.0, 0.03] } else { [4.0, 0.0] };
+    let [bytes, rounding] =
+        if assignments["precision"] == "half" { [2.0, 0.03] } else { [4.0, 0.0] };
     if width * batch * bytes > 250_000.0 || lr > 0.1 {
         return f64::NAN;
     }
-    1.0 - width / 1000.0 + 0.1 * (512.0 / batch).log10() + 0.1 * (lr.log10() + 1.5).powi(2) + rounding
+    1.0 - width / 1000.0
+        + 0.1 * (512.0 / batch).log10()
+        + 0.1 * (lr.log10() + 1.5).powi(2)
+        + rounding
 }
 
 fn point(assignments: &Assignments) -> Vec<f64> {

@@ -170,7 +170,9 @@ fn first_program_option(arguments: &[String]) -> Option<&String> {
     let run = run_command();
     arguments.iter().find(|word| {
         option(&run, word).is_some_and(|option| {
-            option.get_help_heading() == Some(super::run::PROGRAM_OPTIONS_HEADING)
+            let headings =
+                [super::run::PROGRAM_OPTIONS_HEADING, super::run::SEARCH_OPTIONS_HEADING];
+            option.get_help_heading().is_some_and(|heading| headings.contains(&heading))
         })
     })
 }

@@ -165,4 +165,40 @@ pub(crate) struct Program {
     /// Print the equivalent manifest, and run nothing. Both `muster run` and kubectl accept it.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) search: Search,
+}
+
+pub(super) const SEARCH_OPTIONS_HEADING: &str = "Options for a search";
+
+/// A search for the best options of a program.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = SEARCH_OPTIONS_HEADING)]
+pub(crate) struct Search {
+    /// Try values for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 or optimizer=sgd,adam. Each
+    /// trial gets --NAME=VALUE, or the value in place of {NAME} in the command or in --env.
+    #[arg(long = "search", value_name = "NAME=VALUES", conflicts_with_all = ["array", "pty", "resume", "exit_code"])]
+    pub(crate) parameters: Vec<String>,
+    /// The metric to minimize. The program prints METRIC=NUMBER or gives it to muster.step, and its last value counts.
+    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    pub(crate) minimize: Vec<String>,
+    /// The metric to maximize.
+    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    pub(crate) maximize: Vec<String>,
+    /// A further metric to record.
+    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    pub(crate) metric: Vec<String>,
+    /// How many trials to run. [default: 30]
+    #[arg(long, value_name = "N", requires = "parameters", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub(crate) trials: Option<u32>,
+    /// How many trials run at a time. [default: 3]
+    #[arg(long, value_name = "N", requires = "parameters", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) parallel: Option<u32>,
+    /// The search algorithm, such as random, grid or bayesianoptimization. [default: grid if the trials suffice for all
+    /// combinations, else multivariate-tpe]
+    #[arg(long, value_name = "NAME", requires = "parameters")]
+    pub(crate) algorithm: Option<String>,
+    /// Stop trials that are worse than the median of the finished ones.
+    #[arg(long, requires = "parameters")]
+    pub(crate) stop_early: bool,
 }

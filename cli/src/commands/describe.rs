@@ -54,6 +54,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         }
         None if object["kind"] == "Experiment" => {
             print_conditions(&object);
+            if let Some(failure) = object["status"]["firstFailure"].as_str() {
+                line(format!("\nFirst trial without a result: {failure}"));
+            }
             experiment::show(&experiment::Results::fetch(&client, &object).await?);
             experiment::show_front(&object);
         }

@@ -1,6 +1,7 @@
 //! `muster experiment`, and the output of `muster describe` for experiments.
 
 mod drawing;
+mod export;
 mod front;
 mod metrics;
 mod page;
@@ -15,27 +16,40 @@ use muster_client::api;
 use muster_katib::TrialMetrics;
 use tokio::net::TcpListener;
 
-use crate::args::{Global, Plot, ServeExperiments};
+use crate::args::{ExportExperiment, ExportFormat, Format, Global, Plot, ServeExperiments};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::print_message;
+use crate::output::{line, print_message, print_value};
 
 pub(super) use front::show_front;
 pub(super) use metrics::show as show_metrics;
 pub(super) use results::Results;
 pub(super) use summary::show;
 
-/// Writes the page with all plots.
-pub(super) async fn plot(global: &Global, args: &Plot) -> Result<ExitCode, Failure> {
+async fn fetch(global: &Global, name: &str) -> Result<Results, Failure> {
     let client = connect(global)?;
     let request = api::GetRequest {
         kind: "experiments".into(),
         namespace: global.namespace.clone(),
-        name: args.experiment.clone(),
+        name: name.to_owned(),
     };
     let found = client.get(request).await?;
-    let experiment = serde_json::from_slice(&found.json).unwrap_or_default();
-    let results = Results::fetch(&client, &experiment).await?;
+    Results::fetch(&client, &serde_json::from_slice(&found.json).unwrap_or_default()).await
+}
+
+/// Prints a row for each trial.
+pub(super) async fn export(global: &Global, args: &ExportExperiment) -> Result<ExitCode, Failure> {
+    let results = fetch(global, &args.experiment).await?;
+    match args.output {
+        ExportFormat::Csv => line(results.csv().trim_end_matches('\n')),
+        ExportFormat::Json => print_value(&results.json(), Format::Json)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes the page with all plots.
+pub(super) async fn plot(global: &Global, args: &Plot) -> Result<ExitCode, Failure> {
+    let results = fetch(global, &args.experiment).await?;
     if results.measured().next().is_none() {
         let message = format!(
             "no trial of {} has reported its {} yet: there is nothing to plot",

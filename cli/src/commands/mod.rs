@@ -95,6 +95,9 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Experiment(ExperimentCommand::Plot(args)) => {
             client(experiment::plot(&global, &args))
         }
+        Command::Experiment(ExperimentCommand::Export(args)) => {
+            client(experiment::export(&global, &args))
+        }
         Command::Experiment(ExperimentCommand::Serve(args)) => {
             client(experiment::serve(&global, &args))
         }

@@ -19,6 +19,7 @@ mod resume;
 mod sbatch;
 mod scheduling;
 mod script;
+mod search;
 mod selection;
 mod shell_variables;
 mod size;
@@ -99,8 +100,9 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         }
         return run_files(global, args, &manifests).await;
     }
+    let search = search::SearchSpec::read(&args.program.search)?;
     if args.program.dry_run {
-        script::print(global, args).await?;
+        script::print(global, args, search.as_ref()).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let reconnect = Reconnect::new(global);
@@ -117,6 +119,9 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
             script::send(&client, global, training, &directory).await?
         }
     };
+    if let Some(search) = search {
+        return Box::pin(search.run(&client, global, args, &training)).await;
+    }
     let name = args.program.name.as_deref();
     if args.program.pty {
         return pty::run(&client, global, training, name).await;
@@ -154,7 +159,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     check_all(&client, &global.namespace, &manifests).await?;
     folder::attach(&client, global, &mut manifests, true).await?;
     if args.resume.is_none() && experiment::should_follow(&manifests) {
-        return experiment::run(&client, global, args, &manifests).await;
+        return Box::pin(experiment::run(&client, global, args, &manifests)).await;
     }
     let submit = async {
         if args.resume.is_some() {

@@ -67,6 +67,14 @@ impl Spinner {
         }
     }
 
+    /// Prints a message above the spinner.
+    pub(crate) fn println(&self, message: &str) {
+        match &self.bar {
+            Some(bar) => bar.suspend(|| print_message(message)),
+            None => print_message(message),
+        }
+    }
+
     /// Stops the spinner and prints a final message.
     pub(crate) fn finish(self, message: &str) {
         if let Some(bar) = &self.bar {

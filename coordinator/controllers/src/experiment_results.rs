@@ -120,8 +120,10 @@ impl ExperimentResults {
     /// first. Returns nothing while the trials do not tell.
     pub fn importance(&self) -> Vec<(String, f64)> {
         let sign = if self.maximizes { -1.0 } else { 1.0 };
-        let trials: Vec<_> =
-            self.measured().map(|measured| (&measured.trial.values, sign * measured.result)).collect();
+        let trials: Vec<_> = self
+            .measured()
+            .map(|measured| (&measured.trial.values, sign * measured.result))
+            .collect();
         let mut shares: Vec<_> = muster_tuning::importance(&trials).into_iter().collect();
         shares.sort_by(|(_, a), (_, b)| b.total_cmp(a));
         shares

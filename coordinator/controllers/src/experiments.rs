@@ -176,7 +176,8 @@ impl Experiment<'_> {
             return status.succeed(reason, message, self.view.now);
         }
         let metric = &self.spec.objective.objective_metric_name;
-        let mut message = format!("Experiment has failed because no trial has a result for {metric}");
+        let mut message =
+            format!("Experiment has failed because no trial has a result for {metric}");
         if let Some(last) = self.last_failure() {
             message += &format!(". The last: {last}");
         }

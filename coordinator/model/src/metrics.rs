@@ -90,8 +90,11 @@ impl PodSpec {
         if let Some(innermost) = holders.max_by_key(|mount| mount.path.len()) {
             return Some(innermost.clone());
         }
-        let mount =
-            VolumeMount { volume: METRICS_VOLUME.into(), path: folder.into(), ..VolumeMount::default() };
+        let mount = VolumeMount {
+            volume: METRICS_VOLUME.into(),
+            path: folder.into(),
+            ..VolumeMount::default()
+        };
         mounts.push(mount.clone());
         let source = VolumeSource::EmptyDir { memory: false, size_limit: None };
         self.volumes.push(Volume { name: METRICS_VOLUME.into(), source });

@@ -62,10 +62,12 @@ impl Darts {
         }
         let is_partly_used = |operation: &Operation| {
             let used = usize::from(operation.kind != "skip_connection");
-            operation.parameters.len() > used || operation.parameters.iter().any(|sizes| sizes.list.is_empty())
+            operation.parameters.len() > used
+                || operation.parameters.iter().any(|sizes| sizes.list.is_empty())
         };
         if architecture.operations.iter().any(is_partly_used) {
-            let text = "darts uses only the list of each operation's first parameter, as its filter sizes";
+            let text =
+                "darts uses only the list of each operation's first parameter, as its filter sizes";
             settings.warn(Place::Operations, text);
         }
         Self {
@@ -135,7 +137,9 @@ pub(crate) fn check(algorithm: &str, architecture: &Architecture, problems: &mut
         if operation.kind.is_empty() {
             report(format!("Missing operationType in Operation:\n{location}"));
         }
-        if operation.parameters.is_empty() && (algorithm, &*operation.kind) != ("darts", "skip_connection") {
+        if operation.parameters.is_empty()
+            && (algorithm, &*operation.kind) != ("darts", "skip_connection")
+        {
             report(format!("Missing ParameterConfigs in Operation:\n{location}"));
         }
         for parameter in &operation.parameters {

@@ -56,7 +56,8 @@ impl Bayesian {
                 observations.iter().map(|observation| observation.point.clone()).collect();
             model.values =
                 normalize(observations.iter().map(|observation| observation.loss).collect());
-            model.kernel = Some(Kernel::fit(space.choice_axes(), Prior::Dense, &model.points, &model.values));
+            model.kernel =
+                Some(Kernel::fit(space.choice_axes(), Prior::Dense, &model.points, &model.values));
         }
         model
     }

@@ -47,7 +47,12 @@ pub(crate) enum Prior {
 impl Kernel {
     /// Returns the kernel with the maximum posterior probability for the values. `is_choice` says
     /// which axes have no order.
-    pub(crate) fn fit(is_choice: Vec<bool>, prior: Prior, points: &[Point], values: &[f64]) -> Self {
+    pub(crate) fn fit(
+        is_choice: Vec<bool>,
+        prior: Prior,
+        points: &[Point],
+        values: &[f64],
+    ) -> Self {
         let len = is_choice.len();
         let initial = Self { scales: vec![1.0; len], is_choice, amplitude: 1.0, noise: 1.0 };
         let negative_log_posterior =
@@ -85,7 +90,12 @@ impl Kernel {
 
     /// Returns the negative log posterior and its gradient with respect to the logarithms of the
     /// hyperparameters.
-    fn negative_log_posterior(&self, prior: Prior, points: &[Point], values: &[f64]) -> (f64, Vec<f64>) {
+    fn negative_log_posterior(
+        &self,
+        prior: Prior,
+        points: &[Point],
+        values: &[f64],
+    ) -> (f64, Vec<f64>) {
         let len = points.len();
         let pairs = || (0..len).flat_map(|row| (0..row).map(move |column| (row, column)));
         let covariances: Vec<[f64; 2]> =
@@ -170,7 +180,8 @@ impl GaussianProcess {
 
     /// Returns the mean squared error of predicting each value from all others.
     pub(crate) fn validation_error(&self) -> f64 {
-        let errors = self.weights.iter().enumerate().map(|(row, weight)| weight / self.inverse[row][row]);
+        let errors =
+            self.weights.iter().enumerate().map(|(row, weight)| weight / self.inverse[row][row]);
         errors.map(|error| error * error).sum::<f64>() / self.weights.len() as f64
     }
 

@@ -75,15 +75,25 @@ impl Halving {
         }
         // A rounding error must not cost a promotion.
         let promotions = (libm::log(max_resource.max(1.0)) / libm::log(eta) + 1e-9) as u32;
-        let number = |text: &String| text.trim().parse::<f64>().ok().filter(|value| value.is_finite());
-        let listed: Vec<f64> = parameter.iter().flat_map(|found| &found.list).filter_map(number).collect();
+        let number =
+            |text: &String| text.trim().parse::<f64>().ok().filter(|value| value.is_finite());
+        let listed: Vec<f64> =
+            parameter.iter().flat_map(|found| &found.list).filter_map(number).collect();
         let ends = parameter.iter().flat_map(|found| [&found.min, &found.max]).filter_map(number);
         let ends = ends.chain(listed.iter().copied());
         let low = ends.clone().reduce(f64::min).unwrap_or(f64::MIN);
         let high = ends.reduce(f64::max).unwrap_or(f64::MAX);
+        // Katib ignores the range, so manifests often have a single number in its place.
+        let is_placeholder = low == high && low != max_resource && listed.is_empty();
+        if is_placeholder {
+            let text = format!("the range of {resource} is a single number, so only r_l and eta decide its values");
+            settings.warn(Place::Parameter(resource.to_owned()), text);
+        }
+        let [low, high] = if is_placeholder { [f64::MIN, f64::MAX] } else { [low, high] };
         let allowed = max_resource.clamp(low, high);
         if allowed != max_resource {
-            let text = format!("r_l is outside the range of {resource}, so the last rung gets {allowed}");
+            let text =
+                format!("r_l is outside the range of {resource}, so the last rung gets {allowed}");
             settings.warn(Place::Setting("r_l".to_owned()), text);
         }
         Self {
@@ -112,7 +122,8 @@ impl Halving {
             amount = self.min_resource * libm::pow(self.max_resource / self.min_resource, rung);
         }
         let distance = |listed: &f64| (listed - amount).abs();
-        if let Some(nearest) = self.listed.iter().min_by(|a, b| distance(a).total_cmp(&distance(b))) {
+        if let Some(nearest) = self.listed.iter().min_by(|a, b| distance(a).total_cmp(&distance(b)))
+        {
             return nearest.to_string();
         }
         match self.is_integer {

@@ -23,14 +23,17 @@ const SUBSTITUTIONS: usize = 8;
 #[must_use]
 pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<String, f64> {
     let trials: Vec<_> = trials.iter().step_by(trials.len().div_ceil(MAX_TRIALS).max(1)).collect();
-    let names: BTreeSet<&String> = trials.iter().flat_map(|(assignments, _)| assignments.keys()).collect();
+    let names: BTreeSet<&String> =
+        trials.iter().flat_map(|(assignments, _)| assignments.keys()).collect();
     if trials.len() < MIN_TRIALS.max(2 * names.len()) {
         return BTreeMap::new();
     }
     let (mut points, mut is_choice) = (vec![Point::new(); trials.len()], Vec::new());
     for name in &names {
-        let texts: Vec<&str> =
-            trials.iter().map(|(assignments, _)| assignments.get(*name).map_or("", String::as_str)).collect();
+        let texts: Vec<&str> = trials
+            .iter()
+            .map(|(assignments, _)| assignments.get(*name).map_or("", String::as_str))
+            .collect();
         let numbers = coordinates(&texts);
         is_choice.push(numbers.is_none());
         let first = |text: &&str| texts.iter().position(|other| other == text).unwrap_or(0) as f64;
@@ -48,7 +51,11 @@ pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<Strin
     if !(explained >= MIN_EXPLAINED && total > 0.0) {
         return BTreeMap::new();
     }
-    names.into_iter().zip(effects).map(|(name, effect)| (name.clone(), explained * effect / total)).collect()
+    names
+        .into_iter()
+        .zip(effects)
+        .map(|(name, effect)| (name.clone(), explained * effect / total))
+        .collect()
 }
 
 /// Scales numbers to the range from 0 to 1. Returns `None` if a text is not a number.
@@ -88,17 +95,25 @@ mod tests {
     /// Returns the importances after 30 trials of `tpe`.
     fn after_search(seed: u64, loss: impl Fn(f64, f64, usize) -> f64) -> BTreeMap<String, f64> {
         let number = |name| Parameter::number(name, Kind::Double, "0", "1");
-        let parameters = vec![number("x"), number("y"), Parameter::choice("unused", &["a", "b", "c"])];
-        let description = Description { algorithm: "tpe".into(), parameters, ..Description::default() };
+        let parameters =
+            vec![number("x"), number("y"), Parameter::choice("unused", &["a", "b", "c"])];
+        let description =
+            Description { algorithm: "tpe".into(), parameters, ..Description::default() };
         let search = Search::new(&description).unwrap();
         let mut trials: Vec<Trial> = Vec::new();
         for number in 0..30 {
             let assignments = search.suggest(seed, &trials, 1).trials.remove(0).assignments;
             let [x, y] = ["x", "y"].map(|name| assignments[name].parse().unwrap());
             let outcome = Outcome::Succeeded(loss(x, y, number));
-            trials.push(Trial { name: String::new(), assignments, labels: BTreeMap::new(), outcome });
+            trials.push(Trial {
+                name: String::new(),
+                assignments,
+                labels: BTreeMap::new(),
+                outcome,
+            });
         }
-        let results = trials.iter().map(|trial| (&trial.assignments, trial.outcome.value().unwrap()));
+        let results =
+            trials.iter().map(|trial| (&trial.assignments, trial.outcome.value().unwrap()));
         importance(&results.collect::<Vec<_>>())
     }
 

@@ -47,7 +47,8 @@ impl Population {
         }
         let folder = settings.text("suggestion_trial_dir");
         if folder.is_some_and(|path| !path.starts_with('/') || path.trim_matches('/').is_empty()) {
-            let text = "suggestion_trial_dir must be an absolute path below /, such as /checkpoints";
+            let text =
+                "suggestion_trial_dir must be an absolute path below /, such as /checkpoints";
             settings.reject::<()>("suggestion_trial_dir", text);
         }
         let is_share = |share: f64| (0.0..=1.0).contains(&share);
@@ -162,8 +163,14 @@ impl Population {
         rng: &mut SeededRng,
     ) -> NextTrial {
         let (own, current) = (member(last), generation(last));
-        let mut next = NextTrial { member: own.unwrap_or(0), generation: current, parent: None, point: space.draw(rng) };
-        let attempts = trials.iter().filter(|trial| member(trial) == own && generation(trial) == current);
+        let mut next = NextTrial {
+            member: own.unwrap_or(0),
+            generation: current,
+            parent: None,
+            point: space.draw(rng),
+        };
+        let attempts =
+            trials.iter().filter(|trial| member(trial) == own && generation(trial) == current);
         if let (1, Some(point)) = (attempts.count(), space.read(&last.assignments)) {
             return NextTrial { parent: last.labels.get(PARENT_LABEL).cloned(), point, ..next };
         }

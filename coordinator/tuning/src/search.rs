@@ -64,9 +64,7 @@ impl Search {
                 grid::check(description, &space, &mut problems);
                 Method::Grid
             }
-            "tpe" | "multivariate-tpe" => {
-                Method::Tpe(Tpe::new(&mut settings))
-            }
+            "tpe" | "multivariate-tpe" => Method::Tpe(Tpe::new(&mut settings)),
             "bayesianoptimization" => Method::Bayesian(Bayesian::new(&mut settings)),
             "cmaes" => Method::Cmaes(Cmaes::new(&space, &mut settings, &mut problems)),
             "hyperband" | "asha" => {
@@ -82,7 +80,8 @@ impl Search {
                 return Err(vec![Problem::new(Place::Algorithm, text)]);
             }
         };
-        if matches!(method, Method::Darts(_) | Method::Enas(_)) != description.architecture.is_some()
+        if matches!(method, Method::Darts(_) | Method::Enas(_))
+            != description.architecture.is_some()
             && problems.is_empty()
         {
             let text = format!("{name} searches spec.parameters; nasConfig needs darts or enas");
@@ -94,7 +93,11 @@ impl Search {
         }
         let warnings = settings.finish(&mut problems);
         let goal = description.goal;
-        if problems.is_empty() { Ok(Self { goal, space, method, seed, warnings }) } else { Err(problems) }
+        if problems.is_empty() {
+            Ok(Self { goal, space, method, seed, warnings })
+        } else {
+            Err(problems)
+        }
     }
 
     /// Returns the parts of the description that are valid, but do not have the effect that they ask for.

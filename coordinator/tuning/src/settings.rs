@@ -18,7 +18,13 @@ impl<'a> Settings<'a> {
     /// If a name occurs twice, the last value wins.
     pub(crate) fn new(algorithm: &'a str, settings: &'a [Setting]) -> Self {
         let given = settings.iter().map(|setting| (&*setting.name, &*setting.value)).collect();
-        Self { algorithm, given, known: BTreeSet::new(), problems: Vec::new(), warnings: Vec::new() }
+        Self {
+            algorithm,
+            given,
+            known: BTreeSet::new(),
+            problems: Vec::new(),
+            warnings: Vec::new(),
+        }
     }
 
     /// Returns a setting's raw value and marks the setting as known.

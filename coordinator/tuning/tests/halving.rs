@@ -157,3 +157,40 @@ fn a_population_learns_from_its_best() {
     assert_eq!(parents.len(), 3, "the worst goes on from another one");
     assert!(!parents.contains(&done[0].name));
 }
+
+#[test]
+fn the_rungs_stay_within_the_range_of_the_resource() {
+    for (range, expected, warnings) in [
+        (Parameter::number("epochs", Kind::Int, "5", "20"), vec![5, 6, 9], 0),
+        (Parameter::number("epochs", Kind::Int, "1", "4"), vec![1, 2, 4], 1),
+        (Parameter::choice("epochs", &["2", "10"]), vec![2, 10], 0),
+    ] {
+        let settings = [("r_l", "9"), ("resource_name", "epochs")];
+        let description = Description {
+            algorithm: "hyperband".into(),
+            settings: settings.map(|(name, value)| Setting::new(name, value)).into(),
+            parameters: vec![Parameter::number("x", Kind::Double, "0", "1"), range],
+            ..Description::default()
+        };
+        let (search, mut trials) = (Search::new(&description).unwrap(), Vec::new());
+        start(&mut trials, &search.suggest(1, &[], 100));
+        assert_eq!(epochs(&trials).into_keys().collect::<Vec<_>>(), expected);
+        assert_eq!(search.warnings().len(), warnings);
+    }
+}
+
+#[test]
+fn a_member_that_fails_twice_continues_from_another() {
+    let settings = [("suggestion_trial_dir", "/a"), ("n_population", "5"), ("truncation_threshold", "0")];
+    let (search, mut trials) = (search("pbt", &settings), Vec::new());
+    for _ in 0..4 {
+        let suggestions = search.suggest(2, &trials, 5);
+        start(&mut trials, &suggestions);
+        let fatal = value(&trials[0]);
+        for trial in &mut trials {
+            let result = Outcome::Succeeded(value(trial));
+            trial.outcome = if value(trial) == fatal { Outcome::Failed } else { result };
+        }
+    }
+    assert_eq!(trials.iter().filter(|trial| trial.outcome == Outcome::Failed).count(), 2);
+}

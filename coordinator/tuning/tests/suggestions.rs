@@ -195,6 +195,22 @@ fn models_find_what_chance_does_not() {
 }
 
 #[test]
+fn models_turn_away_from_where_trials_fail() {
+    for algorithm in ["tpe", "cmaes", "bayesianoptimization"] {
+        let (search, mut trials) = (search(algorithm, plane()), Vec::new());
+        for _ in 0..20 {
+            // Larger is better, up to the three tenths of the range in which trials fail.
+            run(&search, 1, &mut trials, 2, |assignments| match number(assignments, "y") {
+                y if y > 10.5 => Outcome::Failed,
+                y => Outcome::Succeeded(-y),
+            });
+        }
+        let lost = trials.iter().filter(|trial| trial.outcome == Outcome::Failed).count();
+        assert!(lost <= 16, "{algorithm} has lost {lost} of 40");
+    }
+}
+
+#[test]
 fn what_has_no_number_teaches_nothing() {
     let search = search("tpe", plane());
     let mut trials = Vec::new();
@@ -230,8 +246,8 @@ fn darts_passes_on_what_the_trial_searches() {
         kind: kind.to_owned(),
         parameters: vec![Parameter::choice("filter_size", sizes)],
     };
-    let operations =
-        vec![operation("separable_convolution", &["3", "5"]), operation("skip_connection", &["3"])];
+    let skip = Operation { kind: "skip_connection".into(), parameters: Vec::new() };
+    let operations = vec![operation("separable_convolution", &["3", "5"]), skip];
     let description = Description {
         algorithm: "darts".into(),
         settings: vec![Setting::new("num_epochs", "2"), Setting::new("batch_size", "None")],

@@ -30,7 +30,8 @@ fn refuses(algorithm: &str, pairs: &[(&str, &str)], expected: &[&str]) {
 
 #[test]
 fn settings_are_refused_in_the_words_of_katib() {
-    refuses("hopeless", &[], &["unknown algorithm name hopeless"]);
+    let unknown = texts(&description("hopeless", &[]));
+    assert!(unknown[0].starts_with("unknown algorithm name hopeless; use one of random, grid, "), "{unknown:?}");
     refuses("tpe", &[("speed", "1")], &["unknown setting speed for algorithm tpe"]);
     refuses("tpe", &[("gamma", "1.5")], &["gamma should be in the range of (0, 1)"]);
     refuses("tpe", &[("n_EI_candidates", "0")], &["n_EI_candidates should be great than zero"]);
@@ -187,7 +188,7 @@ fn rules_for_stopping_are_refused_in_the_words_of_katib() {
         let problems = Stopping::new(name, &settings(pairs)).unwrap_err();
         assert_eq!(problems.iter().map(|problem| &*problem.text).collect::<Vec<_>>(), [expected]);
     };
-    refuses("never", &[], "unknown algorithm name never");
+    refuses("never", &[], "unknown algorithm name never; use medianstop or asha");
     refuses("medianstop", &[("speed", "1")], "unknown setting speed for algorithm medianstop");
     let message = "min_trials_required must be greater than zero (>0)";
     refuses("medianstop", &[("min_trials_required", "0")], message);

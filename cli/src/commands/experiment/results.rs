@@ -31,6 +31,10 @@ impl Results {
         };
         let trials = client.list(request).await?.items;
         let trials = trials.iter().filter_map(|trial| serde_json::from_slice(&trial.json).ok());
+        // The trials of an earlier experiment of this name may not have been deleted yet.
+        let trials = trials.filter(|trial: &Value| {
+            trial["metadata"]["ownerReferences"][0]["uid"] == experiment["metadata"]["uid"]
+        });
         Ok(Self(ExperimentResults::read(experiment, trials.collect())))
     }
 }
@@ -62,7 +66,7 @@ pub(crate) mod tests {
                 ]},
                 "status": {
                     "conditions": [{"type": "Running"}, {"type": "Succeeded"}],
-                    "observation": {"metrics": [{"name": "loss", "min": loss, "max": "99", "latest": "98"}]},
+                    "observation": {"metrics": [{"name": "loss", "min": loss, "max": "99", "latest": loss}]},
                 },
             })
         };

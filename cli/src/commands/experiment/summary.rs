@@ -28,8 +28,12 @@ pub(crate) fn show(results: &Results) {
     line(format!("\nBest {} so far, trial by trial: from {first} to {last}", results.metric));
     line(format!("  {}", sparkline(&best.iter().map(|(_, value)| *value).collect::<Vec<_>>())));
     print_best_trials(results);
-    line("\nParameters, by the share of the differences that each explains alone:");
-    let rows = results.importance().into_iter().map(|(name, share)| {
+    let importance = results.importance();
+    if importance.is_empty() {
+        return line("\nThe trials do not show yet which parameters matter.");
+    }
+    line("\nParameters, by the share of the differences that each accounts for:");
+    let rows = importance.into_iter().map(|(name, share)| {
         let share = (share * 100.0).round();
         vec![format!("  {name}"), format!("{share} %"), "■".repeat((share / 5.0) as usize)]
     });

@@ -1,5 +1,7 @@
 //! `muster run` for experiments: follows each one until it ends, and prints its best trial.
 
+mod earlier;
+
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -10,12 +12,16 @@ use muster_kinds::parse_documents;
 use muster_model::ErrorCode;
 use serde_json::Value;
 
+use super::node_files::{self, namespace_option};
 use crate::args::{Format, Global, Run};
-use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::commands::cp;
+use crate::commands::delete::{self, DeleteOptions};
+use crate::commands::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::output::{Spinner, line, print_message, print_value, stderr_is_terminal};
-use crate::target::is_job;
+use crate::target::{Target, is_job};
+pub(super) use earlier::Earlier;
 
 /// Without a terminal, progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,6 +44,7 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let mut experiments = Vec::new();
     for manifest in manifests {
+        make_way(client, global, manifest).await?;
         let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
         if !reply.refused.is_empty() {
             return Err(refused(manifest, &reply.refused));
@@ -46,9 +53,53 @@ pub(super) async fn run(
         let applied = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
         experiments.extend(applied.filter(|reference| reference.kind == "Experiment"));
     }
+    follow_all(client, args, &experiments).await
+}
+
+/// Deletes the ended experiments that a manifest runs again.
+async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Result<(), Failure> {
+    let mut ended = Vec::new();
+    for document in parse_documents(&manifest.bytes).unwrap_or_default() {
+        let new = document.value;
+        let name = new["metadata"]["name"].as_str().filter(|_| new["kind"] == "Experiment");
+        let Some(name) = name else { continue };
+        let namespace = new["metadata"]["namespace"].as_str().unwrap_or(&global.namespace);
+        // If the name is invalid, the submission says so.
+        match Earlier::fetch(client, namespace, name).await.ok().flatten() {
+            Some(earlier) if !earlier.has_ended() => print_message(format!(
+                "{name} is already running; to start anew, run `muster delete {}experiment {name}` first",
+                namespace_option(&earlier.reference)
+            )),
+            Some(earlier) if earlier.is_continued_by(&new) => {
+                print_message(format!("continuing {name} with a larger budget"));
+            }
+            earlier => ended.extend(earlier),
+        }
+    }
+    if ended.is_empty() {
+        return Ok(());
+    }
+    let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
+    let mut refusals = submit(client, manifest, &global.namespace, options).await?.refused;
+    refusals.retain(is_bad_manifest);
+    if !refusals.is_empty() {
+        return Err(refused(manifest, &refusals));
+    }
+    for earlier in ended {
+        earlier.replace(client, global).await?;
+    }
+    Ok(())
+}
+
+/// Follows experiments one after the other, and prints their results.
+pub(super) async fn follow_all(
+    client: &Client,
+    args: &Run,
+    experiments: &[api::Ref],
+) -> Result<ExitCode, Failure> {
     let mut results = Vec::new();
     let mut exit = ExitCode::SUCCESS;
-    for experiment in &experiments {
+    for experiment in experiments {
         if args.detach {
             line(format!("experiment/{}", experiment.name));
             continue;
@@ -59,18 +110,62 @@ pub(super) async fn run(
             print_message(format!("{}: {reason}", experiment.name));
             exit = ExitCode::from(EXIT_JOB_FAILED);
         }
+        let best_job = best_job(client, experiment, &ended).await;
         if matches!(args.output.output, Format::Json | Format::Yaml) {
             results.push(ended);
         } else if let Some(best) = best(&ended) {
             line(best);
         } else if failed.is_none() {
+            // A coordinator before 0.3 lets such an experiment succeed.
             print_message(format!("{}: no trial has reported the objective", experiment.name));
+            exit = ExitCode::from(EXIT_JOB_FAILED);
         }
+        clean_up(client, args, experiment, best_job.as_ref()).await?;
     }
     if !results.is_empty() {
         print_value(&Value::Array(results), args.output.output)?;
     }
     Ok(exit)
+}
+
+/// Returns the job of a trial, if it still exists.
+async fn job_of(client: &Client, experiment: &api::Ref, trial: &str) -> Option<api::Ref> {
+    let request = api::GetRequest {
+        kind: String::new(),
+        namespace: experiment.namespace.clone(),
+        name: trial.to_owned(),
+    };
+    client.get(request).await.ok()?.r#ref.filter(|job| is_job(&job.kind))
+}
+
+async fn best_job(client: &Client, experiment: &api::Ref, ended: &Value) -> Option<api::Ref> {
+    job_of(client, experiment, ended["status"]["currentOptimalTrial"]["bestTrialName"].as_str()?)
+        .await
+}
+
+/// Carries out `--fetch` for the best trial, and `--rm`.
+async fn clean_up(
+    client: &Client,
+    args: &Run,
+    experiment: &api::Ref,
+    best_job: Option<&api::Ref>,
+) -> Result<(), Failure> {
+    match (best_job, &args.fetch) {
+        (Some(job), Some(to)) => cp::fetch(client, job, to).await?,
+        (Some(job), None) => node_files::report(client, job, args.rm).await,
+        (None, Some(_)) => print_message("nothing to fetch: there is no job of a best trial"),
+        (None, None) => {}
+    }
+    if args.rm {
+        let target = Target { kind: EXPERIMENTS.into(), name: experiment.name.clone() };
+        delete::delete(client, &experiment.namespace, &target, DeleteOptions::default()).await?;
+    } else if best_job.is_some() && !args.quiet {
+        let (name, option) = (&experiment.name, namespace_option(experiment));
+        print_message(format!(
+            "all trials: `muster describe {option}experiment {name}`, `muster experiment export {option}{name}`"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the message of a condition, if the condition is true.
@@ -79,6 +174,15 @@ fn condition(experiment: &Value, kind: &str) -> Option<String> {
     let found =
         conditions.iter().find(|entry| entry["type"] == kind && entry["status"] == "True")?;
     Some(found["message"].as_str().unwrap_or_default().to_owned())
+}
+
+/// Whether an experiment has ended, and is not about to resume because its budget has grown.
+fn has_ended(experiment: &Value) -> bool {
+    let mut conditions = experiment["status"]["conditions"].as_array().into_iter().flatten();
+    let resumes = conditions.any(|condition| condition["reason"] == "ExperimentMaxTrialsReached")
+        && experiment["spec"]["resumePolicy"] != "Never"
+        && experiment["spec"]["maxTrialCount"].as_u64() > experiment["status"]["trials"].as_u64();
+    !resumes && ["Succeeded", "Failed"].iter().any(|kind| condition(experiment, kind).is_some())
 }
 
 /// Shows the progress of an experiment until it ends, and returns the final object.
@@ -91,6 +195,7 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
     };
     let spinner = Spinner::start(&format!("{}: Ctrl-C leaves it running", experiment.name));
     let (mut last_progress, mut last_printed) = (String::new(), None::<Instant>);
+    let mut has_shown_failure = false;
     let mut events = client.watch(request.clone()).await?;
     loop {
         let event = match events.next().await {
@@ -107,7 +212,13 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         }
         let Some(object) = event.object else { continue };
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-        if ["Succeeded", "Failed"].iter().any(|kind| condition(&object, kind).is_some()) {
+        if let Some(failure) =
+            object["status"]["firstFailure"].as_str().filter(|_| !has_shown_failure)
+        {
+            has_shown_failure = true;
+            spinner.println(&format!("first trial without a result: {failure}"));
+        }
+        if has_ended(&object) {
             return Ok(object);
         }
         let current = progress(&object);

@@ -80,6 +80,17 @@ impl RunHistory {
         self.files_folder().join(now())
     }
 
+    /// Saves the results of an experiment that is about to be replaced, and returns their file.
+    pub(super) fn save_results(&self, csv: &str) -> io::Result<PathBuf> {
+        fs::create_dir_all(&self.folder)?;
+        for old in files(&self.folder, "csv")?.iter().rev().skip(MAX_RUNS_KEPT - 1) {
+            fs::remove_file(old)?;
+        }
+        let file = self.folder.join(format!("{}.csv", now()));
+        create_private(&file)?.write_all(csv.as_bytes())?;
+        Ok(file)
+    }
+
     /// Saves the record, but not the output, of a run whose job the user asked to delete.
     pub(super) async fn save_record(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
         let request = api::GetRequest {

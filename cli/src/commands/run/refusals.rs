@@ -19,7 +19,11 @@ const CONTAINER_FLAGS: [(&str, &str); 6] = [
 ];
 
 /// The flags behind other fields.
-const JOB_FLAGS: [(&str, &str); 4] = [
+const JOB_FLAGS: [(&str, &str); 8] = [
+    ("metadata.name", "--name"),
+    ("spec.parameters", "--search"),
+    ("spec.algorithm.algorithmName", "--algorithm"),
+    ("spec.maxTrialCount", "--trials"),
     ("spec.pytorchReplicaSpecs.Worker.replicas", "--nodes"),
     ("spec.nprocPerNode", "--nproc-per-node"),
     ("spec.runPolicy.backoffLimit", "--max-restarts"),
@@ -50,6 +54,8 @@ fn describe(field: &api::FieldProblem) -> String {
 
 /// The flag that sets a field, or the list that the field is in.
 fn flag_of(path: &str) -> Option<&'static str> {
+    // The job of a search is the template of its trials.
+    let path = path.strip_prefix("spec.trialTemplate.trialSpec.").unwrap_or(path);
     let (path, flags) = path
         .strip_prefix(CONTAINER)
         .or_else(|| path.strip_prefix(ARRAY_CONTAINER))

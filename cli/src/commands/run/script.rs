@@ -17,6 +17,7 @@ use super::nodes::{self, LabelledNode};
 use super::program::Program;
 use super::refusals::with_flags;
 use super::scheduling::{KnownNames, Scheduling};
+use super::search::SearchSpec;
 use super::selection::Selection;
 use super::shell_variables::{self, Rules};
 use super::size::{DefaultGpus, Size};
@@ -225,7 +226,11 @@ fn all_variables(
 }
 
 /// Prints the manifest for `--dry-run`. If a coordinator is running, it validates the manifest.
-pub(super) async fn print(global: &Global, args: &Run) -> Result<(), Failure> {
+pub(super) async fn print(
+    global: &Global,
+    args: &Run,
+    search: Option<&SearchSpec>,
+) -> Result<(), Failure> {
     let client = connect(global).ok();
     let (cluster_nodes, known) = match &client {
         Some(client) => (
@@ -241,7 +246,10 @@ pub(super) async fn print(global: &Global, args: &Run) -> Result<(), Failure> {
             "the manifest needs the Secret {name}, which is not created or printed"
         ));
     }
-    let manifest = training.manifest();
+    let manifest = match search {
+        Some(search) => search.manifest(&SearchSpec::name(args, &training), &training),
+        None => training.manifest(),
+    };
     if let Some(client) = client {
         check(&client, global, &manifest).await?;
     }

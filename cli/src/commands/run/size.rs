@@ -78,6 +78,7 @@ pub(super) enum DefaultGpus<'a> {
     None,
     OfQueue(&'a str),
     OnePerIndex,
+    OnePerTrial,
     WholeNodes,
     /// No node is ready, or the user may not list nodes.
     UnknownNodes,
@@ -91,6 +92,12 @@ impl<'a> DefaultGpus<'a> {
             None if flags.array.is_some() && cluster_nodes.iter().any(|node| node.gpus > 0) => {
                 Self::OnePerIndex
             }
+            None if !flags.search.parameters.is_empty()
+                && flags.nodes.is_none()
+                && cluster_nodes.iter().any(|node| node.gpus > 0) =>
+            {
+                Self::OnePerTrial
+            }
             None if cluster_nodes.is_empty() => Self::UnknownNodes,
             None => Self::WholeNodes,
         }
@@ -100,7 +107,7 @@ impl<'a> DefaultGpus<'a> {
     pub(super) fn apply(self, flags: &Program) -> Program {
         let gpus = match self {
             Self::OfQueue(gpus) => Some(gpus.to_owned()),
-            Self::OnePerIndex => Some("1".to_owned()),
+            Self::OnePerIndex | Self::OnePerTrial => Some("1".to_owned()),
             Self::None | Self::WholeNodes | Self::UnknownNodes => flags.gpus.clone(),
         };
         Program { gpus, ..flags.clone() }
@@ -111,6 +118,7 @@ impl<'a> DefaultGpus<'a> {
         let taken = match self {
             Self::OfQueue(gpus) => format!("{gpus}, the default of the queue"),
             Self::OnePerIndex => "1 for each index".to_owned(),
+            Self::OnePerTrial => "1 for each trial".to_owned(),
             Self::WholeNodes if gpus > 1 => format!("all {gpus} of each node"),
             Self::UnknownNodes => "none, because you can see no node that is ready".to_owned(),
             Self::None | Self::WholeNodes => return None,

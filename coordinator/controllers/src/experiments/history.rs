@@ -33,9 +33,11 @@ impl History {
         let Some(owned) = state.owned_index(experiment) else { return &[] };
         let update = |parsed: &mut ParsedTrials| {
             let seen = Index(parsed.seen);
-            let changed = phase::ALL.into_iter().flat_map(|phase| owned.objects_since(TRIALS, phase, seen));
-            let mut changed: Vec<_> =
-                changed.filter_map(|key| Some((&state.tables().objects.get(key)?.uid, key))).collect();
+            let changed =
+                phase::ALL.into_iter().flat_map(|phase| owned.objects_since(TRIALS, phase, seen));
+            let mut changed: Vec<_> = changed
+                .filter_map(|key| Some((&state.tables().objects.get(key)?.uid, key)))
+                .collect();
             changed.sort();
             for (uid, key) in changed {
                 match parsed.uids.binary_search(uid) {
@@ -50,7 +52,8 @@ impl History {
         };
         let parsed = self.0.entry(experiment.clone()).or_default();
         update(parsed);
-        let count: usize = phase::ALL.into_iter().map(|phase| owned.count_objects(TRIALS, phase)).sum();
+        let count: usize =
+            phase::ALL.into_iter().map(|phase| owned.count_objects(TRIALS, phase)).sum();
         if parsed.trials.len() != count {
             // A trial was deleted.
             *parsed = ParsedTrials::default();

@@ -263,7 +263,11 @@ impl ExperimentStatus {
 impl Experiment<'_> {
     /// Counts the trials, and compares those that ended since the last reconcile with the best one.
     /// Returns the names of the trials that lost.
-    pub(super) fn collect_results(&self, status: &mut ExperimentStatus, tally: &Tally) -> Vec<String> {
+    pub(super) fn collect_results(
+        &self,
+        status: &mut ExperimentStatus,
+        tally: &Tally,
+    ) -> Vec<String> {
         status.counts = Counts {
             trials: tally.total(),
             trials_succeeded: tally.succeeded,
@@ -304,7 +308,9 @@ impl Experiment<'_> {
             let objective = &self.spec.objective;
             let value = observation.value(objective);
             let is_best = match value {
-                Some(value) => status.memory.best.is_none_or(|best| objective.is_better(value, best)),
+                Some(value) => {
+                    status.memory.best.is_none_or(|best| objective.is_better(value, best))
+                }
                 // Texts, such as the architecture that `darts` has found, cannot be compared.
                 None => observation.has_result(objective) && status.best_trial().is_none(),
             };

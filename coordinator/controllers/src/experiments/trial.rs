@@ -146,9 +146,9 @@ impl Experiment<'_> {
                 outcome: self.outcome(key),
             }
         };
-        self.view
-            .cache
-            .with(|history: &mut History| inspect(history.refresh(self.view.state, experiment, parse)))
+        self.view.cache.with(|history: &mut History| {
+            inspect(history.refresh(self.view.state, experiment, parse))
+        })
     }
 
     fn outcome(&self, trial: &ObjectKey) -> Outcome {
@@ -210,8 +210,8 @@ impl Experiment<'_> {
         let parameters = &spec.trial_template.trial_parameters;
         let is_inline = matches!(template, TemplateText::Inline(_));
         // The words of `muster run -- PROGRAM` have been through the user's shell already.
-        let in_shell =
-            is_started_by_shell(&spec.metrics_collector_spec) && JobOptions::of(object).run.is_none();
+        let in_shell = is_started_by_shell(&spec.metrics_collector_spec)
+            && JobOptions::of(object).run.is_none();
         let in_shell = in_shell.then_some(spec.trial_template.primary_container_name.as_str());
         let job = template.job(parameters, &assignments, trial, in_shell);
         let mut job = job.map_err(|source| StartError::InvalidTemplate { source, is_inline })?;

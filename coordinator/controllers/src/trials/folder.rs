@@ -21,7 +21,8 @@ pub(super) fn path(view: &View<'_>) -> Option<String> {
 pub(super) fn attach(view: &View<'_>, spec: &TrialSpec, gang: &mut GangSpec) {
     let Some(path) = path(view) else { return };
     let manifest = view.manifest();
-    let parent = manifest.as_ref().and_then(|trial| trial.0["metadata"]["labels"][PARENT_LABEL].as_str());
+    let parent =
+        manifest.as_ref().and_then(|trial| trial.0["metadata"]["labels"][PARENT_LABEL].as_str());
     let parent = parent.map(|name| {
         let key = ObjectKey { name: name.to_owned(), ..view.key.clone() };
         // If the parent is gone, the trial must fail rather than start from nothing.

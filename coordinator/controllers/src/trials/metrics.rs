@@ -3,7 +3,9 @@
 use muster_kinds::experiment::{TrialSpec, collector_job, filter};
 use muster_kinds::{Admitted, replica_labels};
 use muster_model::annotations::METRICS_COLLECTOR;
-use muster_model::{EnvSource, EnvVar, GangSpec, MetricsFormat, MetricsSource, MetricsSpec, Millis, Rank};
+use muster_model::{
+    EnvSource, EnvVar, GangSpec, MetricsFormat, MetricsSource, MetricsSpec, Millis, Rank,
+};
 use serde_json::Value;
 
 use super::TRIAL_VARIABLE;
@@ -44,7 +46,9 @@ pub(super) fn add_collector(
     let pod = &mut gang.roles[role].pod;
     let file = &spec.metrics_collector["source"]["fileSystemPath"];
     let folder = match file["path"].as_str() {
-        Some(path) if file["kind"] != "Directory" => path.rsplit_once('/').map(|(folder, _)| folder),
+        Some(path) if file["kind"] != "Directory" => {
+            path.rsplit_once('/').map(|(folder, _)| folder)
+        }
         path => path,
     };
     let mount = folder.and_then(|folder| pod.mount_metrics_folder(folder));
@@ -64,14 +68,21 @@ pub(super) fn describe_source(spec: &TrialSpec) -> String {
     };
     match source(&spec.metrics_collector) {
         Some(MetricsSource::Output { filters }) => {
-            format!("{} in the output, or {name} among the values of muster.step", pattern(&filters))
+            format!(
+                "{} in the output, or {name} among the values of muster.step",
+                pattern(&filters)
+            )
         }
         Some(MetricsSource::File { path, format: MetricsFormat::Text { filters } }) => {
             format!("{} in {path}", pattern(&filters))
         }
         Some(MetricsSource::File { path, .. }) => format!("the key {name} in the lines of {path}"),
-        Some(MetricsSource::TensorFlowEvents { folder }) => format!("the scalar {name} below {folder}"),
-        Some(MetricsSource::Prometheus { port, path }) => format!("{name} at {path} on port {port}"),
+        Some(MetricsSource::TensorFlowEvents { folder }) => {
+            format!("the scalar {name} below {folder}")
+        }
+        Some(MetricsSource::Prometheus { port, path }) => {
+            format!("{name} at {path} on port {port}")
+        }
         _ => format!("{name} to be sent to katib-db-manager.kubeflow:6789"),
     }
 }
@@ -129,17 +140,28 @@ mod tests {
 
     #[test]
     fn the_fields_of_a_collector_choose_the_source() {
-        let of = |kind: &str, fields| source(&json!({"collector": {"kind": kind}, "source": fields}));
+        let of =
+            |kind: &str, fields| source(&json!({"collector": {"kind": kind}, "source": fields}));
         let (path, filters) = (|| "/m".to_owned(), || vec!["(a)(b)".to_owned()]);
-        let text = json!({"fileSystemPath": {"path": "/m"}, "filter": {"metricsFormat": filters()}});
+        let text =
+            json!({"fileSystemPath": {"path": "/m"}, "filter": {"metricsFormat": filters()}});
         assert_eq!(of("StdOut", text.clone()), Some(MetricsSource::Output { filters: filters() }));
         let format = MetricsFormat::Text { filters: filters() };
         assert_eq!(of("File", text.clone()), Some(MetricsSource::File { path: path(), format }));
-        assert_eq!(of("TensorFlowEvent", text), Some(MetricsSource::TensorFlowEvents { folder: path() }));
+        assert_eq!(
+            of("TensorFlowEvent", text),
+            Some(MetricsSource::TensorFlowEvents { folder: path() })
+        );
         let lines = json!({"fileSystemPath": {"path": "/m", "format": "JSON"}});
-        assert_eq!(of("File", lines), Some(MetricsSource::File { path: path(), format: MetricsFormat::Json }));
+        assert_eq!(
+            of("File", lines),
+            Some(MetricsSource::File { path: path(), format: MetricsFormat::Json })
+        );
         let endpoint = json!({"httpGet": {"path": "/m", "port": "81"}});
-        assert_eq!(of("PrometheusMetric", endpoint), Some(MetricsSource::Prometheus { port: 81, path: path() }));
+        assert_eq!(
+            of("PrometheusMetric", endpoint),
+            Some(MetricsSource::Prometheus { port: 81, path: path() })
+        );
         assert_eq!(of("Custom", Value::Null), Some(MetricsSource::Pushed));
     }
 }

@@ -1,6 +1,8 @@
 //! The status of a trial.
 
-use muster_kinds::experiment::{Match, Objective, StoppingRule, StrategyKind, TrialSpec, UNAVAILABLE};
+use muster_kinds::experiment::{
+    Match, Objective, StoppingRule, StrategyKind, TrialSpec, UNAVAILABLE,
+};
 use muster_kinds::rfc3339;
 use muster_model::{Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
 use muster_state::{Notice, Step};
@@ -178,7 +180,8 @@ pub(super) fn observe(objective: &Objective, view: &View<'_>) -> Observation {
     let names =
         [&objective.objective_metric_name].into_iter().chain(&objective.additional_metric_names);
     let text = |sample: Option<&Sample>| {
-        let value = sample.map(|sample| sample.value.as_str()).filter(|text| !text.trim().is_empty());
+        let value =
+            sample.map(|sample| sample.value.as_str()).filter(|text| !text.trim().is_empty());
         let value = value.filter(|text| text.trim().parse().ok().is_none_or(f64::is_finite));
         value.unwrap_or(UNAVAILABLE).to_owned()
     };

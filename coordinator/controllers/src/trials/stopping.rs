@@ -82,7 +82,8 @@ pub(super) fn reason_by_rules(
 /// decides so.
 pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<String> {
     let metric = &spec.objective.objective_metric_name;
-    let experiment = experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
+    let experiment =
+        experiment(view).filter(|experiment| experiment.json.contains("earlyStopping"))?;
     let own_reports = reports(view, &view.object.uid, metric)?;
     let experiment_spec: Value = experiment.spec()?;
     let config = &experiment_spec["earlyStopping"];

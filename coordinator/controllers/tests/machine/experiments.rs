@@ -197,9 +197,11 @@ fn an_experiment_learns_from_earlier_ones() {
     second["spec"]["parallelTrialCount"] = 12.into();
     world.put(&second);
     world.member.settle();
-    let rates = world.member.state.tables().jobs.iter().map(|(_, job)| {
-        job.gang.roles[0].pod.containers[0].command[1].parse::<f64>().expect("a number")
-    });
+    let jobs = world.member.state.tables().jobs.iter();
+    let rates =
+        jobs.filter(|(_, job)| job.key.name.as_str().starts_with("second-")).map(|(_, job)| {
+            job.gang.roles[0].pod.containers[0].command[1].parse::<f64>().expect("a number")
+        });
     let rates: Vec<f64> = rates.collect();
     let near = rates.iter().filter(|rate| (*rate - 0.03).abs() < 0.01).count();
     // By chance half of them would be.

@@ -12,10 +12,10 @@ use muster_apiserver::{
 use muster_driver::DriverError;
 use muster_kinds::experiment::{EXPERIMENTS, TRIALS};
 use muster_kinds::{Resource, Source};
+use muster_model::ObjectKey;
 use muster_model::{
     ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId,
 };
-use muster_model::ObjectKey;
 use muster_proto::v1 as wire;
 use muster_state::{Job, State};
 use serde_json::Value;
@@ -28,7 +28,8 @@ use super::selection::{Selection, job_reference};
 /// Says what to do about a name that no job has.
 fn advice_for(state: &State, namespace: &str, name: &str) -> String {
     let exists = |resource: &str| {
-        let key = ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() };
+        let key =
+            ObjectKey { resource: resource.into(), namespace: namespace.into(), name: name.into() };
         state.tables().objects.get(&key).is_some()
     };
     if exists(EXPERIMENTS) {

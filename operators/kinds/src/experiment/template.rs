@@ -58,7 +58,9 @@ pub enum TemplateError {
         name: String,
     },
     /// The template has no placeholder for a trial parameter.
-    #[error("the template does not use {name}; write ${{trialParameters.{name}}} where its value belongs")]
+    #[error(
+        "the template does not use {name}; write ${{trialParameters.{name}}} where its value belongs"
+    )]
     Unused {
         /// The name of the trial parameter.
         name: String,
@@ -92,7 +94,8 @@ impl TemplateText<'_> {
     /// The first name that only one of them has.
     pub fn check_names(&self, parameters: &[TrialParameter]) -> Result<(), TemplateError> {
         let used = self.names();
-        let defined: BTreeSet<String> = parameters.iter().map(|parameter| parameter.name.clone()).collect();
+        let defined: BTreeSet<String> =
+            parameters.iter().map(|parameter| parameter.name.clone()).collect();
         match (used.difference(&defined).next(), defined.difference(&used).next()) {
             (Some(name), _) => Err(TemplateError::Undefined { name: name.clone() }),
             (None, Some(name)) => Err(TemplateError::Unused { name: name.clone() }),

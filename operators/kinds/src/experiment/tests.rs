@@ -91,7 +91,10 @@ fn a_command_is_split_before_its_values_are_filled_in() {
 fn placeholders_and_trial_parameters_have_to_agree() {
     let check = |text| TemplateText::Yaml(text).check_names(&[parameter("x", "x")]);
     assert_eq!(check("a: ${trialParameters.x}"), Ok(()));
-    assert_eq!(check("a: ${trialParameters.y}"), Err(TemplateError::Undefined { name: "y".into() }));
+    assert_eq!(
+        check("a: ${trialParameters.y}"),
+        Err(TemplateError::Undefined { name: "y".into() })
+    );
     assert_eq!(check("a: 1"), Err(TemplateError::Unused { name: "x".into() }));
 }
 

@@ -124,7 +124,8 @@ mod tests {
     fn any_quoted_word_comes_back() {
         let letters = [' ', '"', '\'', '\\', 'a', 'é', '$'];
         for seed in 0..2_401 {
-            let word: String = [1, 7, 49, 343].map(|step| letters[seed / step % 7]).iter().collect();
+            let word: String =
+                [1, 7, 49, 343].map(|step| letters[seed / step % 7]).iter().collect();
             let quoted = format!("-x \"{}\"", word.replace('\\', "\\\\").replace('"', "\\\""));
             assert_eq!(tokens(&quoted), Some(vec!["-x".to_owned(), word]));
         }

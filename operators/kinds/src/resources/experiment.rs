@@ -198,7 +198,8 @@ fn check_objective(objective: &Node<'_>, findings: &mut Findings) {
             metric.text() == Some(name) || additional.texts().iter().any(|other| other == name)
         };
         if !name.text().is_some_and(is_collected) {
-            let note = "has no effect: this metric is not collected; add it to additionalMetricNames";
+            let note =
+                "has no effect: this metric is not collected; add it to additionalMetricNames";
             findings.note(name.path(), note);
         }
         if value.nonempty().is_none() {

@@ -45,7 +45,8 @@ impl Definition for Trial {
                 TYPE,
                 STATUS,
                 Column::AGE,
-                Column::text("Objective", |trial, _| objective(trial).unwrap_or_default().into()).wide(),
+                Column::text("Objective", |trial, _| objective(trial).unwrap_or_default().into())
+                    .wide(),
                 Column::text("Parameters", |trial, _| assignments(trial).into()).wide(),
             ]
         }
@@ -88,7 +89,10 @@ impl Definition for Trial {
 fn objective(trial: &Value) -> Option<&str> {
     let objective = &trial["spec"]["objective"];
     let mut observed = trial["status"]["observation"]["metrics"].as_array()?.iter();
-    metric_value(objective, observed.find(|metric| metric["name"] == objective["objectiveMetricName"])?)
+    metric_value(
+        objective,
+        observed.find(|metric| metric["name"] == objective["objectiveMetricName"])?,
+    )
 }
 
 fn assignments(trial: &Value) -> String {

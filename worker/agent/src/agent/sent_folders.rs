@@ -46,7 +46,9 @@ impl Error {
     /// Whether a retry would fail in the same way.
     pub(super) fn is_permanent(&self) -> bool {
         match self {
-            Self::Parent(status) => matches!(status.code(), Code::NotFound | Code::PermissionDenied),
+            Self::Parent(status) => {
+                matches!(status.code(), Code::NotFound | Code::PermissionDenied)
+            }
             other => matches!(other, Self::InvalidName),
         }
     }
@@ -103,6 +105,10 @@ impl SentFolders {
     }
 
     /// Writes a tar archive of the trial folder that a replica starts from. Blocks.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a pause between retries, on a thread that may block"
+    )]
     pub(super) fn fetch_parent(&self, spec: &LaunchSpec, archive: &mut File) -> Result<(), Error> {
         let mut deadline = None;
         loop {

@@ -42,7 +42,18 @@ fn numbers_behind_names_are_found_as_katib_finds_them() {
     ] {
         assert_eq!(read(&["loss"], &[], &[line]), [format!("loss={value}")], "{line}");
     }
-    for line in ["loss: 0.5", "loss=", "loss=none", "floss=1", "a text about loss", "", "loss=0,25", "loss=Huber(1.0)", "loss=infer", "val_loss=1"] {
+    for line in [
+        "loss: 0.5",
+        "loss=",
+        "loss=none",
+        "floss=1",
+        "a text about loss",
+        "",
+        "loss=0,25",
+        "loss=Huber(1.0)",
+        "loss=infer",
+        "val_loss=1",
+    ] {
         assert!(read(&["loss"], &[], &[line]).is_empty(), "{line}");
     }
     let both = ["loss", "val/loss"];

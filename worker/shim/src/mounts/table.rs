@@ -115,7 +115,9 @@ impl MountTable {
                 ))
             })?;
         }
-        let failed = |error: io::Error| Failure::transient(format!("cannot create the mount point: {error}"));
+        let failed = |error: io::Error| {
+            Failure::transient(format!("cannot create the mount point: {error}"))
+        };
         let mut outermost = None;
         let created = missing.create(directory, |created| {
             self.open.insert(created.to_owned());

@@ -45,7 +45,9 @@ impl Supervisor {
     }
 
     pub(super) fn all_started_exited(&self) -> bool {
-        [Role::Init, Role::Main, Role::Sidecar, Role::Collector].into_iter().all(|role| !self.children.any(role))
+        [Role::Init, Role::Main, Role::Sidecar, Role::Collector]
+            .into_iter()
+            .all(|role| !self.children.any(role))
     }
 
     fn init_ended(&mut self, ended: &ExitedChild) {

@@ -18,7 +18,8 @@ pub(super) fn fill(experiment: &mut Value) {
         if let Some(space) = parameter.get_mut("feasibleSpace").and_then(Value::as_object_mut) {
             // `katib.search.categorical` of Katib 0.19 puts its list into the wrong field.
             if let Some(Value::Array(values)) = space.get("distribution") {
-                let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+                let text =
+                    |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
                 let list: Value = values.iter().map(text).collect();
                 set(space, "list", || list);
                 space.shift_remove("distribution");

@@ -40,7 +40,9 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String
         let space = parameter.field("feasibleSpace");
         let fields = ["min", "max", "step"].map(|name| space.field(name));
         let mut fields = fields.into_iter().chain(space.field("list").items());
-        if findings.errors() > before || fields.any(|field| field.is_set() && field.text().is_none()) {
+        if findings.errors() > before
+            || fields.any(|field| field.is_set() && field.text().is_none())
+        {
             invalid_names.insert(name.text().unwrap_or_default().to_owned());
         }
     }
@@ -120,9 +122,7 @@ fn check_range(kind: &str, space: &Node<'_>, findings: &mut Findings) {
     let (min, max, step) = (number("min"), number("max"), number("step"));
     for name in ["min", "max"] {
         let bound = space.field(name);
-        if bound.text().is_none_or(str::is_empty)
-            && bound.value().is_none_or(Value::is_string)
-        {
+        if bound.text().is_none_or(str::is_empty) && bound.value().is_none_or(Value::is_string) {
             let advice = format!(
                 "feasibleSpace.max and feasibleSpace.min must be specified for parameterType: {kind}"
             );

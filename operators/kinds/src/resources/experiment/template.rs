@@ -186,7 +186,8 @@ fn check_job(
             let jobs = Resource::all().filter(|resource| resource.is_job());
             let kinds: BTreeSet<String> = jobs.map(|resource| kind_name(resource.info())).collect();
             let kinds: Vec<String> = kinds.into_iter().collect();
-            let advice = format!("a trial has to be a job of one of these kinds: {}", kinds.join(", "));
+            let advice =
+                format!("a trial has to be a job of one of these kinds: {}", kinds.join(", "));
             return findings.invalid(&path.field("kind"), template["kind"].clone(), advice);
         }
     };

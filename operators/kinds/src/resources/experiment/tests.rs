@@ -286,7 +286,11 @@ fn settings_without_an_effect_get_a_warning() {
             json!({"collector": {"kind": "PrometheusMetric"}, "source": {"httpGet": {"scheme": "HTTPS"}}}),
             "httpGet.scheme",
         ),
-        ("spec.objective.metricStrategies", json!([{"name": "other", "value": "max"}]), "not collected"),
+        (
+            "spec.objective.metricStrategies",
+            json!([{"name": "other", "value": "max"}]),
+            "not collected",
+        ),
     ] {
         let found = warnings(&[(field, value)]);
         assert!(found.contains(expected), "{found}");
@@ -309,7 +313,10 @@ fn a_slip_gets_one_message_that_helps() {
     ] {
         let found = errors(&[(field, value)]);
         assert!(found.iter().any(|error| error.contains(expected)), "{found:?}");
-        assert!(found.iter().all(|error| !error.contains("not \"\"") && !error.contains("optimizer")), "{found:?}");
+        assert!(
+            found.iter().all(|error| !error.contains("not \"\"") && !error.contains("optimizer")),
+            "{found:?}"
+        );
     }
     let found = errors(&[("spec.maxTrialCount", Value::Null), ("spec.maxTrials", json!(20))]);
     assert!(found[0].contains("did you mean maxTrialCount"), "{found:?}");
@@ -328,36 +335,52 @@ fn every_field_reaches_the_controllers() {
         Some((typed, Search::new(&description(spec)).ok()?, admission.warnings().to_vec()))
     };
     let file = json!({"path": "/a/b", "kind": "File", "format": "TEXT"});
-    let search = with(experiment(), &[
-        ("spec.objective.additionalMetricNames", json!(["accuracy"])),
-        ("spec.objective.metricStrategies", json!([{"name": "accuracy", "value": "max"}])),
-        ("spec.algorithm.algorithmSettings", json!([{"name": "random_state", "value": "1"}])),
-        ("spec.earlyStopping", json!({"algorithmName": "medianstop"})),
-        ("spec.resumePolicy", json!("LongRunning")),
-        ("spec.trialTemplate.retain", json!(true)),
-        ("spec.trialTemplate.primaryPodLabels", json!({"a": "b"})),
-        ("spec.trialTemplate.successCondition", json!("status.a")),
-        ("spec.trialTemplate.failureCondition", json!("status.b")),
-        ("spec.metricsCollectorSpec", json!({"collector": {"kind": "File"}, "source": {"fileSystemPath": file, "filter": {"metricsFormat": ["(a)(b)"]}}})),
-    ]);
+    let search = with(
+        experiment(),
+        &[
+            ("spec.objective.additionalMetricNames", json!(["accuracy"])),
+            ("spec.objective.metricStrategies", json!([{"name": "accuracy", "value": "max"}])),
+            ("spec.algorithm.algorithmSettings", json!([{"name": "random_state", "value": "1"}])),
+            ("spec.earlyStopping", json!({"algorithmName": "medianstop"})),
+            ("spec.resumePolicy", json!("LongRunning")),
+            ("spec.trialTemplate.retain", json!(true)),
+            ("spec.trialTemplate.primaryPodLabels", json!({"a": "b"})),
+            ("spec.trialTemplate.successCondition", json!("status.a")),
+            ("spec.trialTemplate.failureCondition", json!("status.b")),
+            (
+                "spec.metricsCollectorSpec",
+                json!({"collector": {"kind": "File"}, "source": {"fileSystemPath": file, "filter": {"metricsFormat": ["(a)(b)"]}}}),
+            ),
+        ],
+    );
     let space = json!({"min": "1", "max": "9", "step": "2", "distribution": "logUniform"});
     let operation = json!({"operationType": "conv", "parameters": [{"name": "size", "parameterType": "int", "feasibleSpace": space}]});
     let graph = json!({"numLayers": 2, "inputSizes": [8], "outputSizes": [2]});
     let config_map = json!({"configMapName": "a", "configMapNamespace": "b", "templatePath": "c"});
-    let architecture = with(search.clone(), &[
-        ("spec.parameters", Value::Null),
-        ("spec.algorithm", json!({"algorithmName": "enas"})),
-        ("spec.nasConfig", json!({"graphConfig": graph, "operations": [operation]})),
-        ("spec.trialTemplate.trialSpec", Value::Null),
-        ("spec.trialTemplate.configMap", config_map),
-        ("spec.metricsCollectorSpec", json!({"collector": {"kind": "PrometheusMetric"}, "source": {"httpGet": {"path": "/m", "port": 81}}})),
-    ]);
+    let architecture = with(
+        search.clone(),
+        &[
+            ("spec.parameters", Value::Null),
+            ("spec.algorithm", json!({"algorithmName": "enas"})),
+            ("spec.nasConfig", json!({"graphConfig": graph, "operations": [operation]})),
+            ("spec.trialTemplate.trialSpec", Value::Null),
+            ("spec.trialTemplate.configMap", config_map),
+            (
+                "spec.metricsCollectorSpec",
+                json!({"collector": {"kind": "PrometheusMetric"}, "source": {"httpGet": {"path": "/m", "port": 81}}}),
+            ),
+        ],
+    );
     let mut custom = experiment();
     custom["spec"]["parameters"][0]["feasibleSpace"] = space;
-    custom["spec"]["metricsCollectorSpec"] =
-        json!({"collector": {"kind": "Custom", "customCollector": {"name": "a", "image": "b", "command": ["c"]}}});
+    custom["spec"]["metricsCollectorSpec"] = json!({"collector": {"kind": "Custom", "customCollector": {"name": "a", "image": "b", "command": ["c"]}}});
+    custom["spec"]["metricsCollectorSpec"]["source"] =
+        json!({"fileSystemPath": {"path": "/a", "kind": "Directory"}});
+    let mut lines = experiment();
+    lines["spec"]["metricsCollectorSpec"] =
+        json!({"collector": {"kind": "File"}, "source": {"fileSystemPath": {"format": "JSON"}}});
     let mut coverage = crate::schema::coverage::Coverage::default();
-    for example in [search, architecture, custom] {
+    for example in [search, architecture, custom, lines] {
         coverage.examine(&super::fields::SPEC, &example, outcome);
     }
     coverage.assert_complete();

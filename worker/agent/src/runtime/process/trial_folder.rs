@@ -62,7 +62,10 @@ fn fill(
     if spec.role.pod.options().parent_job().is_some() {
         let mut file = tempfile::tempfile_in(&staging).map_err(failed)?;
         shared.images.fetch_parent_folder(spec, &mut file).map_err(|error| Failure {
-            reason: format!("the checkpoints of the parent trial cannot be copied: {}", error.reason),
+            reason: format!(
+                "the checkpoints of the parent trial cannot be copied: {}",
+                error.reason
+            ),
             permanent: error.permanent,
             cause: None,
         })?;

@@ -1,0 +1,85 @@
+//! An experiment that has the name that a new one needs.
+
+use muster_client::{Client, api};
+use muster_kinds::experiment::EXPERIMENTS;
+use muster_model::annotations::JobOptions;
+use serde_json::Value;
+
+use super::{condition, has_ended, job_of};
+use crate::args::Global;
+use crate::commands::delete::{self, DeleteOptions};
+use crate::commands::experiment::Results;
+use crate::commands::run::{RunHistory, node_files};
+use crate::exit::Failure;
+use crate::output::print_message;
+use crate::target::Target;
+
+pub(in crate::commands::run) struct Earlier {
+    pub(in crate::commands::run) reference: api::Ref,
+    pub(in crate::commands::run) object: Value,
+}
+
+impl Earlier {
+    pub(in crate::commands::run) async fn fetch(
+        client: &Client,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Self>, Failure> {
+        let request = api::GetRequest {
+            kind: EXPERIMENTS.into(),
+            namespace: namespace.into(),
+            name: name.into(),
+        };
+        match client.get(request).await {
+            Ok(found) => Ok(Some(Self {
+                reference: api::Ref { kind: EXPERIMENTS.into(), ..found.r#ref.unwrap_or_default() },
+                object: serde_json::from_slice(&found.json).unwrap_or_default(),
+            })),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(in crate::commands::run) fn has_ended(&self) -> bool {
+        has_ended(&self.object)
+    }
+
+    /// Whether a manifest raises the budget of this experiment, which then resumes.
+    pub(super) fn is_continued_by(&self, new: &Value) -> bool {
+        let mut raised = self.object.clone();
+        raised["spec"]["maxTrialCount"] = new["spec"]["maxTrialCount"].clone();
+        !has_ended(&raised)
+    }
+
+    /// Saves the results, and the files that trials wrote on their nodes, and deletes the experiment.
+    pub(in crate::commands::run) async fn replace(
+        &self,
+        client: &Client,
+        global: &Global,
+    ) -> Result<(), Failure> {
+        let api::Ref { namespace, name, .. } = &self.reference;
+        let results = Results::fetch(client, &self.object).await?;
+        if JobOptions::of(&self.object).sent_folder().is_some() {
+            let best = &self.object["status"]["currentOptimalTrial"]["bestTrialName"];
+            let retains = self.object["spec"]["trialTemplate"]["retain"] == true;
+            for trial in results.trials.iter().filter(|trial| retains || *best == trial.name) {
+                if let Some(job) = job_of(client, &self.reference, &trial.name).await {
+                    node_files::save(client, global, &job).await?;
+                }
+            }
+        }
+        let file = RunHistory::of(global, namespace, name)?.save_results(&results.csv())?;
+        let end = if condition(&self.object, "Failed").is_some() { "failed" } else { "succeeded" };
+        print_message(format!(
+            "replacing {name} from an earlier run ({end}); its results are in {}",
+            file.display()
+        ));
+        let target = Target { kind: EXPERIMENTS.into(), name: name.clone() };
+        match delete::delete(client, namespace, &target, DeleteOptions::default()).await {
+            // Someone else has deleted it.
+            Err(error) if error.is_not_found() => return Ok(()),
+            other => drop(other?),
+        }
+        delete::wait_until_gone(client, &self.reference).await
+    }
+}
