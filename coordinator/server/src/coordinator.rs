@@ -515,11 +515,11 @@ impl Coordinator {
             tunnels: tunnels.clone(),
             meters: metrics.gateway.clone(),
             scaler: Scaler::new(traffic),
-            links,
+            links: links.clone(),
             api_connections,
         };
         let browsers = Arc::clone(&self.browsers);
-        let web = WebService { context: context.clone(), browsers, streams };
+        let web = WebService { context: context.clone(), browsers, streams, notebook_links: links };
         tasks.spawn(UTILIZATION_TASK, run_with_driver(web.clone().record_utilization()));
         let rest = HttpApis { context, web };
         tasks.spawn(NOTEBOOKS_TASK, notebooks::serve_apis(rest.clone(), notebook_connections));

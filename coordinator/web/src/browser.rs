@@ -45,6 +45,7 @@ pub(crate) enum Call {
     Submit,
     Start,
     Notebook,
+    Open,
     Action,
 }
 
@@ -58,6 +59,7 @@ impl Call {
             ("POST", "/web/submit") => Ok(Self::Submit),
             ("POST", "/web/start") => Ok(Self::Start),
             ("POST", "/web/notebook") => Ok(Self::Notebook),
+            ("POST", "/web/open") => Ok(Self::Open),
             ("POST", "/web/action") => Ok(Self::Action),
             _ => Err(forbidden("is not one that the web page makes")),
         }

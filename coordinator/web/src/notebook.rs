@@ -1,8 +1,10 @@
 //! The list of notebooks, the page of one, and the form that creates one.
 
-use muster_apimachinery::{ApiStatus, Query};
-use muster_apiserver::{Caller, Reader, RestContext};
+use muster_apimachinery::{ApiStatus, Query, StatusReason};
+use muster_apiserver::response::{HttpResponse, driver_status};
+use muster_apiserver::{Caller, Reader, RestContext, audit};
 use muster_driver::Clock;
+use muster_gateway::NotebookLinks;
 use muster_kinds::notebook::{NotebookRequest, STOPPED, is_stopped};
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::ObjectKey;
@@ -12,6 +14,10 @@ use serde_json::{Value, json};
 use super::subject::{Result, Subject};
 use super::view::{View, parse_object, truncate_text};
 use super::{jobs, log, submit};
+
+/// The response header with the loopback port at which the browser reaches notebooks. Must match
+/// `notebook.js`.
+const PORT_HEADER: &str = "muster-notebook-port";
 
 fn pod<'v>(view: View<'v>, notebook: &Object) -> Option<&'v Job> {
     let replica = view.state.service_replicas(&notebook.uid).last()?;
@@ -67,6 +73,34 @@ pub(super) async fn create(
         serde_json::from_slice(body).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
     let manifest = request.manifest(query.get("namespace").unwrap_or("default"));
     submit::submit(context, caller, query, manifest.to_string().as_bytes()).await
+}
+
+/// Returns a single-use link to a notebook, without its port.
+pub(super) async fn link(
+    context: &RestContext,
+    links: &NotebookLinks,
+    caller: &Caller,
+    query: &Query,
+) -> Result {
+    let subject = Subject::from_query(query)?;
+    let (namespace, name) = (subject.namespace.as_str(), subject.name.as_str());
+    audit::object("notebooks", namespace, name);
+    let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
+    let link =
+        links.create(&state, caller, namespace, name).map_err(|status| match status.code() {
+            tonic::Code::NotFound => subject.missing(),
+            _ => ApiStatus::new(StatusReason::Forbidden, status.message()),
+        })?;
+    Ok(json!({"host": link.host, "target": link.target}))
+}
+
+/// Adds the port for links to notebooks, which only the process that serves the browser knows.
+pub(super) fn with_port(mut response: HttpResponse, port: Option<u16>) -> HttpResponse {
+    response.headers_mut().remove(PORT_HEADER);
+    if let Some(port) = port {
+        response.headers_mut().insert(PORT_HEADER, port.into());
+    }
+    response
 }
 
 /// Adds to a merge patch what stops or starts a notebook.

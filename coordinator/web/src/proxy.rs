@@ -14,6 +14,7 @@ use http::{Method, StatusCode};
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_apiserver::body;
 use muster_apiserver::response::HttpResponse;
+use muster_gateway::NotebookProxy;
 use muster_trust::Credentials;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
@@ -23,8 +24,8 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::browser::BrowserGuard;
-use super::site;
 use super::subject::Result;
+use super::{notebook, site};
 
 /// The response header that tells the proxy the addresses of all members.
 pub(super) const MEMBERS_HEADER: &str = "muster-members";
@@ -58,18 +59,30 @@ impl WebProxy {
         proxy
     }
 
-    /// Serves browsers until the future is dropped.
+    /// Serves browsers until the future is dropped. Notebooks get a port of their own, because they
+    /// must not share the page's origin.
     ///
     /// # Errors
     /// When the listener fails.
     pub async fn serve(self, listener: TcpListener) -> std::io::Result<()> {
+        let servers: Vec<String> = self.members().iter().map(|one| one.address.clone()).collect();
+        let notebooks = NotebookProxy::new(&servers.join(","), &self.credentials);
+        let notebook_listener = NotebookProxy::bind().await?;
+        let notebook_port = notebook_listener.local_addr()?.port();
         let proxy = Arc::new(self);
-        let handler = |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request| async move {
-            site::serve(&proxy.guard, from, request, |request| proxy.forward(request)).await
+        let handler = move |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request| async move {
+            let response =
+                site::serve(&proxy.guard, from, request, |request| proxy.forward(request)).await;
+            notebook::with_port(response, Some(notebook_port))
         };
         let routes = Router::new().fallback(handler);
         let listener = listener.tap_io(|socket| drop(socket.set_nodelay(true)));
-        axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>()).await
+        let pages =
+            axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>());
+        tokio::select! {
+            served = pages.into_future() => served,
+            served = notebooks.serve(notebook_listener) => served,
+        }
     }
 
     fn members(&self) -> MutexGuard<'_, VecDeque<Member>> {

@@ -12,6 +12,7 @@ use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::{self, HttpResponse};
 use muster_apiserver::{Caller, ReceivedRequest, RestContext, audit, body, forward};
 use muster_driver::DriverError;
+use muster_gateway::NotebookLinks;
 use muster_trust::Peer;
 
 use super::browser::{BrowserGuard, Call};
@@ -39,6 +40,7 @@ pub struct WebService {
     pub context: RestContext,
     pub browsers: Arc<BrowserGuard>,
     pub streams: Arc<WebStreams>,
+    pub notebook_links: NotebookLinks,
 }
 
 impl WebService {
@@ -46,7 +48,8 @@ impl WebService {
     /// else can create a login link.
     pub async fn serve(&self, peer: &Peer, request: Request) -> HttpResponse {
         let call = |request| self.receive(Caller::Owner, request);
-        site::serve(&self.browsers, peer.address, request, call).await
+        let response = site::serve(&self.browsers, peer.address, request, call).await;
+        notebook::with_port(response, self.notebook_links.local_port())
     }
 
     /// Keeps the history of the use of GPUs, CPUs and memory that the pages show.
@@ -90,6 +93,7 @@ impl WebService {
             Call::Artifact => return artifact::open(context, &caller, &query).await,
             Call::Start => pipelines::start(context, &caller, &query, &bytes).await,
             Call::Notebook => notebook::create(context, &caller, &query, &bytes).await,
+            Call::Open => notebook::link(context, &self.notebook_links, &caller, &query).await,
             Call::Manifest => submit::manifest(context, &caller, &query).await,
             Call::Submit => submit::submit(context, &caller, &query, &bytes).await,
             Call::Action => actions::perform(context, &caller, &query).await,

@@ -1,6 +1,7 @@
 // Notebooks: their list, the page of one, and the form that creates one.
 import { html } from './vendor/lit-html.js';
-import { button, deleteButton } from './actions.js';
+import { button, deleteButton, showError } from './actions.js';
+import { call } from './connection.js';
 import { age, facts, heading, link, phase, section, sentence } from './format.js';
 import { form } from './forms.js';
 import { NAME_COLUMN, NAMESPACE_COLUMN, USER_COLUMN, eventList, objectList } from './lists.js';
@@ -8,10 +9,27 @@ import { logView } from './log.js';
 
 const ANSWERS = { Waiting: 'waits', Failing: 'keeps failing' };
 
+async function open({ kind, namespace, name }) {
+  try {
+    const answer = await call('open', { kind, namespace, name }, { method: 'POST' });
+    const [{ host, target }, port] = [
+      await answer.json(),
+      answer.headers.get('muster-notebook-port'),
+    ];
+    const advice = `Run \`muster notebook open ${name} -n ${namespace}\` instead.`;
+    if (!port) throw new Error(`The gateway does not listen on this machine's loopback. ${advice}`);
+    window.open(`http://${host}:${port}${target}`, '_blank', 'noopener');
+  } catch (error) {
+    showError(`${name} cannot be opened`, error);
+  }
+}
+
 function buttons(notebook) {
   if (!notebook.verbs.includes('patch')) return null;
   const loss = 'Its kernels stop and lose their variables. Its files stay.';
-  return notebook.isStopped ? button('Start', notebook) : button('Stop', notebook, { loss });
+  if (notebook.isStopped) return button('Start', notebook);
+  const openButton = html`<button class="primary" @click=${() => open(notebook)}>Open</button>`;
+  return [notebook.phase === 'Ready' ? openButton : null, button('Stop', notebook, { loss })];
 }
 
 const detail = ({ phase, detail }) => (/^Stop/.test(phase) ? null : sentence(detail));
