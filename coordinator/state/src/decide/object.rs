@@ -16,6 +16,9 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         // An older leader would ignore it.
         draft.require(Feature::Accounts)?;
     }
+    if key.resource.ends_with(".serving.kserve.io") {
+        draft.require(Feature::Services)?;
+    }
     if key.resource == "retentionpolicies.muster.dev" {
         draft.require(Feature::Archive)?;
     }

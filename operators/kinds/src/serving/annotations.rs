@@ -5,7 +5,13 @@ use crate::findings::Findings;
 use crate::node::Node;
 use crate::suggest::nearest;
 
-const PREFIX: &str = "serving.kserve.io/";
+/// The prefixes of annotations that KServe or Knative would act on.
+const PREFIXES: [&str; 4] = [
+    "serving.kserve.io/",
+    "prometheus.kserve.io/",
+    "serving.knative.dev/",
+    "queue.sidecar.serving.knative.dev/",
+];
 pub(super) const DEPLOYMENT_MODE: &str = "serving.kserve.io/deploymentMode";
 pub(super) const AUTOSCALER_CLASS: &str = "serving.kserve.io/autoscalerClass";
 pub(super) const METRICS: &str = "serving.kserve.io/metrics";
@@ -86,7 +92,7 @@ pub(super) fn check(annotations: &Node<'_>, findings: &mut Findings) {
                 value.path(),
                 "there is no Istio; the gateway authenticates and routes every request",
             ),
-            _ if key.starts_with(PREFIX) && !KNOWN.contains(&key) => {
+            _ if PREFIXES.iter().any(|prefix| key.starts_with(prefix)) && !KNOWN.contains(&key) => {
                 let advice = nearest(key, KNOWN).map(|known| format!("; did you mean {known}?"));
                 let advice = advice.unwrap_or_default();
                 findings.note(value.path(), format!("accepted, but not acted on{advice}"));

@@ -143,6 +143,7 @@ pub(super) fn render(
     if component.kind != Component::Predictor {
         ports.predictor = Some(draft.connect_to_predictor(component, ports.http, &backend));
     }
+    draft.add_probes(ports.http);
     draft.add_variables(component, ports.http);
     if runtime != Some(RuntimeName::Cluster(stock::UNIVERSAL.into())) {
         // Hardly any language model fits into the default limit.
@@ -406,6 +407,18 @@ impl Draft {
             }
         }
         port
+    }
+
+    /// Makes the pod wait for its servers, whatever probes its other containers have.
+    fn add_probes(&mut self, http_port: u16) {
+        let entry = self.containers.iter().position(|c| c["name"] == COLLOCATED_TRANSFORMER);
+        let behind = entry.and_then(|_| port_option(&self.containers[0], "--http_port"));
+        for (index, port) in [(entry.unwrap_or(0), Some(http_port)), (0, behind)] {
+            let container = &mut self.containers[index];
+            if port.is_some() && container["readinessProbe"].is_null() {
+                merge(container, &json!({"readinessProbe": {"tcpSocket": {"port": port}}}));
+            }
+        }
     }
 
     /// Sets the variables that KServe and Knative give to a user's server.

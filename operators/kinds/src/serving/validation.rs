@@ -27,6 +27,15 @@ pub(super) fn check(root: &Node<'_>, runtimes: &ServingRuntimes, findings: &mut 
     let spec = root.field("spec");
     annotations::check(&service.metadata("annotations"), findings);
     crate::scheduling::check(&root.field("metadata"), findings);
+    for key in ["networking.kserve.io/visibility", "networking.knative.dev/visibility"] {
+        let label = service.metadata("labels").field(key);
+        if label.text() == Some("cluster-local") {
+            findings.note(
+                label.path(),
+                "has no effect; the gateway serves the viewers of the namespace",
+            );
+        }
+    }
     if !spec.field("predictor").is_set() {
         findings.required(spec.field("predictor").path(), "name the model to serve");
     }
