@@ -17,6 +17,8 @@ pub enum Scope {
     Experiment,
     /// An annotation of a `Namespace`.
     Namespace,
+    /// An annotation of an `InferenceService` or of one of its components.
+    InferenceService,
     /// An annotation of a `Notebook`.
     Notebook,
     /// An annotation of a `ClusterQueue`.
@@ -45,6 +47,7 @@ impl fmt::Display for Scope {
             Self::PyTorchJob => "an annotation of a PyTorchJob",
             Self::Experiment => "an annotation of an Experiment",
             Self::Namespace => "an annotation of a Namespace",
+            Self::InferenceService => "an annotation of an InferenceService",
             Self::Notebook => "an annotation of a Notebook",
             Self::ClusterQueue => "an annotation of a ClusterQueue",
             Self::LocalQueue => "an annotation of a LocalQueue",
@@ -428,6 +431,12 @@ keys! {
         default: "`own-account`",
         description: "Which [accounts](teams.md#other-accounts) the namespace's jobs may ask for on nodes that isolate \
             users. `muster account allow` sets it.",
+    }
+    MAX_QUEUE = "muster.dev/max-queue" {
+        scopes: &[Scope::InferenceService],
+        value_type: ValueType::Count("requests"),
+        default: "1000",
+        description: "How many requests may [wait for a replica](serving-gateway.md#queue-limits-and-failures) of one revision.",
     }
     IDLE_TIMEOUT = "muster.dev/idle-timeout" {
         scopes: &[Scope::Namespace, Scope::LocalQueue, Scope::ClusterQueue, Scope::Notebook],

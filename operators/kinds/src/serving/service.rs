@@ -73,7 +73,7 @@ impl Definition for InferenceService {
     }
 
     fn annotation_scopes(&self) -> &'static [Scope] {
-        &[Scope::Job, Scope::PodTemplate]
+        &[Scope::InferenceService, Scope::Job, Scope::PodTemplate]
     }
 
     /// A client that applies the same `sklearn` again, or replaces it, does not know that it is
