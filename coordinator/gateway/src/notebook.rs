@@ -115,7 +115,7 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
         Entrance::Listener { peer, .. }
             if peer.subject.is_some() || bearer_of(&call.headers).is_some() =>
         {
-            let bearer = bearer_of(&call.headers).map(str::to_owned);
+            let bearer = bearer_of(&call.headers).map(String::from);
             Credentials::Presented { peer: Some(peer.clone()), bearer }
         }
         _ => {
