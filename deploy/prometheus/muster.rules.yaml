@@ -74,3 +74,10 @@ groups:
         annotations:
           summary: More than a tenth of the agents that were connected within the last hour are not.
           description: See `muster nodes`.
+      - alert: MusterServiceFails
+        expr: sum by (namespace, service) (rate(muster_gateway_requests_total{code=~"5.."}[5m])) > 0.05 * sum by (namespace, service) (rate(muster_gateway_requests_total[5m]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5 % of the requests to {{ $labels.namespace }}/{{ $labels.service }} fail."
+          description: See `muster describe`. Status 503 means that it is overloaded or has no ready replica.

@@ -14,6 +14,7 @@ mod experiments;
 mod failover;
 mod folders;
 mod following;
+mod gateway;
 mod gpus;
 mod images;
 mod isolation;

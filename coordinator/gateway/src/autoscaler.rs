@@ -124,7 +124,7 @@ impl Autoscaler {
         }
         let is_usage = matches!(scaling.metric, ScaleMetric::Cpu | ScaleMetric::Memory);
         let idle = now - self.last_load.unwrap_or(self.since);
-        let is_unused = idle >= window + seconds(scaling.retention);
+        let is_unused = idle >= window.max(2.0 * REPORT_DELAY) + seconds(scaling.retention);
         let mut decision = if desired == 0 {
             self.last_load.filter(|_| idle < REPORT_DELAY)?;
             Decision { replicas: 1, reason: "a request is waiting".into() }
@@ -135,6 +135,7 @@ impl Autoscaler {
         } else {
             self.by_requests(situation, now)
         };
+        let needed = decision.replicas;
         if decision.replicas > 0 {
             let most = desired.max(ready.max(1).saturating_mul(MAX_GROWTH));
             decision.replicas = decision.replicas.min(most).max(scaling.activation);
@@ -148,9 +149,9 @@ impl Autoscaler {
             decision.replicas = if is_settled { peak.min(desired) } else { desired };
         }
         let replicas = scaling.replicas(Some(decision.replicas));
-        if replicas < decision.replicas {
+        if replicas < needed && scaling.max == Some(replicas) {
             decision.reason +=
-                &format!("; {} would be needed, but {replicas} is the maximum", decision.replicas);
+                &format!("; {needed} would be needed, but {replicas} is the maximum");
         }
         (replicas != desired).then_some(Decision { replicas, reason: decision.reason })
     }

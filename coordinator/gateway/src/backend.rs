@@ -235,12 +235,20 @@ impl Backend {
             Admission::Granted(lease) => return Ok(lease),
             Admission::Queued { is_first, grant } => (is_first, grant),
         };
+        // A member that is stopping neither learns of new replicas nor tries failed ones again.
+        let stop = gateway.dialer.tasks.token();
         let is_starting = !self.balancer.has_replicas();
         if is_starting && is_first {
             gateway.meters.report_now();
         }
         let limit = if is_starting { limit.max(START_TIMEOUT) } else { limit };
-        match timeout(duration(limit), grant).await {
+        let waited = tokio::select! {
+            waited = timeout(duration(limit), grant) => waited,
+            () = stop.cancelled(), if is_starting || place == Place::Front => {
+                return Err(Refusal::Unavailable("this member is stopping; try again".into()));
+            }
+        };
+        match waited {
             Ok(grant) => grant.unwrap_or(Err(Refusal::Retired)),
             Err(_) if self.balancer.has_replicas() => Err(Refusal::Overloaded),
             Err(_) => Err(Refusal::NotReady(limit)),

@@ -109,6 +109,9 @@ pub(crate) struct Call {
     pub(crate) is_grpc: bool,
     pub(crate) purpose: Purpose,
     pub(crate) lineage: Lineage,
+    /// Whether a connection has broken under the call. Other idle ones may be dead, too, so it gets a
+    /// new one.
+    pub(crate) was_lost: bool,
 }
 
 impl Call {
@@ -120,7 +123,16 @@ impl Call {
     ) -> Self {
         let purpose = Purpose::of(&Method::POST, target.path(), false);
         let body = Body::complete(body);
-        Self { method: Method::POST, target, headers, body, is_grpc: false, purpose, lineage }
+        Self {
+            method: Method::POST,
+            target,
+            headers,
+            body,
+            is_grpc: false,
+            purpose,
+            lineage,
+            was_lost: false,
+        }
     }
 
     pub(crate) fn is_upgrade(&self) -> bool {

@@ -169,11 +169,11 @@ impl Pool {
         let is_http2 = matches!(self.destination, Destination::Replica { is_http2: true, .. });
         let has_body = call.body.bytes().is_some();
         if call.is_grpc || is_http2 && !call.is_upgrade() {
-            let mut sender = self.shared_connection(dialer, call.is_grpc).await?;
+            let mut sender = self.shared_connection(dialer, call.is_grpc, !call.was_lost).await?;
             let sent = sender.try_send_request(http2_request(call)).await;
             return sent.map(convert).map_err(|error| failure(error, call, has_body));
         }
-        let mut sender = self.exclusive_connection(dialer).await?;
+        let mut sender = self.exclusive_connection(dialer, !call.was_lost).await?;
         let sent = sender.try_send_request(http1_request(call)).await;
         let response = sent.map_err(|error| failure(error, call, has_body))?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -191,7 +191,11 @@ impl Pool {
     async fn exclusive_connection(
         &self,
         dialer: &Dialer,
+        may_reuse: bool,
     ) -> Result<http1::SendRequest<Body>, Failure> {
+        if !may_reuse {
+            self.connections.lock().idle.clear();
+        }
         loop {
             let idle = self.connections.lock().idle.pop();
             let Some(Idle { mut sender, since }) = idle else { break };
@@ -214,9 +218,10 @@ impl Pool {
         &self,
         dialer: &Dialer,
         is_grpc: bool,
+        may_reuse: bool,
     ) -> Result<http2::SendRequest<Body>, Failure> {
         let existing = self.connections.lock().shared(is_grpc).clone();
-        if let Some(sender) = existing.filter(|sender| !sender.is_closed()) {
+        if let Some(sender) = existing.filter(|sender| may_reuse && !sender.is_closed()) {
             return Ok(sender);
         }
         let stream = TokioIo::new(dialer.open(&self.destination, is_grpc).await?);
@@ -277,6 +282,9 @@ fn failure(mut error: TrySendError<Request<Body>>, call: &mut Call, has_body: bo
             unsent(error)
         }
         None if error.is_user() && !has_body => Failure::Refused(read_failure(&error)),
-        None => Failure::Lost { cause: root_cause(&error), has_body },
+        None => {
+            call.was_lost = true;
+            Failure::Lost { cause: root_cause(&error), has_body }
+        }
     }
 }

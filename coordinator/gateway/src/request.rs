@@ -128,7 +128,7 @@ fn call_of(request: Request<Incoming>) -> Call {
             false => Body::streaming(Limited::new(body, MAX_BODY_BYTES)),
         };
     let lineage = Lineage::default();
-    Call { method: parts.method, target, headers, body, is_grpc, purpose, lineage }
+    Call { method: parts.method, target, headers, body, is_grpc, purpose, lineage, was_lost: false }
 }
 
 pub(crate) fn withhold_headers(call: &mut Call) {
@@ -204,7 +204,8 @@ async fn authenticate(
     call: &Call,
 ) -> Result<Caller, Refusal> {
     if call.headers.contains_key(header::AUTHORIZATION) || peer.subject.is_some() {
-        let admitted = gateway.api.guard.admit(Some(peer), bearer_of(&call.headers).as_deref(), GUARD_PATH);
+        let admitted =
+            gateway.api.guard.admit(Some(peer), bearer_of(&call.headers).as_deref(), GUARD_PATH);
         return admitted.map_err(|status| {
             Refusal::Unauthenticated(format!(
                 "the credentials are not accepted; send a token of this cluster as \

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use muster_model::Millis;
 use muster_model::annotations::MAX_QUEUE;
 use muster_model::routes::{
-    Backend, Batching, DEFAULT_MAX_QUEUE, DEFAULT_TIMEOUT, InvalidAnnotation, Logging, ScaleMetric, Scaling,
+    Backend, Batching, DEFAULT_MAX_QUEUE, DEFAULT_TIMEOUT, InvalidAnnotation, Logging, ScaleMetric,
+    Scaling,
 };
 
 use super::annotations::{AUTOSCALER_CLASS, DeploymentMode, METRICS, TARGET_UTILIZATION};
@@ -47,7 +48,8 @@ impl Unavailable {
 pub(super) fn backend(component: &ComponentSpec<'_>, findings: &mut Findings) -> Backend {
     let spec = &component.spec;
     let concurrency = number(&spec.field("containerConcurrency"), 0..=MAX_COUNT, findings);
-    let max_queue = component.annotation(MAX_QUEUE).text().and_then(|text| text.trim().parse::<u32>().ok());
+    let max_queue =
+        component.annotation(MAX_QUEUE).text().and_then(|text| text.trim().parse::<u32>().ok());
     Backend {
         concurrency: concurrency.filter(|limit| *limit > 0),
         max_queue: max_queue.filter(|limit| *limit > 0).unwrap_or(DEFAULT_MAX_QUEUE),

@@ -1,0 +1,91 @@
+//! The smallest HTTP/1.1 server and client, so that a measurement shows what lies between them.
+
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Mutex;
+use std::time::Duration;
+
+const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 21\r\n\r\n{\"predictions\":[1,1]}";
+
+/// Reads a message with a `Content-Length`, and returns its first line.
+fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
+    let (mut first, mut length) = (String::new(), 0);
+    loop {
+        let mut line = String::new();
+        if stream.read_line(&mut line)? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if line == "\r\n" {
+            stream.read_exact(&mut vec![0; length])?;
+            return Ok(first);
+        }
+        if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
+            length = value.trim().parse().map_err(io::Error::other)?;
+        }
+        if first.is_empty() {
+            first = line;
+        }
+    }
+}
+
+/// Accepts every request, and works on one at a time for `work`, whether or not its client has left.
+pub(crate) fn serve(port: u16, work: Duration) {
+    static WORKER: Mutex<()> = Mutex::new(());
+    let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
+    for stream in listener.incoming().flatten() {
+        std::thread::spawn(move || -> io::Result<()> {
+            stream.set_nodelay(true)?;
+            let mut stream = BufReader::new(stream);
+            loop {
+                if read_message(&mut stream)?.starts_with("POST") && !work.is_zero() {
+                    let _turn = WORKER.lock();
+                    crate::pause(work);
+                }
+                stream.get_mut().write_all(RESPONSE)?;
+            }
+        });
+    }
+}
+
+/// A request, and where it goes.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) address: String,
+    request: String,
+}
+
+impl Target {
+    pub(crate) fn new(address: &str, path: &str, token: &str, body: &str) -> Self {
+        let request = format!(
+            "POST {path} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\
+             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        Self { address: address.to_owned(), request }
+    }
+
+    /// Opens a connection whose requests are given up after `patience`.
+    pub(crate) fn connect(&self, patience: Duration) -> io::Result<Connection<'_>> {
+        let stream = TcpStream::connect(&self.address)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(patience))?;
+        Ok(Connection { target: self, stream: BufReader::new(stream) })
+    }
+
+    /// Sends the request on a new connection, and returns whether it succeeded in time.
+    pub(crate) fn succeeds(&self, patience: Duration) -> bool {
+        self.connect(patience).is_ok_and(|mut connection| connection.succeeds())
+    }
+}
+
+pub(crate) struct Connection<'t> {
+    target: &'t Target,
+    stream: BufReader<TcpStream>,
+}
+
+impl Connection<'_> {
+    pub(crate) fn succeeds(&mut self) -> bool {
+        self.stream.get_mut().write_all(self.target.request.as_bytes()).is_ok()
+            && read_message(&mut self.stream).is_ok_and(|status| status.contains(" 200 "))
+    }
+}

@@ -1,0 +1,49 @@
+//! The gateway, with a small HTTP server as the model. The checks are in `scripts/gateway.py`.
+
+use std::process::{Command, Stdio};
+
+use muster_tests::{Instance, Members, Outcome, Role, muster_binary, script_path, until};
+use serde_json::Value;
+
+fn gateway_url(instance: &Instance) -> String {
+    until("the daemon has published its addresses", || {
+        let endpoint = std::fs::read(instance.data().join("endpoint.json")).ok()?;
+        Some(serde_json::from_slice::<Value>(&endpoint).ok()?["gateway"].as_str()?.to_owned())
+    })
+}
+
+fn script(client: &Instance, scenario: &str) -> Command {
+    let muster = client.command(&[]);
+    let mut command = Command::new("python3");
+    command.args([&script_path("gateway.py"), scenario]).env("MUSTER", muster_binary());
+    command.envs(muster.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command
+}
+
+#[test]
+fn requests_are_authorized_limited_scaled_batched_logged_and_combined() {
+    let instance = Instance::up();
+    let output = script(&instance, "single").arg(gateway_url(&instance)).output();
+    let _ = Outcome::of(output.unwrap()).ok();
+}
+
+#[test]
+fn no_request_fails_when_a_replica_the_leader_and_the_agent_die_or_a_version_rolls_out() {
+    let mut members = Members::start(3);
+    let leader = members.leader();
+    let mut command = script(&members.agent, "failures");
+    for offset in 0..3 {
+        let member = &mut members.instances[(leader + offset) % 3];
+        let pid = member.daemon(Role::Coordinator).pid();
+        command.arg(format!("{}={pid}", gateway_url(member)));
+    }
+    let agent = members.agent.daemon(Role::Agent).pid();
+    let mut running = command.arg(agent.to_string()).stdout(Stdio::null()).spawn().unwrap();
+    until("the script has killed the agent", || {
+        let stat = std::fs::read_to_string(format!("/proc/{agent}/stat")).ok()?;
+        (stat.contains(") Z ") || running.try_wait().unwrap().is_some()).then_some(())
+    });
+    members.agent.kill(Role::Agent);
+    members.agent.start(Role::Agent);
+    assert!(running.wait().unwrap().success(), "{}", members.agent.logs());
+}
