@@ -46,7 +46,7 @@ pub(super) async fn run(global: &Global, command: PipelineCommand) -> Result<Exi
         }
         PipelineCommand::Follow(args) => {
             let client = connect(global)?;
-            follow::follow(&client, global, &args.run, args.output.output).await
+            follow::follow(&client, global, &args.run, args.output.output, Vec::new()).await
         }
         PipelineCommand::Logs(args) => logs::run(global, &args).await,
         PipelineCommand::Retry(args) => retry(global, &args).await,
@@ -105,7 +105,7 @@ async fn retry(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure>
         spec["terminate"] = false.into();
     })
     .await?;
-    follow::follow(&client, global, &args.run, args.output.output).await
+    follow::follow(&client, global, &args.run, args.output.output, Vec::new()).await
 }
 
 async fn stop(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure> {

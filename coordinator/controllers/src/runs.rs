@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
-use muster_kinds::{rfc3339, timestamp};
+use muster_kinds::{Admission, rfc3339, timestamp};
 use muster_model::{GangPhase, JobPhase, Millis, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{
     DEADLINE_EXCEEDED, Lineage, Pipeline, Progress, Run, Step as PipelineStep, TaskState,
@@ -29,6 +29,7 @@ use muster_pipelines::{
 use muster_state::{CreateJob, FailJob, Object, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
 
+use crate::admission::admit;
 use crate::controller::{Controller, Outcome, View};
 use crate::question::Question;
 use parsed::ParsedRun;
@@ -147,6 +148,7 @@ impl Controller for Runs {
             status.pipeline_root =
                 root.cloned().unwrap_or_else(|| self.default_root(view).to_owned());
             status.warnings.extend(self.root_warning(view, &status.pipeline_root));
+            status.warnings.extend(manifest_warnings(view));
         }
         // The deadline starts again when a run is retried.
         let running = status.history.last().filter(|last| last.state == state::RUNNING);
@@ -168,6 +170,18 @@ impl Controller for Runs {
             }
             Err(questions) => Outcome { questions, ..Outcome::default() },
         }
+    }
+}
+
+/// Returns the warnings about a run's manifest. Nobody has seen them if `kfp.Client` or a schedule
+/// has created the run.
+fn manifest_warnings(view: &View<'_>) -> Vec<String> {
+    let manifest = serde_json::from_str(&view.object.json).unwrap_or_default();
+    match admit(view, &manifest) {
+        Ok(Admission::Object(run)) => {
+            run.warnings.iter().take(MAX_WARNINGS).map(ToString::to_string).collect()
+        }
+        _ => Vec::new(),
     }
 }
 
@@ -352,7 +366,9 @@ fn describe_run(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &R
 fn step_result(view: &View<'_>, step: &PipelineStep) -> Option<PutOwned> {
     let key = records::result_key(view.key, &step.fingerprint);
     // Runs that start together would otherwise keep replacing each other's entries.
-    if claims::is_claim_step(step) || records::is_result_pending(view.state, &key) {
+    let is_superfluous = records::pending_since(view.state, &key)
+        .is_some_and(|since| step.uses_cache || since >= view.object.created);
+    if claims::is_claim_step(step) || is_superfluous {
         return None;
     }
     let manifest = json!({

@@ -13,8 +13,7 @@ fn two_steps() -> Value {
     let dataset =
         json!({"artifacts": {"data": {"artifactType": {"schemaTitle": "system.Dataset"}}}});
     let executor = |script: &str, path: &str| json!({"container": {"image": "busybox", "command": ["sh", "-ec", script, path]}});
-    let read =
-        r#"echo "written by $(cat "$0")"; echo "runs: $(ls /pipeline-artifacts/steps | wc -l)""#;
+    let read = r#"echo "written by $(cat "$0")"; echo "runs: $(ls /pipeline-artifacts/steps | wc -l)"; echo >> "$0"; rm "$0""#;
     let input =
         json!({"taskOutputArtifact": {"producerTask": "write", "outputArtifactKey": "data"}});
     json!({

@@ -58,6 +58,7 @@ pub(super) async fn follow(
     global: &Global,
     run: &str,
     format: Format,
+    mut shown_warnings: Vec<String>,
 ) -> Result<ExitCode, Failure> {
     let view = LiveView::new();
     let mut printed_states: BTreeMap<String, String> = BTreeMap::new();
@@ -73,8 +74,11 @@ pub(super) async fn follow(
             }
         };
         let Some(next) = next else { break };
-        for warning in next.warnings.iter().filter(|warning| !last.warnings.contains(warning)) {
-            view.print_message(&format!("warning: {warning}"));
+        for warning in &next.warnings {
+            if !shown_warnings.contains(warning) {
+                view.print_message(&format!("warning: {run}: {warning}"));
+                shown_warnings.push(warning.clone());
+            }
         }
         last = next;
         if !view.show(|height| graph::lines(run, &last, height)) {

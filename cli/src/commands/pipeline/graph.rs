@@ -37,7 +37,8 @@ pub(super) fn changes(
 ) -> Vec<String> {
     let changed = progress.tasks.iter().filter(|task| {
         // Ignore numbers, so that the progress of a download does not count as a change.
-        let reason = task.error.split('(').next().unwrap_or_default().replace(char::is_numeric, "");
+        let reason = task.error.split(['(', '\n']).next().unwrap_or_default();
+        let reason = reason.replace(char::is_numeric, "");
         let state = format!("{} {reason}", task.state);
         let is_new = printed_states.insert(task.path.clone(), state.clone()) != Some(state);
         is_new && task.state != "PENDING"

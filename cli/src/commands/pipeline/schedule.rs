@@ -24,14 +24,15 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
     spec["historyLimit"] = args.history.into();
     spec["maxConcurrency"] = args.max_concurrency.into();
     spec["noCatchup"] = (!args.catch_up).into();
+    let name = args.name.clone().unwrap_or(name);
     let object = json!({
         "apiVersion": "muster.dev/v1",
         "kind": "RecurringRun",
-        "metadata": {"name": args.name.as_ref().unwrap_or(&name)},
+        "metadata": {"name": name},
         "spec": spec,
     });
     let client = start::connect(global).await?;
-    let name = start::apply(&client, global, &manifest, &object, ApplyOptions::default()).await?;
+    start::apply(&client, global, &manifest, &object, ApplyOptions::default()).await?;
     let request =
         api::GetRequest { kind: RECURRING.into(), namespace: global.namespace.clone(), name };
     print_one(&client.get(request).await?, args.output.output)?;

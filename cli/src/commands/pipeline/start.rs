@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use muster_client::Client;
+use muster_client::{Client, api};
 use muster_kinds::parse_documents;
 use muster_kinds::pipeline::{Package, RunSpec};
 use muster_model::ErrorCode;
@@ -50,7 +50,9 @@ pub(super) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifes
     if args.function.is_some() {
         return Err(Failure::usage(format!("--function applies to Python files, not to {name}")));
     }
-    let Ok([manifest]) = <[Manifest; 1]>::try_from(files::read_all(&[args.file.clone()])?) else {
+    let Ok([manifest]) =
+        <[Manifest; 1]>::try_from(files::read_all(std::slice::from_ref(&args.file))?)
+    else {
         return Err(Failure::usage(format!("{name} is not a pipeline file")));
     };
     let bytes = muster_kfp_api::unpack(&manifest.bytes).map_err(|error| {
@@ -106,14 +108,14 @@ pub(super) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepar
     Ok(Prepared { name: object_name(&pipeline.spec().pipeline_info.name), spec: json!(spec) })
 }
 
-/// Applies the object that was made from a pipeline's file, and returns its name.
+/// Applies the object that was made from a pipeline's file, and prints its warnings.
 pub(super) async fn apply(
     client: &Client,
     global: &Global,
     file: &Manifest,
     object: &Value,
     options: ApplyOptions,
-) -> Result<String, Failure> {
+) -> Result<api::Applied, Failure> {
     let manifest = Manifest {
         name: file.name.clone(),
         bytes: object.to_string().into_bytes(),
@@ -126,8 +128,7 @@ pub(super) async fn apply(
         return Err(refused(&manifest, &reply.refused));
     }
     reply.applied.iter().for_each(show_warnings);
-    let reference = reply.applied.into_iter().find_map(|applied| applied.r#ref);
-    Ok(reference.map(|reference| reference.name).unwrap_or_default())
+    Ok(reply.applied.into_iter().next().unwrap_or_default())
 }
 
 async fn start(
@@ -148,7 +149,8 @@ async fn start(
         "spec": spec,
     });
     let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
-    let run = apply(client, global, manifest, &object, options).await?;
+    let applied = apply(client, global, manifest, &object, options).await?;
+    let run = applied.r#ref.unwrap_or_default().name;
     if args.detach {
         match args.output.output {
             Format::Json | Format::Yaml => {
@@ -158,7 +160,7 @@ async fn start(
         }
         return Ok(ExitCode::SUCCESS);
     }
-    follow::follow(client, global, &run, args.output.output).await
+    follow::follow(client, global, &run, args.output.output, applied.warnings).await
 }
 
 fn object_name(pipeline_name: &str) -> String {

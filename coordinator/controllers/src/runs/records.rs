@@ -2,7 +2,7 @@
 
 use muster_kinds::pipeline::{CachedResult, RESULTS, RunStatus, state::CANCELED};
 use muster_kinds::timestamp;
-use muster_model::{ExitStatus, JobId, JobPhase, Millis, ObjectKey, Uid};
+use muster_model::{ExitStatus, JobId, JobPhase, Millis, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{Attempt, FailureCause, Record, Run, Step, StepId};
 use muster_state::State;
 use serde::Deserialize;
@@ -127,10 +127,10 @@ fn result(state: &State, key: &ObjectKey) -> Option<(ResultSpec, JobId)> {
     Some((spec, job))
 }
 
-/// Returns whether a StepResult refers to a step that has not ended.
-pub(super) fn is_result_pending(state: &State, key: &ObjectKey) -> bool {
-    let status = result(state, key).and_then(|(_, job)| state.status(job));
-    status.is_some_and(|status| !status.phase.is_final())
+/// Returns when the step that a StepResult refers to was created, if it has not ended.
+pub(super) fn pending_since(state: &State, key: &ObjectKey) -> Option<Timestamp> {
+    let (_, job) = result(state, key)?;
+    (!state.status(job)?.phase.is_final()).then_some(state.job(job)?.created)
 }
 
 /// Returns the result of an earlier successful step with the same cache key, if the step may use

@@ -125,6 +125,8 @@ fn task_to_wire(
 ) -> wire::PipelineTask {
     let job = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
     let status = job.and_then(|job| state.status(job)).filter(|_| task.state != TaskState::Cached);
+    // A job counts as started while it still waits for a node.
+    let placed_at = job.and_then(|job| state.gang(job)?.placed_at);
     let at = |time: Option<Timestamp>| time.map_or(0, |time| time.0);
     let state_name = serde_json::to_value(task.state).unwrap_or_default();
     let wait_reason = match job {
@@ -148,7 +150,7 @@ fn task_to_wire(
         state: state_name.as_str().unwrap_or_default().into(),
         error: task.error.clone().or(wait_reason).unwrap_or_default(),
         job: job.map(job_name).unwrap_or_default(),
-        started_ms: at(status.and_then(|status| status.started)),
+        started_ms: at(status.and_then(|status| placed_at.or(status.started))),
         ended_ms: at(status.and_then(|status| status.completed)),
         inputs: task.inputs.to_string().into_bytes(),
         outputs: json!(task.outputs).to_string().into_bytes(),

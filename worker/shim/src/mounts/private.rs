@@ -4,7 +4,7 @@
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
@@ -18,15 +18,26 @@ const MAX_COPY_BYTES: u64 = 4 << 30;
 /// changes in the new directory `scratch`.
 pub(super) fn view(source: &OwnedFd, scratch: &Path) -> io::Result<OwnedFd> {
     let path = fs::read_link(descriptor_path(source))?;
-    let view = match (path.parent(), path.file_name()) {
-        (Some(parent), Some(name)) if !path.is_dir() => {
-            overlay(parent, scratch).map(|merged| merged.join(name))
-        }
-        _ if has_mounts_below(&path)? => Err(io::ErrorKind::CrossesDevices.into()),
+    let by_overlay = || match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) if !path.is_dir() => Ok(overlay(parent, scratch)?.join(name)),
+        _ if has_mounts_below(&path)? => Err(io::Error::other("it contains mounts")),
         _ => overlay(&path, scratch),
     };
-    let view = view.or_else(|_| copy(&path, &scratch.with_extension("copy")))?;
-    Ok(open_path(&view)?)
+    let by_copy = || copy(&path, &scratch.with_extension("copy"));
+    let view = match is_shared_by_another_account(&path) {
+        true => by_copy().or_else(|error| by_overlay().map_err(|_| error)),
+        false => by_overlay().or_else(|_| by_copy()),
+    };
+    Ok(open_path(&view?)?)
+}
+
+/// In a user namespace, overlayfs cannot change the files of other accounts, even if their modes
+/// allow it.
+fn is_shared_by_another_account(path: &Path) -> bool {
+    let user = rustix::process::geteuid();
+    !user.is_root()
+        && fs::metadata(path).is_ok_and(|found| found.uid() != user.as_raw())
+        && rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
 }
 
 fn descriptor_path(fd: &OwnedFd) -> String {
