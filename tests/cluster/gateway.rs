@@ -5,17 +5,18 @@ use std::process::{Command, Stdio};
 use muster_tests::{Instance, Members, Outcome, Role, muster_binary, script_path, until};
 use serde_json::Value;
 
-fn gateway_url(instance: &Instance) -> String {
+pub(crate) fn gateway_url(instance: &Instance) -> String {
     until("the daemon has published its addresses", || {
         let endpoint = std::fs::read(instance.data().join("endpoint.json")).ok()?;
         Some(serde_json::from_slice::<Value>(&endpoint).ok()?["gateway"].as_str()?.to_owned())
     })
 }
 
-fn script(client: &Instance, scenario: &str) -> Command {
+/// Returns a command for a script that calls `muster` as a client of the instance.
+pub(crate) fn script(client: &Instance, name: &str) -> Command {
     let muster = client.command(&[]);
     let mut command = Command::new("python3");
-    command.args([&script_path("gateway.py"), scenario]).env("MUSTER", muster_binary());
+    command.arg(script_path(name)).env("MUSTER", muster_binary());
     command.envs(muster.get_envs().filter_map(|(name, value)| Some((name, value?))));
     command
 }
@@ -23,7 +24,7 @@ fn script(client: &Instance, scenario: &str) -> Command {
 #[test]
 fn requests_are_authorized_limited_scaled_batched_logged_and_combined() {
     let instance = Instance::up();
-    let output = script(&instance, "single").arg(gateway_url(&instance)).output();
+    let output = script(&instance, "gateway.py").args(["single", &gateway_url(&instance)]).output();
     let _ = Outcome::of(output.unwrap()).ok();
 }
 
@@ -31,7 +32,8 @@ fn requests_are_authorized_limited_scaled_batched_logged_and_combined() {
 fn no_request_fails_when_a_replica_the_leader_and_the_agent_die_or_a_version_rolls_out() {
     let mut members = Members::start(3);
     let leader = members.leader();
-    let mut command = script(&members.agent, "failures");
+    let mut command = script(&members.agent, "gateway.py");
+    command.arg("failures");
     for offset in 0..3 {
         let member = &mut members.instances[(leader + offset) % 3];
         let pid = member.daemon(Role::Coordinator).pid();

@@ -45,6 +45,7 @@ mod released;
 mod resources;
 mod running;
 mod same_objects;
+mod services;
 mod shared_images;
 mod slots;
 mod standby;
