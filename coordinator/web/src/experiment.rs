@@ -9,7 +9,6 @@ use muster_kinds::experiment::{TRIALS, metric_value};
 use muster_kinds::timestamp;
 use muster_model::{Millis, ObjectKey, Timestamp};
 use muster_state::{Job, Object, Owned, OwnedIndex};
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
@@ -23,11 +22,8 @@ const MAX_CHART_POINTS: usize = 500;
 /// How many trials have their curves drawn until the user chooses others.
 const DEFAULT_OVERLAID: usize = 5;
 
-/// What the table of trials shows in addition to a [`Trial`].
-#[derive(Default, Serialize)]
-struct TrialFacts {
-    /// The value of each metric, by the objective's strategy.
-    metrics: BTreeMap<String, String>,
+#[derive(Clone, Copy, Default)]
+struct Times {
     started: Option<Timestamp>,
     ended: Option<Timestamp>,
 }
@@ -36,7 +32,7 @@ struct TrialFacts {
 struct ListedTrial<'t> {
     number: usize,
     trial: &'t Trial,
-    facts: &'t TrialFacts,
+    times: Times,
 }
 
 /// The value of a cell. Numbers sort before text.
@@ -53,8 +49,9 @@ fn last_condition(object: &Value) -> &Value {
         .unwrap_or(&Value::Null)
 }
 
-fn time_of(object: &Value, field: &str) -> Option<Timestamp> {
-    object["status"][field].as_str().and_then(timestamp)
+fn times_of(object: &Value) -> Times {
+    let time = |field: &str| object["status"][field].as_str().and_then(timestamp);
+    Times { started: time("startTime"), ended: time("completionTime") }
 }
 
 fn observed(objective: &Value, observation: &Value) -> BTreeMap<String, String> {
@@ -71,6 +68,7 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
     let (spec, status) = (&experiment["spec"], &experiment["status"]);
     let (objective, condition) = (&spec["objective"], last_condition(&experiment));
     let metric = objective["objectiveMetricName"].as_str().unwrap_or_default();
+    let times = times_of(&experiment);
     let count = |field: &str| status[field].as_u64().unwrap_or(0);
     Some(json!({
         "kind": "Experiment",
@@ -79,8 +77,8 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "uid": object.uid,
         "user": object.owner,
         "created": object.created,
-        "started": time_of(&experiment, "startTime"),
-        "ended": time_of(&experiment, "completionTime"),
+        "started": times.started,
+        "ended": times.ended,
         "phase": condition["type"].as_str().unwrap_or("Created"),
         "detail": status["waitingFor"].as_str().or(condition["message"].as_str()).map(truncate_text),
         "algorithm": spec["algorithm"]["algorithmName"],
@@ -102,7 +100,6 @@ pub(super) fn list(view: View<'_>) -> Value {
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let experiment = parse_object(object);
-    let objective = &experiment["spec"]["objective"];
     let owned = view
         .state
         .owned_index(&object.uid)
@@ -110,10 +107,10 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
-    let (mut trials, mut facts) = (Vec::new(), BTreeMap::new());
+    let (mut trials, mut times) = (Vec::new(), BTreeMap::new());
     for key in keys {
         let Some(trial) = view.state.tables().objects.get(key).map(parse_object) else { continue };
-        facts.insert(key.name.as_str(), TrialFacts::read(objective, &trial));
+        times.insert(key.name.as_str(), times_of(&trial));
         trials.push(trial);
     }
     let results = ExperimentResults::read(&experiment, trials);
@@ -130,7 +127,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let numbered = (1..).zip(&results.trials);
     let mut listed: Vec<ListedTrial<'_>> = numbered
         .filter_map(|(number, trial)| {
-            Some(ListedTrial { number, trial, facts: facts.get(trial.name.as_str())? })
+            Some(ListedTrial { number, trial, times: *times.get(trial.name.as_str())? })
         })
         .collect();
     let trial_row = |listed: &ListedTrial<'_>| trial_row(view, subject, listed);
@@ -149,7 +146,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "experiment": row(view, &subject.key(), object),
         "objective": {"metric": results.metric, "maximizes": results.maximizes},
         "parameters": results.parameters,
-        "metrics": objective["additionalMetricNames"],
+        "metrics": results.metrics,
         "started": results.trials.len(),
         "failed": results.trials.iter().filter(|trial| trial.state == "Failed").count(),
         "lastFailed": last_failed,
@@ -162,16 +159,6 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     }))
 }
 
-impl TrialFacts {
-    fn read(objective: &Value, trial: &Value) -> Self {
-        Self {
-            metrics: observed(objective, &trial["status"]["observation"]),
-            started: time_of(trial, "startTime"),
-            ended: time_of(trial, "completionTime"),
-        }
-    }
-}
-
 impl<'t> SortKey<'t> {
     fn parse(text: &'t str) -> Self {
         let number = text.trim().parse::<f64>().ok().filter(|number| number.is_finite());
@@ -181,14 +168,14 @@ impl<'t> SortKey<'t> {
 
 impl<'t> ListedTrial<'t> {
     fn sort_key(&self, column: &str) -> Option<SortKey<'t>> {
-        let Self { number, trial, facts } = *self;
+        let Self { number, trial, times } = *self;
         let seconds = |span: Millis| SortKey::Number(span.0 as f64 / 1000.0);
         match column.split_once(':').unwrap_or((column, "")) {
             ("parameter", name) => trial.values.get(name).map(|value| SortKey::parse(value)),
-            ("metric", name) => facts.metrics.get(name).map(|value| SortKey::parse(value)),
+            ("metric", name) => trial.metrics.get(name).map(|value| SortKey::parse(value)),
             ("result", _) => trial.result.map(SortKey::Number),
             ("state", _) => Some(SortKey::Text(&trial.state)),
-            ("duration", _) => Some(seconds(facts.ended?.since(facts.started?))),
+            ("duration", _) => Some(seconds(times.ended?.since(times.started?))),
             _ => Some(SortKey::Number(number as f64)),
         }
     }
@@ -244,7 +231,7 @@ fn job_of<'v>(view: View<'v>, trial: &Object) -> Option<&'v Job> {
 }
 
 fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> Option<Value> {
-    let ListedTrial { number, trial, facts } = *listed;
+    let ListedTrial { number, trial, times } = *listed;
     let object = stored_trial(view, experiment, &trial.name)?;
     let has_failed = trial.state == "Failed";
     let job = job_of(view, object).filter(|_| has_failed);
@@ -257,9 +244,9 @@ fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> 
         "detail": has_failed.then(|| last_condition(&parse_object(object))["message"].as_str().map(truncate_text)),
         "values": trial.values,
         "result": trial.result,
-        "metrics": facts.metrics,
-        "started": facts.started,
-        "ended": facts.ended,
+        "metrics": trial.metrics,
+        "started": times.started,
+        "ended": times.ended,
         "log": job.and_then(|job| log::most_relevant(view, job)),
     }))
 }
@@ -268,7 +255,7 @@ pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let trial = parse_object(object);
     let (spec, condition) = (&trial["spec"], last_condition(&trial));
-    let facts = TrialFacts::read(&spec["objective"], &trial);
+    let times = times_of(&trial);
     let metrics = view.state.tables().metrics.get(&object.uid);
     let job = job_of(view, object);
     Ok(json!({
@@ -280,9 +267,9 @@ pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
             "detail": condition["message"].as_str().map(truncate_text),
             "metric": spec["objective"]["objectiveMetricName"],
             "assignments": spec["parameterAssignments"],
-            "metrics": facts.metrics,
-            "started": facts.started,
-            "ended": facts.ended,
+            "metrics": observed(&spec["objective"], &trial["status"]["observation"]),
+            "started": times.started,
+            "ended": times.ended,
             "verbs": subject.verbs(view.caller),
         },
         "owner": view.owner(Owned::Object(subject.key())).map(|owner| owner.reference()),
@@ -307,11 +294,10 @@ mod tests {
         };
         let trials = vec![trial("1", json!("2")), trial("2", Value::Null), trial("3", json!("10"))];
         let experiment = json!({"spec": {"objective": {"objectiveMetricName": "loss"}}});
-        let (results, facts) =
-            (ExperimentResults::read(&experiment, trials), TrialFacts::default());
+        let (results, times) = (ExperimentResults::read(&experiment, trials), Times::default());
         let numbered = (1..).zip(&results.trials);
         let mut listed: Vec<_> =
-            numbered.map(|(number, trial)| ListedTrial { number, trial, facts: &facts }).collect();
+            numbered.map(|(number, trial)| ListedTrial { number, trial, times }).collect();
         for (is_descending, expected) in [(true, [3, 1, 2]), (false, [1, 3, 2])] {
             sort(&mut listed, "result", is_descending);
             assert_eq!(listed.iter().map(|one| one.number).collect::<Vec<_>>(), expected);

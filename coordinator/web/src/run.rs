@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
-use muster_controllers::run_progress;
+use muster_controllers::{RunProgress, run_progress};
 use muster_kinds::pipeline::{RunSpec, RunStatus, VersionReference, state};
 use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Uid};
@@ -162,7 +162,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "failedAt": failed.map(|task| truncate_text(&task.name)),
         "step": selected,
         "tasks": task_rows,
-        "task": shown.map(|task| task_details(view, subject, task)),
+        "task": shown.map(|task| task_details(view, subject, &run, task)),
         "artifacts": artifacts.take(PAGE_ROWS).collect::<Vec<_>>(),
         "others": others.collect::<Vec<_>>(),
         "comparison": comparison::compare(view, subject, &run)?,
@@ -252,9 +252,14 @@ fn task_row(view: View<'_>, task: &TaskProgress) -> Value {
     })
 }
 
-fn task_details(view: View<'_>, run: &Subject, task: &TaskProgress) -> Value {
+fn task_details(
+    view: View<'_>,
+    subject: &Subject,
+    run: &RunProgress,
+    task: &TaskProgress,
+) -> Value {
     let job = job_of(view, task).filter(|job| Reader::Caller(view.caller).may_list(job));
-    let may_read = artifact::require_access(view.caller, run).is_ok();
+    let may_read = artifact::require_access(view.caller, subject).is_ok();
     let artifacts = outputs(task).take(PAGE_ROWS).map(|output| {
         let mut row = output.row();
         let metadata = output.artifact.metadata.iter();
@@ -268,9 +273,15 @@ fn task_details(view: View<'_>, run: &Subject, task: &TaskProgress) -> Value {
         let uris = list.as_array().into_iter().flatten().filter_map(|input| input["uri"].as_str());
         inputs.insert(name.clone(), truncate_text(&uris.collect::<Vec<_>>().join(", ")).into());
     }
+    let attempts = run.earlier_attempts(view.state, task).into_iter().rev().filter_map(|attempt| {
+        let job =
+            view.state.job(attempt.job).filter(|job| Reader::Caller(view.caller).may_list(job))?;
+        Some(json!({"job": job.key, "detail": attempt.error.as_deref().map(summarize_error)}))
+    });
     let mut details = task_row(view, task);
     details["job"] = json!(job.and_then(|job| jobs::row(view, job.id)));
     details["log"] = json!(job.and_then(|job| log::most_relevant(view, job)));
+    details["attempts"] = attempts.take(PAGE_ROWS).collect();
     details["inputs"] = inputs.into();
     details["outputs"] = display_values(&task.outputs.parameters).into();
     details["artifacts"] = artifacts.collect();

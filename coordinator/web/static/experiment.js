@@ -81,7 +81,10 @@ function trialTable(view) {
   const valueColumn = (kind, field) => (name) => ({
     title: name,
     sort: `${kind}:${name}`,
-    cell: (trial) => (Object.hasOwn(trial[field], name) ? rounded(trial[field][name]) : '–'),
+    cell: (trial) =>
+      Object.hasOwn(trial[field], name) && trial[field][name] !== 'unavailable'
+        ? rounded(trial[field][name])
+        : '–',
   });
   const columns = [
     { title: 'Curve', cell: (trial) => curveBox(view, trial) },

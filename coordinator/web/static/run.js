@@ -55,6 +55,9 @@ function iterations({ tasks, task }) {
     ${pager(tasks)}`;
 }
 
+const attemptItem = ({ job, detail }) =>
+  html`<li>${link(job)} <small>${sentence(detail)}</small></li>`;
+
 function taskDetails({ run, task }) {
   const { phase: state, detail, job, log, times, inputs, outputs, artifacts } = task;
   const values = (title, all) =>
@@ -64,6 +67,14 @@ function taskDetails({ run, task }) {
   return html`${facts({ State: phase(state), Duration: took(times), Job: job && link(job) }, 'inline')}
     <p class="lead">${sentence(detail ?? (state === 'RUNNING' ? job?.detail : ''))}</p>
     ${log && !hasResults ? logView(log, job.phase) : null}
+    ${
+      task.attempts?.length
+        ? html`<h3>Earlier attempts</h3>
+            <ul>
+              ${task.attempts.map(attemptItem)}
+            </ul>`
+        : null
+    }
     ${values('Inputs', inputs)}${values('Outputs', outputs)}
     ${
       artifacts.length

@@ -13,7 +13,7 @@ export function trainingFigures({ training, curves, job }) {
   const own = curves.find((one) => one.uid === job.uid)?.curves ?? {};
   const latest = Object.entries(own).map(([name, points]) => [name, points.at(-1)[1]]);
   const values = Object.entries({ ...Object.fromEntries(latest), ...training.values });
-  // A pair of lists, because a program may give a value any name.
+  // The values have their own list, so that one named Step does not replace that figure.
   return html`<div class="figures">
     ${facts({ Step: training.step, Goodput: training.goodput !== null && `${training.goodput} %` })}
     ${facts(Object.fromEntries(values.map(([name, value]) => [name, String(rounded(value))])))}
