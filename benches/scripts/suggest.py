@@ -21,7 +21,7 @@ def sampler(name: str, seed: int) -> BaseSampler:
         case "sobol":
             return QMCSampler(seed=seed, scramble=True)
         case "tpe" | "multivariate-tpe":
-            return TPESampler(seed=seed, multivariate=name != "tpe")
+            return TPESampler(seed=seed)
         case "cmaes":
             return CmaEsSampler(seed=seed)
         case _:
@@ -33,7 +33,7 @@ def distribution(parameter: dict[str, Any]) -> BaseDistribution:
         return CategoricalDistribution(parameter["list"])
     low, high, log = float(parameter["min"]), float(parameter["max"]), parameter["log"]
     if parameter["whole"]:
-        return IntDistribution(int(low), int(high), log=log)
+        return IntDistribution(int(low), int(high), log=log, step=int(parameter["step"] or 1))
     return FloatDistribution(low, high, log=log)
 
 

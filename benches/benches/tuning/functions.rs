@@ -19,7 +19,7 @@ pub(crate) struct Function {
 
 pub(crate) fn all() -> Vec<Function> {
     let number = |name: &str, min: &str, max: &str| Parameter::number(name, Kind::Double, min, max);
-    let numbers = |count: usize, min: &str, max: &str| -> Vec<Parameter> {
+    let cube = |count: usize, min: &str, max: &str| -> Vec<Parameter> {
         (0..count).map(|index| number(&format!("x{index}"), min, max)).collect()
     };
     let distribution = Distribution::LogUniform;
@@ -34,13 +34,13 @@ pub(crate) fn all() -> Vec<Function> {
         Function { name: "branin", parameters: plane, noise: 0.0, value: branin },
         Function {
             name: "hartmann6",
-            parameters: numbers(6, "0", "1"),
+            parameters: cube(6, "0", "1"),
             noise: 0.0,
             value: hartmann,
         },
         Function {
             name: "rosenbrock4",
-            parameters: numbers(4, "-2.048", "2.048"),
+            parameters: cube(4, "-2.048", "2.048"),
             noise: 0.0,
             value: rosenbrock,
         },

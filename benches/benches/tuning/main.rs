@@ -1,6 +1,6 @@
-//! Measures the best of 100 trials for each algorithm, compared with Optuna's sampler of the same
-//! kind, and the time of a suggestion after thousands of trials. Arguments select algorithms by
-//! name.
+//! Measures the best trial of each algorithm beside Optuna, the trials that are lost in failing
+//! regions, and the time of a suggestion after thousands of trials. Arguments select algorithms by
+//! name, and the parts `classic`, `mixed`, `failing` and `time`.
 
 mod functions;
 mod peer;
@@ -13,8 +13,16 @@ use muster_benches::{Samples, describe_machine, is_measurement, rounds};
 use muster_tuning::{Description, Outcome, Search, Trial};
 use peer::Optuna;
 
-const ALGORITHMS: [&str; 6] =
-    ["random", "sobol", "tpe", "multivariate-tpe", "cmaes", "bayesianoptimization"];
+/// `multivariate-tpe` is the same as `tpe`.
+const ALGORITHMS: [&str; 5] = ["random", "sobol", "tpe", "cmaes", "bayesianoptimization"];
+const PARTS: [&str; 4] = ["classic", "mixed", "failing", "time"];
+
+/// How many searches are run, and the trials of each.
+#[derive(Clone, Copy)]
+struct Budget {
+    seeds: usize,
+    trials: usize,
+}
 
 /// A search on a function, with the same noise for Muster and Optuna.
 struct Run<'a> {
@@ -23,17 +31,19 @@ struct Run<'a> {
     /// The best measured value, and the true one there.
     best: [f64; 2],
     count: u64,
+    lost: u32,
 }
 
 impl<'a> Run<'a> {
     fn new(function: &'a Function, seed: u64) -> Self {
-        Self { function, seed, best: [f64::INFINITY; 2], count: 0 }
+        Self { function, seed, best: [f64::INFINITY; 2], count: 0, lost: 0 }
     }
 
     fn measure(&mut self, assignments: &Assignments) -> f64 {
         let value = (self.function.value)(assignments);
         let measured = value + self.function.noise * normal(self.seed * 1_000_003 + self.count);
         self.count += 1;
+        self.lost += u32::from(value.is_nan());
         if measured < self.best[0] {
             self.best = [measured, value];
         }
@@ -60,7 +70,7 @@ fn search(algorithm: &str, function: &Function) -> Search {
 }
 
 fn trial(assignments: Assignments, value: f64) -> Trial {
-    let outcome = Outcome::Succeeded(value);
+    let outcome = if value.is_nan() { Outcome::Failed } else { Outcome::Succeeded(value) };
     Trial { name: String::new(), assignments, labels: BTreeMap::new(), outcome }
 }
 
@@ -80,22 +90,31 @@ fn quartiles(mut values: Vec<f64>) -> String {
     format!("{:.4} ({:.4} to {:.4}, n = {})", at(2), at(1), at(3), values.len())
 }
 
-fn compare(algorithm: &str, function: &Function, optuna: &mut Option<Optuna>) {
-    let count = if is_measurement() { 100 } else { 12 };
-    let search = search(algorithm, function);
-    let [mut own, mut others] = [Vec::new(), Vec::new()];
-    for seed in 0..rounds(50) as u64 {
+/// Runs a search for each seed, and describes their best values and lost trials.
+fn summarize(function: &Function, budget: Budget, mut search: impl FnMut(&mut Run<'_>, usize)) -> String {
+    let trials = if is_measurement() { budget.trials } else { 12 };
+    let (mut best, mut lost) = (Vec::new(), 0.0);
+    for seed in 0..rounds(budget.seeds) as u64 {
         let mut run = Run::new(function, seed);
-        ours(&search, &mut run, count);
-        own.push(run.best[1]);
-        if let Some(optuna) = optuna {
-            let mut run = Run::new(function, seed);
-            optuna.search(algorithm, function, seed, count, |assignments| run.measure(assignments));
-            others.push(run.best[1]);
-        }
+        search(&mut run, trials);
+        best.push(run.best[1]);
+        lost += f64::from(run.lost);
     }
-    let others = if others.is_empty() { "not measured".to_owned() } else { quartiles(others) };
-    println!("| {algorithm}, {} | {} | {others} |", function.name, quartiles(own));
+    let lost = lost / best.len() as f64;
+    let lost = if lost > 0.0 { format!("; {lost:.1} of {trials} trials lost") } else { String::new() };
+    quartiles(best) + &lost
+}
+
+fn of_muster(algorithm: &str, function: &Function, budget: Budget) -> String {
+    let search = search(algorithm, function);
+    summarize(function, budget, |run, trials| ours(&search, run, trials))
+}
+
+fn of_optuna(optuna: &mut Option<Optuna>, sampler: &str, function: &Function, budget: Budget) -> String {
+    let Some(optuna) = optuna else { return "not measured".to_owned() };
+    summarize(function, budget, |run, trials| {
+        optuna.search(sampler, function, run.seed, trials, |assignments| run.measure(assignments));
+    })
 }
 
 fn time(algorithm: &str, function: &Function, known: usize) {
@@ -121,17 +140,33 @@ fn main() {
     println!("{}", describe_machine());
     let chosen: Vec<String> =
         std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
+    let select = |names: &[&'static str]| -> Vec<&str> {
+        let is_chosen = |name: &&str| chosen.iter().any(|argument| argument == name);
+        let selected: Vec<&str> = names.iter().copied().filter(is_chosen).collect();
+        if selected.is_empty() { names.to_vec() } else { selected }
+    };
+    let (algorithms, parts) = (select(&ALGORITHMS), select(&PARTS));
     let mut optuna = Optuna::start();
-    let functions = functions::all();
-    for algorithm in ALGORITHMS {
-        if !chosen.is_empty() && !chosen.iter().any(|argument| argument == algorithm) {
-            continue;
+    let classic = functions::all();
+    for function in classic.iter().filter(|_| parts.contains(&"classic")) {
+        let budget = Budget { seeds: 50, trials: 100 };
+        for algorithm in &algorithms {
+            let peer = of_optuna(&mut optuna, algorithm, function, budget);
+            println!("| {algorithm}, {} | {} | {peer} |", function.name, of_muster(algorithm, function, budget));
         }
-        for function in &functions {
-            compare(algorithm, function, &mut optuna);
+    }
+    for (part, functions) in [("mixed", functions::mixed()), ("failing", functions::failing())] {
+        let budget = Budget { seeds: 30, trials: 50 };
+        for function in functions.iter().filter(|_| parts.contains(&part)) {
+            println!("| Optuna's TPE, {} | | {} |", function.name, of_optuna(&mut optuna, "tpe", function, budget));
+            for algorithm in &algorithms {
+                println!("| {algorithm}, {} | {} | |", function.name, of_muster(algorithm, function, budget));
+            }
         }
+    }
+    for algorithm in algorithms.iter().filter(|_| parts.contains(&"time")) {
         for known in if is_measurement() { [1000, 10_000] } else { [10, 100] } {
-            time(algorithm, &functions[1], known);
+            time(algorithm, &classic[1], known);
         }
     }
 }

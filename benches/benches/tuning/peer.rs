@@ -73,6 +73,7 @@ fn space(parameter: &Parameter) -> serde_json::Value {
         "name": parameter.name,
         "min": parameter.min,
         "max": parameter.max,
+        "step": parameter.step,
         "list": parameter.list,
         "whole": parameter.kind == Kind::Int,
         "log": parameter.distribution == Distribution::LogUniform,
