@@ -48,7 +48,7 @@ def tune(api):
         base_image="none",
         parameters={
             "x": katib.search.double(min=0, max=4),
-            "layers": katib.search.int(min=1, max=3),
+            "layers": katib.search.categorical(["1", "2", "3"]),
         },
         objective_metric_name="loss",
         objective_type="minimize",
