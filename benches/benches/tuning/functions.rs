@@ -32,12 +32,7 @@ pub(crate) fn all() -> Vec<Function> {
     let plane = vec![number("x0", "-5", "10"), number("x1", "0", "15")];
     vec![
         Function { name: "branin", parameters: plane, noise: 0.0, value: branin },
-        Function {
-            name: "hartmann6",
-            parameters: cube(6, "0", "1"),
-            noise: 0.0,
-            value: hartmann,
-        },
+        Function { name: "hartmann6", parameters: cube(6, "0", "1"), noise: 0.0, value: hartmann },
         Function {
             name: "rosenbrock4",
             parameters: cube(4, "-2.048", "2.048"),

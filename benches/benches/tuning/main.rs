@@ -91,7 +91,11 @@ fn quartiles(mut values: Vec<f64>) -> String {
 }
 
 /// Runs a search for each seed, and describes their best values and lost trials.
-fn summarize(function: &Function, budget: Budget, mut search: impl FnMut(&mut Run<'_>, usize)) -> String {
+fn summarize(
+    function: &Function,
+    budget: Budget,
+    mut search: impl FnMut(&mut Run<'_>, usize),
+) -> String {
     let trials = if is_measurement() { budget.trials } else { 12 };
     let (mut best, mut lost) = (Vec::new(), 0.0);
     for seed in 0..rounds(budget.seeds) as u64 {
@@ -101,7 +105,8 @@ fn summarize(function: &Function, budget: Budget, mut search: impl FnMut(&mut Ru
         lost += f64::from(run.lost);
     }
     let lost = lost / best.len() as f64;
-    let lost = if lost > 0.0 { format!("; {lost:.1} of {trials} trials lost") } else { String::new() };
+    let lost =
+        if lost > 0.0 { format!("; {lost:.1} of {trials} trials lost") } else { String::new() };
     quartiles(best) + &lost
 }
 
@@ -110,7 +115,12 @@ fn of_muster(algorithm: &str, function: &Function, budget: Budget) -> String {
     summarize(function, budget, |run, trials| ours(&search, run, trials))
 }
 
-fn of_optuna(optuna: &mut Option<Optuna>, sampler: &str, function: &Function, budget: Budget) -> String {
+fn of_optuna(
+    optuna: &mut Option<Optuna>,
+    sampler: &str,
+    function: &Function,
+    budget: Budget,
+) -> String {
     let Some(optuna) = optuna else { return "not measured".to_owned() };
     summarize(function, budget, |run, trials| {
         optuna.search(sampler, function, run.seed, trials, |assignments| run.measure(assignments));
@@ -152,15 +162,27 @@ fn main() {
         let budget = Budget { seeds: 50, trials: 100 };
         for algorithm in &algorithms {
             let peer = of_optuna(&mut optuna, algorithm, function, budget);
-            println!("| {algorithm}, {} | {} | {peer} |", function.name, of_muster(algorithm, function, budget));
+            println!(
+                "| {algorithm}, {} | {} | {peer} |",
+                function.name,
+                of_muster(algorithm, function, budget)
+            );
         }
     }
     for (part, functions) in [("mixed", functions::mixed()), ("failing", functions::failing())] {
         let budget = Budget { seeds: 30, trials: 50 };
         for function in functions.iter().filter(|_| parts.contains(&part)) {
-            println!("| Optuna's TPE, {} | | {} |", function.name, of_optuna(&mut optuna, "tpe", function, budget));
+            println!(
+                "| Optuna's TPE, {} | | {} |",
+                function.name,
+                of_optuna(&mut optuna, "tpe", function, budget)
+            );
             for algorithm in &algorithms {
-                println!("| {algorithm}, {} | {} | |", function.name, of_muster(algorithm, function, budget));
+                println!(
+                    "| {algorithm}, {} | {} | |",
+                    function.name,
+                    of_muster(algorithm, function, budget)
+                );
             }
         }
     }

@@ -86,7 +86,9 @@ impl Halving {
         // Katib ignores the range, so manifests often have a single number in its place.
         let is_placeholder = low == high && low != max_resource && listed.is_empty();
         if is_placeholder {
-            let text = format!("the range of {resource} is a single number, so only r_l and eta decide its values");
+            let text = format!(
+                "the range of {resource} is a single number, so only r_l and eta decide its values"
+            );
             settings.warn(Place::Parameter(resource.to_owned()), text);
         }
         let [low, high] = if is_placeholder { [f64::MIN, f64::MAX] } else { [low, high] };

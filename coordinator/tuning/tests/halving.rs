@@ -181,7 +181,8 @@ fn the_rungs_stay_within_the_range_of_the_resource() {
 
 #[test]
 fn a_member_that_fails_twice_continues_from_another() {
-    let settings = [("suggestion_trial_dir", "/a"), ("n_population", "5"), ("truncation_threshold", "0")];
+    let settings =
+        [("suggestion_trial_dir", "/a"), ("n_population", "5"), ("truncation_threshold", "0")];
     let (search, mut trials) = (search("pbt", &settings), Vec::new());
     for _ in 0..4 {
         let suggestions = search.suggest(2, &trials, 5);

@@ -31,7 +31,10 @@ fn refuses(algorithm: &str, pairs: &[(&str, &str)], expected: &[&str]) {
 #[test]
 fn settings_are_refused_in_the_words_of_katib() {
     let unknown = texts(&description("hopeless", &[]));
-    assert!(unknown[0].starts_with("unknown algorithm name hopeless; use one of random, grid, "), "{unknown:?}");
+    assert!(
+        unknown[0].starts_with("unknown algorithm name hopeless; use one of random, grid, "),
+        "{unknown:?}"
+    );
     refuses("tpe", &[("speed", "1")], &["unknown setting speed for algorithm tpe"]);
     refuses("tpe", &[("gamma", "1.5")], &["gamma should be in the range of (0, 1)"]);
     refuses("tpe", &[("n_EI_candidates", "0")], &["n_EI_candidates should be great than zero"]);

@@ -29,8 +29,11 @@ fn a_search_runs_a_program_and_runs_anew_when_repeated() {
     let folder = instance.data().join("project");
     fs::create_dir(&folder).expect("room");
     let search = |script: &str| {
-        fs::write(folder.join("train.py"), format!("import sys, muster\nx = int(sys.argv[1][4:])\n{script}\n"))
-            .expect("room");
+        fs::write(
+            folder.join("train.py"),
+            format!("import sys, muster\nx = int(sys.argv[1][4:])\n{script}\n"),
+        )
+        .expect("room");
         let words = "run --search x=-1..2 --minimize loss -- /usr/bin/python3 train.py";
         let mut command = instance.command(&words.split(' ').collect::<Vec<_>>());
         Outcome::of(command.current_dir(&folder).output().expect("it starts"))
@@ -49,7 +52,10 @@ fn a_search_runs_a_program_and_runs_anew_when_repeated() {
     contains(&run.stderr, "replacing train-search from an earlier run");
     contains(&run.stderr, r#"the closest line is "Loss: 0.25""#);
     let trial = trials(&instance, "train-search").remove(0);
-    contains(&instance.muster(&["logs", trial["trial"].as_str().expect("a name")]).ok().stdout, "Loss");
+    contains(
+        &instance.muster(&["logs", trial["trial"].as_str().expect("a name")]).ok().stdout,
+        "Loss",
+    );
 }
 
 #[test]
@@ -85,7 +91,11 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
         agent
     });
     until("both nodes have joined", || (instance.sessions() == Some(2)).then_some(()));
-    let settings = [("suggestion_trial_dir", "/state"), ("n_population", "5"), ("truncation_threshold", "0.2")];
+    let settings = [
+        ("suggestion_trial_dir", "/state"),
+        ("n_population", "5"),
+        ("truncation_threshold", "0.2"),
+    ];
     let settings = settings.map(|(name, value)| json!({"name": name, "value": value}));
     let algorithm = json!({"algorithmName": "pbt", "algorithmSettings": settings});
     // Each trial fills a node, and adds the node's name to the list that it inherits.
@@ -101,13 +111,20 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
         .replace("maxTrialCount: 8", "maxTrialCount: 20")
         .replace(
             "image: busybox",
-            &format!("image: busybox\n              resources: {}\n              env: {}", container["resources"], container["env"]),
+            &format!(
+                "image: busybox\n              resources: {}\n              env: {}",
+                container["resources"], container["env"]
+            ),
         );
     let run = instance.muster(&["run", &write(&instance, &text)]).ok();
     let trials = trials(&instance, "rate");
     for trial in &trials {
-        let generation = trial["trial"].as_str().and_then(|name| name.split('-').nth(1)?.parse::<i32>().ok());
-        assert_eq!(trial["metrics"]["loss"], (-1 - generation.expect("it is in the name")).to_string());
+        let generation =
+            trial["trial"].as_str().and_then(|name| name.split('-').nth(1)?.parse::<i32>().ok());
+        assert_eq!(
+            trial["metrics"]["loss"],
+            (-1 - generation.expect("it is in the name")).to_string()
+        );
     }
     assert!(trials.iter().any(|trial| trial["metrics"]["moves"] != "1"), "{trials:?}");
     let copy = instance.data().join("copy");
@@ -122,7 +139,8 @@ fn the_examples_train_real_models() {
     }
     let instance = Instance::up();
     let run = |name: &str| {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../examples/experiments/{name}.yaml"));
+        let file = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join(format!("../examples/experiments/{name}.yaml"));
         instance.muster(&["run", &file.to_string_lossy()]).ok()
     };
     let values = |experiment: &str, metric: &str| -> Vec<f64> {
@@ -130,7 +148,8 @@ fn the_examples_train_real_models() {
         trials(&instance, experiment).iter().map(|trial| value(trial).expect("a result")).collect()
     };
     run("pbt");
-    let steps: BTreeSet<u32> = values("population", "steps").into_iter().map(|steps| steps as u32).collect();
+    let steps: BTreeSet<u32> =
+        values("population", "steps").into_iter().map(|steps| steps as u32).collect();
     assert!(steps.is_superset(&[20, 40, 60, 80].into()), "{steps:?}");
     contains(&run("darts").stdout, "Best-Genotype=Genotype([");
     run("enas");
