@@ -19,9 +19,9 @@ use crate::schema::Object;
 use crate::suggest::nearest;
 
 /// The most steps that a graph may have, and that one request may pass through.
-const MAX_STEPS: usize = 1000;
+const MAX_STEPS: usize = 256;
 /// How deeply nodes may be nested.
-const MAX_DEPTH: usize = 32;
+const MAX_DEPTH: usize = 16;
 
 pub(crate) struct InferenceGraph;
 
