@@ -26,8 +26,9 @@ _FORMATS = {
     "alibi": ("explainer", "alibi"),
 }
 _LANGUAGE_SERVERS = ("transformers", "vllm")
-_PRIVACY = {
+_VARIABLES = {
     "DO_NOT_TRACK": "1",
+    "HF_HUB_DISABLE_PROGRESS_BARS": "1",
     "HF_HUB_DISABLE_TELEMETRY": "1",
     "HF_HUB_OFFLINE": "1",
     "MLFLOW_DISABLE_TELEMETRY": "true",
@@ -50,6 +51,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
     # The agent and the controller have acted on these.
     parser.add_argument("--backend")
     parser.add_argument("--model_id")
+    parser.add_argument("--model_revision")
     options, rest = parser.parse_known_args()
     if options.format not in (*_FORMATS, *_LANGUAGE_SERVERS):
         parser.error(f"unknown format {options.format}")
@@ -58,7 +60,7 @@ def _parse() -> tuple[argparse.Namespace, list[str]]:
 
 def main() -> None:
     options, rest = _parse()
-    for name, value in _PRIVACY.items():
+    for name, value in _VARIABLES.items():
         os.environ.setdefault(name, value)
     if options.format in _LANGUAGE_SERVERS:
         from . import language

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import inspect
 import json
 import os
 import sys
@@ -24,6 +25,7 @@ _SETTINGS_VARIABLE = "MODEL_SERVER_SETTINGS"
 """vLLM creates the adapter itself, without arguments."""
 # The servers have other paths, through which a client could unload the model.
 _CALLS = ("chat/completions", "completions", "responses", "embeddings")
+_KSERVE_OPTIONS = ("task", "grpc-port", "enable-grpc", "workers", "disable-log-requests")
 _INPUT_ERRORS = (AttributeError, LookupError, TypeError, ValueError)
 _IDLE_SECONDS = 600
 
@@ -32,9 +34,6 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
     name, folder, path = options.model_name, str(options.model_dir), socket_path()
     settings = {"name": name, "folder": folder, "max_body_bytes": options.max_body_bytes}
     os.environ[_SETTINGS_VARIABLE] = json.dumps(settings)
-    # KServe writes options with underscores, and both servers with dashes.
-    words = [word.partition("=") for word in rest]
-    rest = [(a.replace("_", "-") if a.startswith("--") else a) + b + c for a, b, c in words]
     address = ["--host", "127.0.0.1", "--port", str(options.http_port)]
     if options.format == "vllm":
         os.environ.setdefault("VLLM_HTTP_TIMEOUT_KEEP_ALIVE", str(_IDLE_SECONDS))
@@ -43,14 +42,31 @@ def serve(options: argparse.Namespace, rest: list[str]) -> None:
 
         sys.argv = ["vllm", "serve", folder, *(["--uds", path] if path else address)]
         sys.argv += ["--tensor-parallel-size", str(max(torch.cuda.device_count(), 1))]
-        sys.argv += ["--middleware", f"{__name__}.Adapter", *rest]
+        sys.argv += ["--middleware", f"{__name__}.Adapter"]
+        sys.argv += _translate(rest, lambda option: option not in _KSERVE_OPTIONS)
         main()
     else:
-        _serve_transformers([folder, *address, *rest], path)
+        _serve_transformers([folder, *address], rest, path)
 
 
-def _serve_transformers(arguments: list[str], path: str | None) -> None:
+def _translate(words: list[str], is_known: Callable[[str], bool]) -> list[str]:
+    """Respells the options of KServe's server, and drops those that this server lacks."""
+    kept, keeps = [], True
+    for word in words:
+        if word.startswith("--"):
+            option, equals, value = word[2:].partition("=")
+            option = option.replace("_", "-").replace("max-length", "max-model-len")
+            word, keeps = f"--{option}{equals}{value}", is_known(option)
+            if not keeps:
+                print(f"warning: --{option} has no effect on this server", file=sys.stderr)
+        if keeps:
+            kept.append(word)
+    return kept
+
+
+def _serve_transformers(arguments: list[str], rest: list[str], path: str | None) -> None:
     import uvicorn
+    from transformers.cli.serve import Serve
     from transformers.cli.transformers import main
 
     configure = uvicorn.Config.__init__
@@ -61,7 +77,9 @@ def _serve_transformers(arguments: list[str], path: str | None) -> None:
         configure(config, Adapter(app), **settings)
 
     uvicorn.Config.__init__ = configure_adapted
-    sys.argv = ["transformers", "serve", *arguments]
+    known = [name.replace("_", "-") for name in inspect.signature(Serve).parameters]
+    rest = _translate(rest, lambda option: option.removeprefix("no-") in known)
+    sys.argv = ["transformers", "serve", *arguments, *rest]
     main()
 
 

@@ -67,6 +67,8 @@ def _blank(spec: Spec) -> Any:
 def summary(error: BaseException) -> str:
     """Returns the message of a library's error without the tracebacks that some put into it."""
     lines = [line.strip() for line in str(error).splitlines() if line.strip()]
+    if isinstance(error, KeyError):
+        return f"{error} is missing or unknown"
     if not lines:
         return type(error).__name__
     return lines[-1] if "Traceback" in str(error) or "Detected at" in str(error) else lines[0]

@@ -115,5 +115,5 @@ def _guess_type(name: str, value: Any) -> Array:
     first = value
     while isinstance(first, list):
         first = first[0]
-    is_whole = isinstance(first, int) and bool((floats == np.trunc(floats)).all())
+    is_whole = isinstance(first, int) and bool((floats == np.trunc(floats).clip(-1e15, 1e15)).all())
     return floats.astype(np.int64) if is_whole else floats

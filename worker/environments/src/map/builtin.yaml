@@ -272,7 +272,7 @@ rules:
   - name: serve-huggingface
     image: "muster.dev/servers/huggingface"
     python: ">=3.10"
-    packages: ["transformers[serving]", torch, numpy, orjson, httptools, uvloop, h2]
+    packages: ["transformers[serving]>=5.27,<6", torch, numpy, orjson, httptools, uvloop, h2]
   - name: serve-vllm
     image: "muster.dev/servers/vllm"
     python: ">=3.10,<3.14"
