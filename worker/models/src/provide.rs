@@ -138,7 +138,11 @@ impl<'a> Provider<'a> {
         let pod = &mut spec.role.pod;
         if let Some(request) = request {
             let unusable = |source| Error::Unusable { uri: uri.to_owned(), source };
-            let task = Task::Inspect { path: located.path.clone(), format: request.format };
+            let inside = request.inside.iter().filter(|_| !located.is_file);
+            let task = Task::Inspect {
+                path: located.path.iter().chain(inside).collect(),
+                format: request.format,
+            };
             let child = self.child(located.rights.clone(), format!("reading the model {uri}"));
             let inspection = child.run(&task).map_err(unusable)?;
             let package =

@@ -104,6 +104,8 @@ fn option<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
 pub(crate) struct Request {
     container: usize,
     volume: String,
+    /// The part of the volume that `--model_dir` names.
+    pub(crate) inside: PathBuf,
     /// `None` lets the files decide.
     pub(crate) format: Option<Format>,
     wants_vllm: bool,
@@ -112,15 +114,18 @@ pub(crate) struct Request {
 impl Request {
     /// Returns the request of the container that serves the model in `volume`, if there is one.
     pub(crate) fn of(pod: &PodSpec, volume: &str) -> Result<Option<Self>, Error> {
-        let serves = |container: &ContainerSpec| {
-            let folder = option(container, "--model_dir").map(Path::new);
-            let mut mounts = container.mounts.iter().filter(|mount| mount.volume == volume);
-            is_unconfigured(container)
-                && mounts.any(|mount| {
-                    folder.is_some_and(|path| Path::new(&mount.path).starts_with(path))
-                })
+        let serves = |(index, container): (usize, &ContainerSpec)| {
+            let folder = Path::new(option(container, "--model_dir")?);
+            let mount = container.mounts.iter().find(|mount| mount.volume == volume)?;
+            let inside = match folder.strip_prefix(&mount.path) {
+                Ok(inside) => inside.to_owned(),
+                Err(_) => Path::new(&mount.path).starts_with(folder).then(PathBuf::new)?,
+            };
+            is_unconfigured(container).then_some((index, inside))
         };
-        let Some(index) = pod.containers.iter().position(serves) else { return Ok(None) };
+        let Some((index, inside)) = pod.containers.iter().enumerate().find_map(serves) else {
+            return Ok(None);
+        };
         let container = &pod.containers[index];
         let name = option(container, "--format").unwrap_or_default().to_lowercase();
         let format = match name.as_str() {
@@ -134,7 +139,7 @@ impl Request {
         let has_gpu = pod.gpu_share.is_some()
             || container.limits.iter().any(|(name, amount)| name.is_nvidia_device() && amount > 0);
         let wants_vllm = has_gpu && option(container, "--backend") != Some("huggingface");
-        Ok(Some(Self { container: index, volume: volume.to_owned(), format, wants_vllm }))
+        Ok(Some(Self { container: index, volume: volume.to_owned(), inside, format, wants_vllm }))
     }
 
     pub(crate) fn may_use_transformers(&self) -> bool {
