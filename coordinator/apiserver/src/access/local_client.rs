@@ -9,6 +9,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use http::{HeaderMap, header};
 use muster_trust::{Socket, socket_of};
@@ -94,11 +95,8 @@ pub fn check_program(
     client_address: SocketAddr,
     server_address: SocketAddr,
 ) -> Result<(), UntrustedOrigin> {
-    let holders = socket_holders(own_socket(client_address, server_address)?.inode)?;
-    if holders.is_empty() {
-        return Err(UntrustedOrigin::ProcessHidden);
-    }
-    match holders.into_iter().any(is_confined) {
+    let holder = socket_holder(own_socket(client_address, server_address)?.inode)?;
+    match is_confined(holder.ok_or(UntrustedOrigin::ProcessHidden)?) {
         true => Err(UntrustedOrigin::ProcessConfined),
         false => Ok(()),
     }
@@ -120,24 +118,30 @@ pub fn own_socket(
     Ok(socket)
 }
 
-/// Returns the ids of the processes that have the socket open.
-fn socket_holders(inode: u64) -> io::Result<Vec<u32>> {
+/// Returns the id of a process that has the socket open.
+///
+/// Listing the files of every process takes tens of milliseconds, so the likeliest come first: the
+/// previous client, and then the newest processes.
+fn socket_holder(inode: u64) -> io::Result<Option<u32>> {
+    static PREVIOUS: AtomicU32 = AtomicU32::new(0);
     let socket = format!("socket:[{inode}]");
-    let mut holders = Vec::new();
-    for entry in fs::read_dir("/proc")?.flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
-            continue;
-        };
-        // Processes of other users cannot be inspected, and some processes have exited.
-        let Ok(files) = fs::read_dir(entry.path().join("fd")) else { continue };
-        let is_socket = |file: fs::DirEntry| {
-            fs::read_link(file.path()).is_ok_and(|target| target == Path::new(&socket))
-        };
-        if files.flatten().any(is_socket) {
-            holders.push(pid);
-        }
+    let is_socket = |file: fs::DirEntry| {
+        fs::read_link(file.path()).is_ok_and(|target| target == Path::new(&socket))
+    };
+    // Processes of other users cannot be inspected, and some processes have exited.
+    let is_holder = |pid: &u32| {
+        fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|files| files.flatten().any(is_socket))
+    };
+    if let Some(previous) = Some(PREVIOUS.load(Ordering::Relaxed)).filter(is_holder) {
+        return Ok(Some(previous));
     }
-    Ok(holders)
+    let entries = fs::read_dir("/proc")?.flatten();
+    let mut pids: Vec<u32> =
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    pids.sort_unstable_by_key(|pid| std::cmp::Reverse(*pid));
+    let holder = pids.into_iter().find(is_holder);
+    PREVIOUS.store(holder.unwrap_or(0), Ordering::Relaxed);
+    Ok(holder)
 }
 
 /// Returns whether a process runs in another PID namespace, or descends from a shim or a
