@@ -256,24 +256,25 @@ impl Supervisor {
             }
             (Outcome::Unchanged, _) | (_, Ok(())) => {}
         }
-        let ready = self.probing.health.values().all(Health::is_ready);
+        let ready =
+            self.phase == Phase::Running && self.probing.health.values().all(Health::is_ready);
         if ready != self.probing.ready {
             self.probing.ready = ready;
             self.control.serving(ready);
         }
     }
 
-    /// Terminates an unhealthy container. If it is the main container, the replica fails.
+    /// Terminates an unhealthy container. If it is the main container or one of a service, the replica fails.
     fn kill_unhealthy(&mut self, container: usize, kind: ProbeKind, reason: String) {
         let pod = &self.launch.spec.role.pod;
-        let is_main = container == pod.init_containers.len() + pod.main;
+        let is_vital = container == pod.init_containers.len() + pod.main || pod.is_service();
         let spec = self.container(container).spec;
         let probe_grace = spec.probes.get(kind).and_then(|probe| probe.termination_grace);
         let grace = probe_grace.unwrap_or(pod.termination_grace);
         let text = format!("container {} is killed: {reason}", spec.name);
         self.control.notice(text);
         self.probing.health.remove(&container);
-        if is_main {
+        if is_vital {
             self.exit_status = self.exit_status.take().or(Some(ExitStatus::Unhealthy { reason }));
             self.terminate(|role| role == Role::Main, grace);
         } else {

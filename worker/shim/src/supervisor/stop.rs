@@ -33,6 +33,14 @@ impl Supervisor {
                     ended.status
                 );
                 self.control.notice(text);
+                // A service would go on half broken for ever.
+                let pod = &self.launch.spec.role.pod;
+                if pod.is_service() && !ended.status.is_success() {
+                    let grace = pod.termination_grace;
+                    self.exit_status = Some(self.classify_exit(ended));
+                    self.control.serving(false);
+                    self.terminate(|role| role == Role::Main, grace);
+                }
             }
             Role::Collector if !ended.status.is_success() && !self.stop_requested => {
                 let name = &self.container(ended.container).spec.name;
