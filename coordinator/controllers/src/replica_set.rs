@@ -286,7 +286,12 @@ impl SetStatus {
             ServiceHealth::Queued => {
                 format!("Replica {name} waits for a node; `muster explain {name}` says why.")
             }
-            _ => format!("Replica {name} is starting."),
+            _ => match replica.spec.endpoints.first().filter(|endpoint| !endpoint.is_socket) {
+                Some(Endpoint { port, .. }) => {
+                    format!("Replica {name} is starting; its server is expected on port {port}.")
+                }
+                None => format!("Replica {name} is starting."),
+            },
         };
         self.waiting.get_or_insert(waiting);
         let Some(failed) = replica.failure else { return };

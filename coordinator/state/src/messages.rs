@@ -224,7 +224,8 @@ pub(crate) fn blamed_fault<'d>(
 }
 
 pub(crate) fn describe_failure(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
-    let name = draft.expect_job(job).gang.rank_name(failure.rank);
+    let spec = &draft.expect_job(job).gang;
+    let name = if spec.is_service() { "its program".into() } else { spec.rank_name(failure.rank) };
     let others = match failure.count {
         0 | 1 => String::new(),
         2 => " (and another rank failed)".into(),

@@ -318,13 +318,17 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let sidecars = sidecars.map(|sidecar| {
         container_status(sidecar, is_running, sidecar_state(&replica.phase, placed.or(gang.opened)))
     });
-    let statuses: Vec<Value> = std::iter::once(container_status(
+    let mut statuses: Vec<Value> = std::iter::once(container_status(
         main,
         is_ready,
         container_state(&replica.phase, placed.or(gang.opened)),
     ))
     .chain(sidecars)
     .collect();
+    if job.gang.is_service() && matches!(gang.phase, GangPhase::Backoff { .. }) {
+        let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+        statuses[0]["lastState"] = std::mem::replace(&mut statuses[0]["state"], waiting);
+    }
     let mut is_reached = replica.phase != ReplicaPhase::Assigned;
     let init_statuses = role.pod.init_containers.iter().map(|init| {
         let state = match replica.phase.exit().map(|exit| &exit.status) {

@@ -13,6 +13,9 @@ use crate::training;
 /// How far a node's clock, by which it sends the early signal, may be ahead of the coordinator's.
 pub(super) const CLOCK_TOLERANCE: Millis = Millis(5_000);
 
+/// A replica of a service that was ready, and had run for this long, restarts without delay.
+const SERVICE_STABLE_AFTER: Millis = Millis(30_000);
+
 pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     failures::record(draft, job);
     let gang = draft.expect_gang(job);
@@ -29,6 +32,9 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
         let was_ready = replica.is_some_and(|replica| replica.serving);
         let has_failed_to_start = !was_ready && failure.status != ExitStatus::Lost;
         status.program_streak = failed_starts.saturating_add(has_failed_to_start.into());
+        if was_ready && gang.opened.is_some_and(|at| draft.now.since(at) >= SERVICE_STABLE_AFTER) {
+            status.streak = 1;
+        }
     } else if let Some(message) = fatal_message(draft, job, &failure, &status) {
         draft.set_status(job, Some(status));
         finish::fail(draft, job, message);
