@@ -5,10 +5,12 @@ mod manifest;
 mod model;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
-use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
-use muster_kinds::serving::{ConditionStatus, ConditionType, SERVICES, ServiceStatus};
+use muster_kinds::serving::{
+    ConditionStatus, ConditionType, SERVICE_LABEL, SERVICES, ServiceStatus,
+};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
@@ -20,6 +22,8 @@ use crate::files::Manifest;
 use crate::output::{StatusBar, line, print_message, print_value};
 use manifest::Service;
 use model::Model;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failure> {
     let model = Model::parse(&args.model)?;
@@ -98,27 +102,18 @@ pub(super) async fn follow(
     name: &str,
     detach: bool,
 ) -> Result<ServiceStatus, Failure> {
-    let request = api::WatchRequest {
+    let request = api::GetRequest {
         kind: SERVICES.to_owned(),
         namespace: namespace.to_owned(),
         name: name.to_owned(),
-        ..api::WatchRequest::default()
     };
-    let mut events = client.watch(request.clone()).await?;
     let (bar, mut last_step) = (StatusBar::new(), String::new());
+    // A watch of the service would miss the progress of downloads, which is not in its status.
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        let event = match events.next().await {
-            Ok(Some(event)) => event,
-            Err(error) if !error.is_transient() => return Err(error.into()),
-            Ok(None) | Err(_) => {
-                events = client.watch(request.clone()).await?;
-                continue;
-            }
-        };
-        if event.r#type() == Type::Deleted {
-            return Err(Failure::refused(ErrorCode::NOT_FOUND, format!("{name} was deleted")));
-        }
-        let Some(object) = event.object else { continue };
+        ticks.tick().await;
+        let object = client.get(request.clone()).await?;
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
         let status: ServiceStatus =
             serde_json::from_value(object["status"].clone()).unwrap_or_default();
@@ -140,9 +135,23 @@ pub(super) async fn follow(
                 Failure::refused(ErrorCode::CONDITION_UNREACHABLE, text).with_exit(EXIT_JOB_FAILED)
             );
         }
+        let text = preparation(client, namespace, name).await.unwrap_or(unmet.message);
         // A change of a byte count is not worth a line in a log file.
-        let step: String = unmet.message.chars().filter(|c| c.is_alphabetic()).collect();
-        bar.show(&format!("{name}: {}", unmet.message), step != last_step && !step.is_empty());
+        let step: String = text.chars().filter(|c| c.is_alphabetic()).collect();
+        bar.show(&format!("{name}: {text}"), step != last_step && !step.is_empty());
         last_step = step;
     }
+}
+
+/// Returns what the newest replica of a service is waiting for.
+async fn preparation(client: &Client, namespace: &str, name: &str) -> Option<String> {
+    let request = api::ListRequest {
+        namespace: namespace.to_owned(),
+        kind: "pods".to_owned(),
+        selector: format!("{SERVICE_LABEL}={name}"),
+        ..api::ListRequest::default()
+    };
+    let pods = client.list(request).await.ok()?.items.into_iter().filter_map(|pod| pod.summary);
+    let waiting = pods.filter(|pod| !pod.deleting && !pod.detail.is_empty());
+    Some(waiting.max_by_key(|pod| pod.created_ms)?.detail)
 }

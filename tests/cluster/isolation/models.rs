@@ -15,7 +15,8 @@ fn a_model_reaches_only_the_service_that_may_read_it() {
     node.create("ada", &file_server("private", &uri, Some("web")));
     outcome(|words| node.as_user("ada", words), "private").expect("ada has the key");
 
-    let entries = std::fs::read_dir(node.path("data/agent/models/entries")).expect("it is cached");
+    let entries =
+        std::fs::read_dir(node.instance.data().join("agent/models/entries")).expect("it is cached");
     let cached = entries.flatten().next().expect("one entry").path().join("files/weights");
     let cached = cached.display().to_string();
     assert_ne!(node.run("bob", Job::shell("read", 0, &format!("cat {cached}"))).code, 0);
