@@ -18,6 +18,9 @@ pub struct Socket {
 /// # Errors
 /// Fails if `/proc` cannot be read.
 pub fn socket_of(remote: SocketAddr, local: SocketAddr) -> io::Result<Option<Socket>> {
+    if let Some(socket) = look_up(remote, local) {
+        return Ok(Some(socket));
+    }
     let (remote, local) = (table_suffix(remote), table_suffix(local));
     // The kernel writes a table in pieces, and may skip a line when other sockets close in between.
     for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(3) {
@@ -30,6 +33,44 @@ pub fn socket_of(remote: SocketAddr, local: SocketAddr) -> io::Result<Option<Soc
         }
     }
     Ok(None)
+}
+
+/// Asks the kernel for one socket, as described in sock_diag(7). That takes microseconds, whereas
+/// its tables take milliseconds. Sandboxes may not offer it.
+fn look_up(remote: SocketAddr, local: SocketAddr) -> Option<Socket> {
+    use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+
+    const REQUEST_BYTES: u32 = 72;
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    const NLM_F_REQUEST: u16 = 1;
+    const IPPROTO_TCP: u8 = 6;
+    let octets = |address: SocketAddr| match address.ip().to_canonical() {
+        IpAddr::V4(ip) => [&ip.octets()[..], &[0; 12][..]].concat(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    };
+    let is_ipv4 = remote.ip().to_canonical().is_ipv4();
+    let family = if is_ipv4 { AddressFamily::INET } else { AddressFamily::INET6 };
+    let ports = [remote.port().to_be_bytes(), local.port().to_be_bytes()].concat();
+    let mut request = REQUEST_BYTES.to_ne_bytes().to_vec();
+    request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    request.extend(NLM_F_REQUEST.to_ne_bytes());
+    request.extend([0_u8; 8]);
+    request.extend([u8::try_from(family.as_raw()).ok()?, IPPROTO_TCP, 0, 0]);
+    // Any state, these addresses, any interface, any cookie.
+    request.extend([0xff_u8; 4]);
+    request.extend([ports.clone(), octets(remote), octets(local), vec![0; 4], vec![0xff; 8]].concat());
+
+    let (domain, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
+    let kernel =
+        rustix::net::socket_with(domain, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol).ok()?;
+    rustix::net::send(&kernel, &request, SendFlags::empty()).ok()?;
+    let mut reply = [0_u8; 512];
+    rustix::net::recv(&kernel, &mut reply[..], RecvFlags::DONTWAIT).ok()?;
+    let number = |at: usize| reply[at..].first_chunk::<4>().map(|bytes| u32::from_ne_bytes(*bytes));
+    let (uid, inode) = (number(80)?, number(84)?);
+    // Without such a connection, the kernel describes a listener on the same port.
+    let is_match = reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && reply[20..24] == ports[..];
+    (is_match && inode != 0).then(|| Socket { uid, inode: inode.into() })
 }
 
 /// Formats an address as a suffix of its entry in the kernel's tables. A suffix also matches an
