@@ -1,6 +1,6 @@
 //! The leader's loop that collects the reports of all gateways and commits replica counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,6 +25,9 @@ use crate::usage::{self, USAGE_INTERVAL, Usage};
 const MAX_PENDING_REPORTS: usize = 256;
 /// How often an object gets an event about lost events of its loggers.
 const LOG_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often the leader looks for silent members.
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Scales backends while this member leads; cheap to clone.
 #[derive(Clone)]
@@ -83,9 +86,13 @@ impl Scaler {
         let mut usage_ticks = tokio::time::interval(USAGE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         usage_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut silence_ticks = tokio::time::interval(SILENCE_CHECK_INTERVAL);
+        silence_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut readings = JoinSet::new();
         loop {
             let is_active = !term.autoscalers.is_empty();
+            let tables = term.state.tables();
+            let has_choice_of_url = tables.members.len() > 1 && !tables.routings.is_empty();
             let mut commands = Vec::new();
             tokio::select! {
                 changed = states.changed() => {
@@ -101,6 +108,11 @@ impl Scaler {
                 _ = usage_ticks.tick(), if is_active => {
                     let (state, jobs) = (Arc::clone(&term.state), term.measured_jobs());
                     readings.spawn(usage::read(Arc::clone(calls), state, jobs));
+                }
+                _ = silence_ticks.tick(), if has_choice_of_url => {
+                    let peers = driver.status().await?.peers;
+                    let silent = peers.iter().filter(|peer| !peer.active);
+                    commands = term.withdraw_urls(silent.map(|peer| MemberId(peer.id.0)).collect());
                 }
                 Some(Ok(read)) = readings.join_next() => term.usage.record(read),
             }
@@ -122,6 +134,8 @@ struct Term {
     usage: Usage,
     traffic: Traffic,
     log_warnings: BTreeMap<ObjectKey, Instant>,
+    /// The members that were silent at the previous check.
+    silent: BTreeSet<MemberId>,
 }
 
 fn scales_by_usage(backend: &Backend) -> bool {
@@ -149,6 +163,7 @@ impl Term {
             usage: Usage::default(),
             traffic,
             log_warnings: BTreeMap::new(),
+            silent: BTreeSet::new(),
         }
     }
 
@@ -217,6 +232,16 @@ impl Term {
             }
         }
         commands
+    }
+
+    /// Withdraws the URLs of members that stay silent, so that statuses show one that works. A member
+    /// announces its URL again when it returns.
+    fn withdraw_urls(&mut self, silent: BTreeSet<MemberId>) -> Vec<Body> {
+        let before = std::mem::replace(&mut self.silent, silent);
+        let has_url = |id: &MemberId| self.state.member(*id).is_some_and(|it| it.gateway.is_some());
+        let gone = before.intersection(&self.silent).copied().filter(has_url);
+        gone.map(|member| Body::AnnounceGateway(AnnounceGateway { member, url: String::new() }))
+            .collect()
     }
 
     fn warn_of_lost_events(&mut self, id: &BackendId, reason: &str) -> Option<Body> {

@@ -28,7 +28,7 @@ pub struct Scale {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnounceGateway {
     pub member: MemberId,
-    /// See [`Member::gateway`].
+    /// See [`Member::gateway`]. It is empty if the leader withdraws the URL of a silent member.
     pub url: String,
 }
 
@@ -107,6 +107,7 @@ pub(crate) fn announce_gateway(
     draft.require(Feature::Routes)?;
     let id = announce.member;
     let member = draft.member(id).cloned().ok_or(Reason::MemberNotFound { member: id })?;
-    draft.set_member(id, Some(Member { gateway: Some(announce.url.clone()), ..member }));
+    let gateway = Some(announce.url.clone()).filter(|url| !url.is_empty());
+    draft.set_member(id, Some(Member { gateway, ..member }));
     Ok(Accepted::Done)
 }

@@ -58,7 +58,8 @@ fn look_up(remote: SocketAddr, local: SocketAddr) -> Option<Socket> {
     request.extend([u8::try_from(family.as_raw()).ok()?, IPPROTO_TCP, 0, 0]);
     // Any state, these addresses, any interface, any cookie.
     request.extend([0xff_u8; 4]);
-    request.extend([ports.clone(), octets(remote), octets(local), vec![0; 4], vec![0xff; 8]].concat());
+    request
+        .extend([ports.clone(), octets(remote), octets(local), vec![0; 4], vec![0xff; 8]].concat());
 
     let (domain, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
     let kernel =
