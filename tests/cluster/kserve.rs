@@ -33,8 +33,7 @@ fn run_with_bucket(scenario: &str, more: &[&str]) {
     let folder = tempfile::tempdir().expect("the file system is writable");
     let server = format!("127.0.0.1:{}", free_port());
     let Some(_minio) = Minio::start(folder.path(), &server) else { return };
-    let bucket = folder.path().join("runs").display().to_string();
-    run(&programs, &[&[scenario, &server, &bucket], more].concat());
+    run(&programs, &[&[scenario, &server], more].concat());
 }
 
 #[test]

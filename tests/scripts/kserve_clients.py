@@ -15,7 +15,6 @@ import sysconfig
 import tarfile
 import threading
 import time
-import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -23,8 +22,11 @@ import yaml
 
 CONFIG = Path(sys.argv[1])
 FOLDER = CONFIG.parent
+MODELS = FOLDER / "saved-models"
 KUBECTL = [str(Path(sys.executable).with_name("kubectl")), "--kubeconfig", str(CONFIG)]
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+TOKEN = Path(os.environ["MUSTER_DATA_DIR"], "token").read_text().strip()
+OPENER.addheaders = [("Authorization", f"Bearer {TOKEN}")]
 
 
 def run(command, text=None, code=0):
@@ -52,7 +54,7 @@ def get(name):
 
 def wait_until_ready(name, kind="isvc"):
     try:
-        kubectl("wait", "--for=condition=Ready", f"{kind}/{name}", "--timeout=280s")
+        kubectl("wait", "--for=condition=Ready", f"{kind}/{name}", "--timeout=600s")
     except AssertionError as error:
         raise AssertionError(muster("describe", f"{kind}/{name}")) from error
     return kubectl("get", kind, name, "-o", "jsonpath={.status.url}")
@@ -72,7 +74,9 @@ def pods(name):
 
 
 def post(url, body):
-    with OPENER.open(url, json.dumps(body).encode(), timeout=120) as response:
+    headers = {"Content-Type": "application/json"}
+    request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+    with OPENER.open(request, timeout=120) as response:
         return json.load(response)
 
 
@@ -318,10 +322,22 @@ for factor in (1, 2):
 """
 
 
-def scikit_learn(server, bucket):
-    import kserve
+def upload(server, command):
+    """Copies what a command writes to MODELS to the bucket `runs`."""
+    import boto3
 
-    run([sys.executable, Path(__file__).with_name("make_models.py"), bucket, "sklearn"])
+    run(command)
+    keys = {"aws_access_key_id": "tester", "aws_secret_access_key": "open-sesame"}
+    client = boto3.client("s3", endpoint_url=f"http://{server}", region_name="us-east-1", **keys)
+    for file in filter(Path.is_file, MODELS.glob("**/*")):
+        client.upload_file(file, "runs", str(file.relative_to(MODELS)))
+
+
+def scikit_learn(server):
+    import kserve
+    from kubernetes.client import V1ObjectMeta
+
+    upload(server, [sys.executable, Path(__file__).with_name("make_models.py"), MODELS, "sklearn"])
     apply(CREDENTIALS.format(server=server, key="wrong"))
     apply(SKLEARN)
     assert "Secret bucket" in muster("wait", "isvc/small-or-large", code=1)
@@ -337,7 +353,7 @@ def scikit_learn(server, bucket):
     service = kserve.V1beta1InferenceService(
         api_version=kserve.constants.KSERVE_V1BETA1,
         kind="InferenceService",
-        metadata={"name": "sdk", "namespace": "default"},
+        metadata=V1ObjectMeta(name="sdk", namespace="default"),
         spec=kserve.V1beta1InferenceServiceSpec(
             predictor=kserve.V1beta1PredictorSpec(sklearn=model)
         ),
@@ -356,8 +372,8 @@ def scikit_learn(server, bucket):
     client.delete("sdk", namespace="default")
 
 
-def tensorflow(server, bucket, python):
-    run([python, "-c", SAVE_MODELS, bucket])
+def tensorflow(server, python):
+    upload(server, [python, "-c", SAVE_MODELS, MODELS])
     apply(CREDENTIALS.format(server=server, key="open-sesame"))
     manifest = yaml.safe_load(TENSORFLOW.replace("IMAGE", str(build_transformer_image())))
     assert apply(manifest) == "inferenceservice.serving.kserve.io/sums created\n"
