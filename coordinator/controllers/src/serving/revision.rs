@@ -3,7 +3,7 @@
 use muster_kinds::serving::{GRPC_ENDPOINT, HTTP_ENDPOINT, Location, REVISION_LABEL, Template};
 use muster_model::routes::Scaling;
 use muster_model::service::Endpoint;
-use muster_model::{ModelMount, Namespace, UserName, without_query};
+use muster_model::{ModelLocation, ModelMount, Namespace, ObjectKey, UserName, without_query};
 use muster_state::{ServiceHealth, State};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -12,6 +12,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::controller::View;
 use crate::models::{ModelAddress, ModelError, ModelRequest, resolve_model};
 use crate::replica_set::SetStatus;
+
+/// The annotation of a pod that holds [`Revision::secrets_version`].
+const SECRETS_ANNOTATION: &str = "serving.muster.dev/secrets-version";
 
 /// A stored revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +26,8 @@ pub(super) struct Revision {
     pub(super) owner: Option<UserName>,
     /// The models with their places and Secrets, once they have been found.
     pub(super) mounts: Option<Vec<ModelMount>>,
+    /// The version of their Secrets. Replicas that fail are replaced when it changes, without waiting for their backoff.
+    pub(super) secrets_version: u64,
     /// The number of replicas to start with, so that it can take over the load of its predecessor.
     pub(super) initial: u32,
     pub(super) progress: Progress,
@@ -69,6 +74,7 @@ impl Revision {
             template,
             owner: None,
             mounts: None,
+            secrets_version: 0,
             initial,
             progress: Progress::Starting,
             is_failing: false,
@@ -126,7 +132,11 @@ impl Revision {
             resolve_model(view.state, &namespace, &request)
         });
         match mounts.collect::<Result<Vec<_>, _>>() {
-            Ok(mounts) => self.mounts = Some(mounts),
+            Ok(mounts) => {
+                let versions = mounts.iter().filter_map(|mount| secret_version(view, mount));
+                self.secrets_version = versions.max().unwrap_or(0);
+                self.mounts = Some(mounts);
+            }
             Err(error) if self.mounts.is_none() => return Err(error),
             Err(_) => {}
         }
@@ -149,6 +159,10 @@ impl Revision {
     pub(super) fn pod(&self, name: &str) -> Value {
         let mut pod = self.template.replica.pod.clone();
         pod["metadata"]["labels"][REVISION_LABEL] = name.into();
+        if self.secrets_version > 0 {
+            pod["metadata"]["annotations"][SECRETS_ANNOTATION] =
+                self.secrets_version.to_string().into();
+        }
         pod
     }
 
@@ -164,6 +178,13 @@ impl Revision {
         let first = self.mounts.as_ref()?.first()?;
         Some(without_query(&first.source.uri).to_owned())
     }
+}
+
+fn secret_version(view: &View<'_>, mount: &ModelMount) -> Option<u64> {
+    let ModelLocation::Remote { secret, .. } = &mount.source.location else { return None };
+    let namespace = view.key.namespace.clone();
+    let key = ObjectKey { resource: "secrets".into(), namespace, name: secret.clone()? };
+    view.state.tables().objects.version(&key).map(|version| version.0)
 }
 
 /// Whether a set has all the ready replicas that it can get. The others fail, or wait for room that the previous

@@ -63,7 +63,12 @@ impl Controller for InferenceServices {
         };
         set_generations(&previous, &mut status, &mut conditions);
         status.conditions = Conditions::following(&previous.conditions, conditions, view.now);
-        outcome.step.events.extend(changes(&previous, &status));
+        for event in changes(&previous, &status) {
+            let mut events = outcome.step.events.iter();
+            if !events.any(|other| other.message.starts_with(&event.message)) {
+                outcome.step.events.push(event);
+            }
+        }
         let mut stored = serde_json::to_value(&status).unwrap_or_default();
         stored[ROLLOUTS_FIELD] = serde_json::to_value(&rollouts).unwrap_or_default();
         outcome.step.status = Some(stored.to_string());

@@ -7,6 +7,9 @@ use muster_kinds::serving::{
 
 use crate::replica_set::ReplicaFailure;
 
+/// How the causes of failures name the only rank of a pod.
+const RANK_NAME: &str = "pod-0";
+
 /// The condition of a revision, a component or a whole service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -39,7 +42,10 @@ impl Verdict {
     /// `has_loaded` is whether the revision has served before.
     pub(super) fn of_replica(failure: &ReplicaFailure, revision: &str, has_loaded: bool) -> Self {
         let ReplicaFailure { replica, cause, log, exit_code, at } = failure;
-        let mut message = format!("Replica {replica} failed: {cause}");
+        let mut message = match cause.strip_prefix(RANK_NAME) {
+            Some(predicate) => format!("Replica {replica}{predicate}"),
+            None => format!("Replica {replica} failed: {cause}"),
+        };
         if let Some(log) = log.as_deref().map(str::trim).filter(|log| !cause.contains(log)) {
             message = format!("{message}\n{log}");
         }
