@@ -126,9 +126,11 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         .filter(|task| task.state == TaskState::Failed)
         .min_by_key(|task| task.step.is_none());
     let steps = || run.progress.tasks.iter().filter(|task| task.step.is_some());
+    // Without a failure, the page opens the last of the steps that have the most to show.
+    let reports = |task: &&TaskProgress| outputs(task).filter(Output::is_report).count();
     let last_producer = steps()
-        .rfind(|task| !task.outputs.artifacts.is_empty())
-        .filter(|_| object.phase == state::SUCCEEDED);
+        .filter(|task| object.phase == state::SUCCEEDED && !task.outputs.artifacts.is_empty())
+        .max_by_key(reports);
     let selected = view
         .query
         .get("step")
@@ -172,7 +174,10 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 /// Returns the uploaded pipeline that a run or schedule refers to, if the user may see it.
 pub(super) fn uploaded_pipeline(view: View<'_>, spec: &RunSpec) -> Option<Value> {
     let key = view.find("Pipeline", &spec.pipeline_version.as_ref()?.pipeline_id)?;
-    Some(Subject::of_object(key)?.reference())
+    let mut pipeline = Subject::of_object(key)?.reference();
+    let object = view.state.tables().objects.get(key)?;
+    pipeline["title"] = truncate_text(&BriefSpec::of(object).display_name).into();
+    Some(pipeline)
 }
 
 /// Returns the parameters of a run, including those that have their default values.
@@ -302,14 +307,24 @@ fn outputs(task: &TaskProgress) -> impl Iterator<Item = Output<'_>> {
 }
 
 impl Output<'_> {
+    fn type_name(&self) -> &str {
+        self.artifact.r#type["schemaTitle"]
+            .as_str()
+            .unwrap_or("Artifact")
+            .trim_start_matches("system.")
+    }
+
+    fn is_report(&self) -> bool {
+        matches!(self.type_name(), "HTML" | "Markdown") || self.type_name().ends_with("Metrics")
+    }
+
     fn row(&self) -> Value {
-        let Artifact { r#type, uri, metadata, .. } = self.artifact;
-        let title = r#type["schemaTitle"].as_str().unwrap_or("Artifact");
+        let Artifact { uri, metadata, .. } = self.artifact;
         let listed = metadata.iter().filter(|(key, _)| !PLOTTED_METADATA.contains(&key.as_str()));
         json!({
             "output": self.name,
             "index": self.index,
-            "type": truncate_text(title.trim_start_matches("system.")),
+            "type": truncate_text(self.type_name()),
             "uri": truncate_text(uri),
             "metadata": display_values(listed),
         })

@@ -83,7 +83,11 @@ function navigation() {
     const page = name.toLowerCase();
     const to = page === 'cluster' ? '#/' : `#/${page}`;
     return isOffered
-      ? html`<a href=${to} aria-current=${page === current.query.page && 'page'}>${name}</a>`
+      ? html`<a
+          href=${to}
+          aria-current=${[current.query.page, `${current.query.page}s`].includes(page) && 'page'}
+          >${name}</a
+        >`
       : null;
   });
 }

@@ -53,7 +53,10 @@ function sandboxedFrame(text, title) {
   frame.sandbox = 'allow-scripts';
   frame.src = '/assets/frame.html';
   frame.addEventListener('load', () => frame.contentWindow.postMessage(text, '*'));
-  return [frame, html`<small>It runs isolated from this page, and cannot use the network.</small>`];
+  return [
+    frame,
+    html`<small>It runs isolated from this page, and cannot load other files.</small>`,
+  ];
 }
 
 async function content(answer, artifact, signal) {

@@ -4,7 +4,18 @@ import { againButton, deleteButton, hasEnded, perform } from './actions.js';
 import { history, parallel } from './charts.js';
 import { redraw } from './connection.js';
 import { overlaidCurves } from './curves.js';
-import { count, facts, heading, link, phase, rounded, section, sentence, took } from './format.js';
+import {
+  count,
+  facts,
+  heading,
+  link,
+  meter,
+  phase,
+  rounded,
+  section,
+  sentence,
+  took,
+} from './format.js';
 import { filterBox, pager, table } from './lists.js';
 import { logView } from './log.js';
 import { pageOf, route, withOptions } from './route.js';
@@ -31,10 +42,7 @@ function budgetForm(experiment) {
 
 function charts(view) {
   const width = document.querySelector('main').clientWidth;
-  const share = ([name, part]) => [
-    name,
-    html`<meter aria-label=${name} value=${part}></meter> ${Math.round(part * 100)} %`,
-  ];
+  const share = ([name, part]) => [name, meter(part, 1)];
   const choose = (event) => {
     bestPercent = event.target.value;
     redraw();
@@ -72,6 +80,12 @@ function curveBox({ curves }, trial) {
   />`;
 }
 
+/** A trial is judged by a metric's minimum, maximum or latest value, as the objective says. */
+function metricTitle(name, strategies) {
+  const strategy = strategies?.find((one) => one.name === name)?.value;
+  return strategy ? `${name} (${strategy})` : name;
+}
+
 function trialTable(view) {
   const { trials, objective, parameters, metrics } = view;
   const { options } = route();
@@ -79,7 +93,7 @@ function trialTable(view) {
     ? { sort: options.sort, descending: Boolean(options.descending) }
     : { sort: 'result', descending: objective.maximizes };
   const valueColumn = (kind, field) => (name) => ({
-    title: name,
+    title: kind === 'metric' ? metricTitle(name, view.strategies) : name,
     sort: `${kind}:${name}`,
     cell: (trial) =>
       Object.hasOwn(trial[field], name) && trial[field][name] !== 'unavailable'
@@ -156,7 +170,7 @@ export function experiment(view) {
       </p>`,
     ]),
     curveSection(view),
-    section('Trials', started, () => trialTable(view)),
+    section(count(started, 'trial'), started, () => trialTable(view)),
     best && charts(view),
     section(`The last trial that failed: ${lastFailed?.name}`, lastFailed, () =>
       failure(lastFailed),
@@ -177,7 +191,10 @@ export function trial({ trial, owner, curves, job, log }) {
   const assignments = Object.fromEntries(
     (trial.assignments ?? []).map((one) => [one.name, one.value]),
   );
-  const metrics = Object.entries(trial.metrics).map(([name, value]) => [name, rounded(value)]);
+  const metrics = Object.entries(trial.metrics).map(([name, value]) => [
+    metricTitle(name, trial.strategies),
+    rounded(value),
+  ]);
   const sources = [{ name: trial.name, axis: 'report', curves }];
   const hasLines = Object.values(curves ?? {}).some((points) => points.length > 1);
   return [

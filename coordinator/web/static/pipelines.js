@@ -158,7 +158,7 @@ export function schedule(view) {
     facts({
       Namespace: schedule.namespace,
       User: schedule.user,
-      Pipeline: uploaded && link(uploaded),
+      Pipeline: uploaded && link(uploaded, uploaded.title || uploaded.name),
       [schedule.cron ? 'Schedule (UTC)' : 'Schedule']: trigger(schedule),
       Until: schedule.until && new Date(schedule.until).toLocaleString('en-GB'),
       'Runs started': schedule.started,

@@ -100,11 +100,11 @@ function readout(chart, lines, at, isLeft) {
   </div>`;
 }
 
-function lineChart(chart, width) {
+function lineChart(chart, span, width) {
   const { title, note, format = compact, axis } = chart;
   const series = chart.series.filter((line) => line.points.length);
   const all = series.flatMap((line) => line.points);
-  let [from, to] = chart.span ?? extent(all.map(([at]) => at));
+  let [from, to] = chart.span ?? span;
   if (chart.isTime) from = Math.min(from, to - MINUTE);
   if (from === to) to += 1;
   const room = width - MARGIN.left - MARGIN.right;
@@ -157,7 +157,7 @@ function lineChart(chart, width) {
 }
 
 /**
- * Draws charts side by side. A chart has a `title` and `series`, each with a `name`, a `colour` and
+ * Draws charts with one horizontal range. A chart has a `title` and `series`, each with a `name`, a `colour` and
  * `points` as pairs. Charts without points are left out.
  */
 export function lineCharts(charts, maxWidth = Infinity) {
@@ -166,7 +166,9 @@ export function lineCharts(charts, maxWidth = Infinity) {
   const fitting = Math.max(1, Math.floor((room + GAP) / (MIN_WIDTH + GAP)));
   const columns = Math.ceil(drawn.length / Math.ceil(drawn.length / fitting));
   const width = Math.min(maxWidth, Math.floor((room + GAP) / columns - GAP));
-  return html`<div class="plots">${drawn.map((chart) => lineChart(chart, width))}</div>`;
+  const lines = drawn.flatMap((chart) => chart.series);
+  const span = extent(lines.flatMap((line) => line.points.map(([at]) => at)));
+  return html`<div class="plots">${drawn.map((chart) => lineChart(chart, span, width))}</div>`;
 }
 
 /** A small chart without axes, for values from 0 to `most`. */

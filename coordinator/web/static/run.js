@@ -126,7 +126,8 @@ function buttons(run) {
 
 export function run(view) {
   const { run, tasks, task, artifacts, others, failedAt } = view;
-  const values = (title, all) => section(title, Object.keys(all).length, () => facts(all, 'pairs'));
+  const values = (title, all) =>
+    section(title, Object.keys(all).length, () => facts(all, 'inline'));
   const done = view.counts.filter(
     (counts) => Object.keys(counts).length && !counts.PENDING && !counts.RUNNING,
   );
@@ -145,7 +146,9 @@ export function run(view) {
       buttons(run),
     ),
     facts({
-      Pipeline: view.uploaded ? link(view.uploaded, run.pipeline) : run.pipeline,
+      Pipeline: view.uploaded
+        ? link(view.uploaded, view.uploaded.title || run.pipeline)
+        : run.pipeline,
       Schedule: view.schedule && link(view.schedule),
       Namespace: run.namespace,
       User: run.user,

@@ -41,7 +41,7 @@ const CHECKPOINT_COLUMNS = [
   { title: 'Checkpoint', cell: (one) => one.name },
   { title: 'Size', cell: (one) => bytes(one.bytes), look: 'number amount wide' },
   { title: 'Saved', cell: (one) => `${age(one.at)} ago`, look: 'number amount' },
-  { title: 'State', cell: checkpointState, look: 'long' },
+  { title: 'State', cell: checkpointState, look: 'state' },
 ];
 
 function saveStatus({ isSaving, answer }) {

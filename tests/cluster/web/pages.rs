@@ -122,7 +122,7 @@ fn an_experiment_shows_its_best_trial_and_the_log_of_a_failed_one() {
     tab.wait_for_text("tbody tr:first-child b", "4");
     tab.click("a", "Open the trial");
     tab.wait_for_text("h1", "has succeeded");
-    tab.wait_for_text(".facts div", "loss\n2");
+    tab.wait_for_text(".facts div", "loss (min)\n2");
     tab.click("a", "Open its manifest");
     tab.wait_for_text("main", "Job depth-");
     tab.click("button", "Submit");

@@ -86,7 +86,7 @@ fn a_remote_editor_starts_runs_reads_their_artifacts_and_schedules_them() {
     let first =
         tab.run("import('/assets/connection.js').then(page => page.connection.view.run.uid)");
     tab.wait_for_text("h2", "Step Final evaluation");
-    tab.wait_for_text(".pairs div", "note\nunchanged");
+    tab.wait_for_text(".inline div", "note\nunchanged");
     tab.wait_for_text(".matrix tr", "dog\t2\t8");
     tab.wait_for_text("figcaption", "AUC 0.750");
     tab.wait_for_text(".document", "<img src=x> after 3 epochs");
