@@ -1,11 +1,11 @@
 //! Makes the TCP ports of a service's replica private, without a network namespace and without root.
 //!
 //! The replica keeps its node's network, but the shim performs its calls of bind(2) and connect(2). Each port that the
-//! replica binds is replaced by a free one on loopback, and its own connections follow. A filter on the listening socket
-//! drops packets from any source port but that same one, which the shim has reserved for its user. A replica
-//! without a TCP endpoint binds real ports, and only its connections to upstreams are redirected. See
-//! `docs/adr/0034-services.md`.
+//! replica binds is replaced by a free one on loopback, and its own connections follow. A [`Guard`] on the listening socket
+//! drops the packets of others. A replica without a TCP endpoint binds real ports, and only its connections to upstreams
+//! are redirected. See `docs/adr/0034-services.md`.
 
+mod guard;
 mod handover;
 mod interception;
 
@@ -26,6 +26,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, listen,
 use rustix::process::geteuid;
 
 use crate::ports::FreePort;
+use guard::Guard;
 pub use handover::{Request, receive_socket};
 use interception::{Call, Operation};
 
@@ -39,6 +40,7 @@ struct Ports {
     reserved: Mutex<BTreeMap<u16, FreePort>>,
     /// Counts the connections, each of which needs a source address of its own.
     connections: AtomicU32,
+    guard: Guard,
     upstreams: Vec<u16>,
     /// Whether the ports that the replica binds are replaced.
     replaces_binds: bool,
@@ -48,6 +50,7 @@ struct Ports {
 /// requests on `requests`.
 pub(crate) fn enable(service: &ServiceSpec, requests: UnixListener) -> io::Result<()> {
     let ports = Arc::new(Ports {
+        guard: Guard::choose()?,
         upstreams: service.upstreams.iter().map(|upstream| upstream.port).collect(),
         replaces_binds: service.endpoints.iter().any(|endpoint| !endpoint.is_socket),
         ..Ports::default()
@@ -124,7 +127,7 @@ impl Ports {
     /// Binds a socket in place of one of the replica's ports.
     fn bind(&self, socket: BorrowedFd<'_>, port: u16) -> io::Result<()> {
         let reserved = self.reserve(port)?;
-        interception::accept_only_source_port(socket, reserved)?;
+        self.guard.protect(socket, reserved)?;
         bind_shared(socket, Ipv4Addr::LOCALHOST, reserved)
     }
 
@@ -133,6 +136,7 @@ impl Ports {
         let number = self.connections.fetch_add(1, Ordering::Relaxed);
         // From 127.1.0.0 to 127.128.255.255.
         let source = Ipv4Addr::from(0x7f01_0000 + number % 0x80_0000);
+        self.guard.admit(socket, reserved)?;
         bind_shared(socket, source, reserved)?;
         Ok(connect(socket, &address_for(socket, Ipv4Addr::LOCALHOST, reserved)?)?)
     }
@@ -187,6 +191,12 @@ mod tests {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         let replica = move |number: u8| {
+            if number == 2 {
+                // Recent kernels then refuse the filter.
+                let mut sets = rustix::thread::capabilities(None).unwrap();
+                sets.effective.remove(rustix::thread::CapabilitySet::NET_ADMIN);
+                rustix::thread::set_capabilities(None, sets).unwrap();
+            }
             let folder = tempfile::tempdir().unwrap();
             let requests = UnixListener::bind(folder.path().join("ports")).unwrap();
             let endpoints = vec![Endpoint { name: "http".into(), port, is_socket: false }];

@@ -6,7 +6,7 @@
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
@@ -26,9 +26,8 @@ const ARCHITECTURE: u32 = 0xc000_00b7;
 
 /// Instructions of classic BPF.
 const LOAD_WORD: u16 = 0x20;
-const LOAD_HALF_WORD: u16 = 0x28;
 const JUMP_IF_EQUAL: u16 = 0x15;
-const RETURN: u16 = 0x06;
+pub(super) const RETURN: u16 = 0x06;
 
 /// The sizes of `sockaddr_in` and `sockaddr_in6`.
 const IPV4_ADDRESS_BYTES: usize = 16;
@@ -78,12 +77,12 @@ pub(super) fn start(handle: impl Fn(Call) + Send + 'static) -> io::Result<()> {
     sender.send(listener).map_err(|_| io::ErrorKind::BrokenPipe.into())
 }
 
-fn instruction(code: u16, k: u32) -> sock_filter {
+pub(super) fn instruction(code: u16, k: u32) -> sock_filter {
     sock_filter { code, jt: 0, jf: 0, k }
 }
 
 /// Skips `if_equal` or `otherwise` instructions.
-fn jump(k: u32, if_equal: u8, otherwise: u8) -> sock_filter {
+pub(super) fn jump(k: u32, if_equal: u8, otherwise: u8) -> sock_filter {
     sock_filter { code: JUMP_IF_EQUAL, jt: if_equal, jf: otherwise, k }
 }
 
@@ -265,27 +264,4 @@ impl Drop for Reply {
             );
         }
     }
-}
-
-/// Makes a TCP socket, and the connections that it accepts, drop all packets from other source ports.
-pub(super) fn accept_only_source_port(socket: BorrowedFd<'_>, port: u16) -> io::Result<()> {
-    // The filter sees each packet from its TCP header on, which starts with the source port.
-    let mut filter = [
-        instruction(LOAD_HALF_WORD, 0),
-        jump(port.into(), 0, 1),
-        instruction(RETURN, u32::MAX),
-        instruction(RETURN, 0),
-    ];
-    let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    // SAFETY: the kernel copies the program, which outlives the call.
-    let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_ATTACH_FILTER,
-            (&raw const program).cast(),
-            size_of::<sock_fprog>() as libc::socklen_t,
-        )
-    };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
