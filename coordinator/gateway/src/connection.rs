@@ -20,13 +20,15 @@ use tracing::debug;
 use crate::body::{Body, BoxError};
 use crate::gateway::Gateway;
 use crate::notebook::Credentials;
-use crate::pool::Link;
+use crate::pool::{Link, SHARED_WINDOW_BYTES};
 
 const CONNECTION_TASK: TaskKind =
     TaskKind { name: "gateway-connection", on_stop: OnStop::Wait, on_end: OnEnd::Log };
 /// How long a connection may idle. Load balancers commonly keep theirs for 60 s.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 const MAX_CONCURRENT_STREAMS: u32 = 1024;
+/// Another member sends the requests of all its clients on one connection.
+const MAX_RELAYED_STREAMS: u32 = 1 << 16;
 
 /// Who is at the other end of a connection.
 pub(crate) enum Client {
@@ -104,6 +106,7 @@ async fn serve_connection(
     client: Arc<Client>,
 ) -> Result<(), Infallible> {
     let stop = gateway.dialer.tasks.token().child_token();
+    let is_member = matches!(*client, Client::Member);
     let service = Handler { gateway, client };
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
@@ -112,6 +115,13 @@ async fn serve_connection(
         .timer(TokioTimer::new())
         .keep_alive_interval(HEADER_TIMEOUT)
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS);
+    if is_member {
+        builder
+            .http2()
+            .max_concurrent_streams(MAX_RELAYED_STREAMS)
+            .max_pending_accept_reset_streams(MAX_RELAYED_STREAMS as usize)
+            .initial_connection_window_size(SHARED_WINDOW_BYTES);
+    }
     let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     let mut served = std::pin::pin!(served);
     if stop.run_until_cancelled(served.as_mut()).await.map(log_error).is_none() {

@@ -34,6 +34,9 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a connection whose response has ended may take to accept the next request.
 const REUSE_TIMEOUT: Duration = Duration::from_millis(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The window of an HTTP/2 connection that several clients share. It is so large that streams which
+/// are not read do not hold up the others.
+pub(crate) const SHARED_WINDOW_BYTES: u32 = 1 << 30;
 
 /// A connection with a replica, or with another member.
 pub(crate) type Link = Either<Tunnel, DuplexStream>;
@@ -166,7 +169,11 @@ impl Pool {
         dialer: &Dialer,
         call: &mut Call,
     ) -> Result<Response<Body>, Failure> {
-        let is_http2 = matches!(self.destination, Destination::Replica { is_http2: true, .. });
+        let is_http2 = match self.destination {
+            Destination::Replica { is_http2, .. } => is_http2,
+            // Requests wait in the other member's queue, and one connection holds any number of them.
+            Destination::Member(_) => true,
+        };
         let has_body = call.body.bytes().is_some();
         if call.is_grpc || is_http2 && !call.is_upgrade() {
             let mut sender = self.shared_connection(dialer, call.is_grpc, !call.was_lost).await?;
@@ -225,8 +232,11 @@ impl Pool {
             return Ok(sender);
         }
         let stream = TokioIo::new(dialer.open(&self.destination, is_grpc).await?);
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), stream).await.map_err(unsent)?;
+        let (sender, connection) = http2::Builder::new(TokioExecutor::new())
+            .initial_connection_window_size(SHARED_WINDOW_BYTES)
+            .handshake(stream)
+            .await
+            .map_err(unsent)?;
         dialer.drive(connection);
         let mut connections = self.connections.lock();
         if !self.closed.is_cancelled() {
