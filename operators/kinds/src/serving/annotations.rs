@@ -16,6 +16,7 @@ pub(super) const DEPLOYMENT_MODE: &str = "serving.kserve.io/deploymentMode";
 pub(super) const AUTOSCALER_CLASS: &str = "serving.kserve.io/autoscalerClass";
 pub(super) const METRICS: &str = "serving.kserve.io/metrics";
 pub(super) const TARGET_UTILIZATION: &str = "serving.kserve.io/targetUtilizationPercentage";
+pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub(super) const STOP: &str = "serving.kserve.io/stop";
 pub(super) const TAG_ROUTING: &str = "serving.kserve.io/enable-tag-routing";
 pub(super) const STORAGE_SECRET: &str = "serving.kserve.io/storageSecretName";
@@ -31,12 +32,8 @@ const KNOWN: [&str; 7] = [
 ];
 
 /// The annotations that pods do not inherit, so that changing one does not create a revision.
-pub(super) const NOT_INHERITED: [&str; 4] = [
-    "kubectl.kubernetes.io/last-applied-configuration",
-    "kubernetes.io/change-cause",
-    STOP,
-    TAG_ROUTING,
-];
+pub(super) const NOT_INHERITED: [&str; 4] =
+    [LAST_APPLIED, "kubernetes.io/change-cause", STOP, TAG_ROUTING];
 
 /// The mode of KServe whose defaults for scaling apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use muster_model::annotations::Scope;
 use muster_model::{NameError, is_dns1035_label};
 use serde_json::Value;
 
-use super::annotations::DEPLOYMENT_MODE;
+use super::annotations::{DEPLOYMENT_MODE, LAST_APPLIED};
 use super::container::items;
 use super::spec::{FRAMEWORKS, Service, to_model_form};
 use super::{
@@ -80,7 +80,16 @@ impl Definition for InferenceService {
     /// stored as `model`, and so does not remove that field.
     fn prepare_change(&self, stored: &Value, new: &Value) -> Option<Value> {
         let predictor = &new["spec"]["predictor"];
-        let has_other_form = FRAMEWORKS.iter().any(|form| !predictor[*form].is_null())
+        // A container with another name may be a sidecar, unless kubectl has applied it without a model.
+        let [old_text, new_text] =
+            [stored, new].map(|it| it["metadata"]["annotations"][LAST_APPLIED].as_str());
+        let applied = new_text.filter(|_| new_text != old_text).map(serde_json::from_str::<Value>);
+        let is_custom = applied.and_then(Result::ok).is_some_and(|applied| {
+            let predictor = &applied["spec"]["predictor"];
+            predictor["model"].is_null() && !items(&predictor["containers"]).is_empty()
+        });
+        let has_other_form = is_custom
+            || FRAMEWORKS.iter().any(|form| !predictor[*form].is_null())
             || items(&predictor["containers"]).iter().any(|c| c["name"] == SERVER_CONTAINER);
         if !has_other_form || predictor["model"] != stored["spec"]["predictor"]["model"] {
             return None;

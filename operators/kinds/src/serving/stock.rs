@@ -11,7 +11,7 @@ struct Runtime {
     priority: u8,
 }
 
-const RUNTIMES: [Runtime; 10] = [
+const RUNTIMES: [Runtime; 11] = [
     Runtime { name: "kserve-sklearnserver", formats: &[("sklearn", "1")], priority: 2 },
     Runtime { name: "kserve-xgbserver", formats: &[("xgboost", "2")], priority: 2 },
     Runtime { name: "kserve-lgbserver", formats: &[("lightgbm", "4")], priority: 2 },
@@ -27,6 +27,11 @@ const RUNTIMES: [Runtime; 10] = [
             ("mlflow", "1"),
             ("mlflow", "2"),
         ],
+        priority: 1,
+    },
+    Runtime {
+        name: "kserve-predictiveserver",
+        formats: &[("sklearn", "1"), ("xgboost", "2"), ("lightgbm", "4")],
         priority: 1,
     },
     Runtime {
@@ -56,7 +61,7 @@ const RUNTIMES: [Runtime; 10] = [
 pub(super) const UNIVERSAL: &str = "muster-model-server";
 
 /// The only runtime whose image tag is the version of a framework.
-const TENSORFLOW_SERVING: &str = "kserve-tensorflow-serving";
+pub(super) const TENSORFLOW_SERVING: &str = "kserve-tensorflow-serving";
 
 /// Returns the manifests of the built-in runtimes.
 pub(super) fn runtimes() -> Vec<Value> {

@@ -209,6 +209,14 @@ fn an_older_form_is_stored_as_a_model_and_can_be_applied_again() {
         with(stored.clone(), &[("spec.predictor.onnx", json!({"storageUri": "s3://m/a"}))]);
     let resource = Resource::of_manifest(&stored).unwrap();
     assert_eq!(resource.admit_change(&stored, &Value::Null, &patched, &context()), Ok(None));
+
+    let custom = json!({"containers": [{"name": "own", "image": "i"}]});
+    let mut patched =
+        with(stored.clone(), &[("spec.predictor.containers", custom["containers"].clone())]);
+    let applied = json!({"spec": {"predictor": custom}}).to_string();
+    patched["metadata"]["annotations"][annotations::LAST_APPLIED] = applied.into();
+    let changed = resource.admit_change(&stored, &Value::Null, &patched, &context());
+    assert_eq!(changed.unwrap().unwrap().manifest()["spec"]["predictor"], custom);
 }
 
 #[test]

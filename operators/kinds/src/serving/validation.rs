@@ -6,10 +6,11 @@ use muster_model::{FieldPath, MODEL_DIR, StorageUri};
 use serde_json::{Map, Value, json};
 
 use super::container::items;
-use super::runtimes::{PROTOCOLS, ServingRuntimes, Wanted};
+use super::runtimes::{PROTOCOLS, RuntimeName, ServingRuntimes, Wanted};
 use super::schema::is_pod_field;
 use super::spec::{ComponentSpec, FRAMEWORKS, NOT_OF_CANARIES, Service};
 use super::status::Component;
+use super::stock::TENSORFLOW_SERVING;
 use super::template::{COLLOCATED_TRANSFORMER, Location, STORAGE_VARIABLE, is_built_in};
 use super::values::{keyword, number};
 use super::{SERVER_CONTAINER, annotations, settings};
@@ -82,7 +83,7 @@ fn check_component(
     }
     check_pod(component, runtime, findings);
     if findings.errors() == 0 {
-        check_has_model(component, runtimes, findings);
+        check_built_in(component, runtimes, findings);
     }
 }
 
@@ -203,8 +204,8 @@ fn check_storage(component: &ComponentSpec<'_>, findings: &mut Findings) {
     }
 }
 
-/// Requires a model for the built-in server, which has nothing to serve without one.
-fn check_has_model(
+/// Checks what the built-in server needs and ignores.
+fn check_built_in(
     component: &ComponentSpec<'_>,
     runtimes: &ServingRuntimes,
     findings: &mut Findings,
@@ -213,6 +214,15 @@ fn check_has_model(
         return;
     };
     let server = &template.replica.pod["spec"]["containers"][0];
+    let version = model.field("runtimeVersion");
+    let is_tensorflow =
+        template.replica.runtime == Some(RuntimeName::Cluster(TENSORFLOW_SERVING.into()));
+    if version.nonempty().is_some() && is_built_in(server) && !is_tensorflow {
+        findings.note(
+            version.path(),
+            "has no effect; the environment follows the library that saved the model, and the annotation muster.dev/packages changes it",
+        );
+    }
     match template.replica.models.first().map(|first| &first.location) {
         None if is_built_in(server) && items(&server["volumeMounts"]).is_empty() => {
             findings.required(model.field("storageUri").path(), "name the model's address");
