@@ -187,8 +187,8 @@ rules:
     image: "muster.dev/servers/sklearn:{version<0.24}"
     python: "3.9"
     packages: ["scikit-learn==0.24.2", pandas, "numpy<1.24", "scipy<1.11", orjson, httptools, uvloop, h2]
-  - name: serve-sklearn-0.24
-    image: "muster.dev/servers/sklearn:{version<1}"
+  - name: serve-sklearn-python-3.9
+    image: "muster.dev/servers/sklearn:{version<1.0.2}"
     python: "3.9"
     packages: ["scikit-learn=={version}", pandas, "numpy<1.24", "scipy<1.11", orjson, httptools, uvloop, h2]
   - name: serve-sklearn-1.0

@@ -18,6 +18,8 @@ const MAX_DECOMPRESSED_BYTES: u64 = 8 << 30;
 /// The newest XGBoost that reads the binary format, which has no version that is easy to find.
 const BINARY_XGBOOST: &str = "1.7.6";
 
+const MIN_MLFLOW: [u32; 2] = [2, 19];
+
 /// Modules that a pickle may name, and their packages.
 const PICKLED_PACKAGES: [(&str, &str); 6] = [
     ("lightgbm.", "lightgbm"),
@@ -90,8 +92,16 @@ impl Libraries {
 fn requirements(text: &str) -> Vec<String> {
     let lines = text.lines().map(|line| line.split(['#', ';']).next().unwrap_or_default().trim());
     let is_package = |line: &&str| line.starts_with(char::is_alphanumeric) && !line.contains('/');
+    let lines = lines.filter(|line| !is_outdated_mlflow(line));
     // A local version such as `+cpu` is not in the index.
     lines.filter(is_package).filter_map(|line| line.split('+').next()).map(str::to_owned).collect()
+}
+
+/// Whether a requirement pins an MLflow that MLServer cannot use. Newer ones read its models.
+fn is_outdated_mlflow(requirement: &str) -> bool {
+    requirement.strip_prefix("mlflow==").is_some_and(|version| {
+        version.split('.').map(|part| part.parse::<u32>().unwrap_or(0)).lt(MIN_MLFLOW)
+    })
 }
 
 /// Returns the beginning and the end of a file, decompressed if joblib compressed it.
@@ -225,8 +235,8 @@ mod tests {
         assert_eq!(xgboost_version(br#"{"version": [3, 0, 1]}"#).as_deref(), Some("3.0.1"));
         let saved_model = b"\x08\x01\x12\x7f\x0a\x0b\x22\x01s\x2a\x062.13.0";
         assert_eq!(tensorflow_version(saved_model).as_deref(), Some("2.13.0"));
-        let listed = "mlflow==2.9\n-f x\ntorch==2.1.0+cpu # local\n./wheel.whl\n";
-        assert_eq!(requirements(listed), ["mlflow==2.9", "torch==2.1.0"]);
+        let listed = "mlflow==2.9\nmlflow==2.19.0\n-f x\ntorch==2.1.0+cpu # local\n./wheel.whl\n";
+        assert_eq!(requirements(listed), ["mlflow==2.19.0", "torch==2.1.0"]);
     }
 
     proptest! {
