@@ -174,6 +174,10 @@ impl MountTable {
             "files that the replica creates there are deleted with it"
         } else {
             self.read_only.push(directory.to_owned());
+            // Nobody expects to create files there, and every notebook has a home below it.
+            if directory == Path::new("/home") {
+                return Ok(());
+            }
             "the replica cannot create files directly in it"
         };
         self.notices.push(format!(
