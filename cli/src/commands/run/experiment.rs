@@ -10,6 +10,7 @@ use muster_client::{Client, api};
 use muster_kinds::experiment::{EXPERIMENTS, metric_value};
 use muster_kinds::parse_documents;
 use muster_model::ErrorCode;
+use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
 use super::node_files::{self, namespace_option};
@@ -25,6 +26,8 @@ pub(super) use earlier::Earlier;
 
 /// Without a terminal, progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const PACKAGES_ADVICE: &str = "name the packages in the annotation muster.dev/packages of the trial's pod template, \
+    or set muster.dev/environment: host there to use your active virtual environment";
 
 /// Returns whether the manifests contain experiments, and no jobs that could be followed.
 pub(super) fn should_follow(manifests: &[Manifest]) -> bool {
@@ -217,6 +220,9 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         {
             has_shown_failure = true;
             spinner.println(&format!("first trial without a result: {failure}"));
+            if failure.contains("ModuleNotFoundError") && JobOptions::of(&object).run.is_none() {
+                spinner.println(PACKAGES_ADVICE);
+            }
         }
         if has_ended(&object) {
             return Ok(object);

@@ -148,6 +148,9 @@ impl SearchSpec {
         args: &Run,
         training: &TrainingSpec,
     ) -> Result<ExitCode, Failure> {
+        if args.detach && args.rm {
+            print_message("warning: --rm has no effect on a search with --detach");
+        }
         let lock = rerun::lock_names(global).await?;
         let (stem, namespace) = (Self::name(args, training), &global.namespace);
         let (mut name, mut number) = (stem.clone(), 1);
