@@ -186,6 +186,14 @@ async fn serve(gateway: &Arc<Gateway>, address: Address<'_>, call: &mut Call) ->
     if call.is_repeatable() || call.body.size_hint().exact().is_some() {
         call.body.fill(&gateway.budget).await?;
     }
+    // `curl -d` declares a form, which servers on the kserve SDK then fail to read as JSON.
+    if call.purpose == Purpose::Inference
+        && call.body.head().trim_ascii_start().starts_with(b"{")
+        && let Some(content_type) = call.headers.get_mut(header::CONTENT_TYPE)
+        && *content_type == "application/x-www-form-urlencoded"
+    {
+        *content_type = HeaderValue::from_static("application/json");
+    }
     gateway.call(address, call).await
 }
 
