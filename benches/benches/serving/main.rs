@@ -150,7 +150,7 @@ fn own_server(work_millis: u32, min_replicas: u32) -> Value {
         "name": "kserve-container",
         "image": "busybox",
         "command": [own_path(), "serve", "8080", work_millis.to_string()],
-        "resources": {"requests": {"cpu": "1", "memory": "16Mi"}},
+        "resources": {"requests": {"cpu": "250m", "memory": "16Mi"}},
     });
     json!({"minReplicas": min_replicas, "maxReplicas": 1, "containers": [container]})
 }
@@ -175,7 +175,7 @@ fn latency(serving: &Serving, has_nginx: bool) {
             for ((_, target), samples) in targets.iter().zip(&mut samples) {
                 let mut connection = target.connect(PATIENT).expect("it listens");
                 assert!(connection.succeeds());
-                pace(rate, Duration::from_millis(100) * rounds(20) as u32, || {
+                pace(rate, Duration::from_millis(100) * rounds(8) as u32, || {
                     let start = Instant::now();
                     assert!(connection.succeeds());
                     samples.add(start.elapsed());
@@ -195,8 +195,8 @@ fn latency(serving: &Serving, has_nginx: bool) {
 }
 
 /// Returns the requests per second that are answered within a second, of `rate` that are sent.
-fn goodput(target: &Target, rate: u32) -> f64 {
-    let span = Duration::from_secs(rounds(20) as u64);
+fn goodput(target: &Target, rate: u32, seconds: usize) -> f64 {
+    let span = Duration::from_secs(rounds(seconds) as u64);
     let good = std::thread::scope(|scope| {
         let mut requests = Vec::new();
         pace(rate, span, || requests.push(scope.spawn(|| target.succeeds(Duration::from_secs(1)))));
@@ -211,7 +211,7 @@ fn goodput(target: &Target, rate: u32) -> f64 {
 
 fn overload(serving: &Serving, has_nginx: bool) {
     let report = |name: &str, target: &Target| {
-        let (peak, twice) = (goodput(target, 48), goodput(target, 100));
+        let (peak, twice) = (goodput(target, 48, 4), goodput(target, 100, 20));
         println!(
             "| good answers/s of a model that takes 20 ms, {name} | {peak:.1} of 48 | {twice:.1} of 100 |"
         );
@@ -229,7 +229,7 @@ fn overload(serving: &Serving, has_nginx: bool) {
 
 /// Returns the requests per second of eight clients.
 fn throughput(target: &Target) -> f64 {
-    let (start, span) = (Instant::now(), Duration::from_secs(2));
+    let (start, span) = (Instant::now(), Duration::from_secs(1));
     let client = || {
         let mut connection = target.connect(PATIENT).expect("it listens");
         let requests = std::iter::repeat_with(|| assert!(connection.succeeds()));
@@ -262,7 +262,7 @@ fn iris(serving: &Serving) {
     let predictor = json!({"minReplicas": 0, "maxReplicas": 1, "model": model});
     let ours = serving.serve("iris", predictor);
     let mut from_zero = Samples::default();
-    for _ in 0..rounds(9) {
+    for _ in 0..rounds(5) {
         serving.wait_for_zero();
         let start = Instant::now();
         assert!(ours.succeeds(PATIENT));
@@ -311,13 +311,13 @@ fn idle(serving: &mut Serving) {
     serving.apply((0..count).map(|number| (format!("s{number}"), own_server(0, 0))));
     serving.wait_for_zero();
     let pid = serving.cluster.pids()[0];
-    pause(Duration::from_secs(rounds(10) as u64));
+    pause(Duration::from_secs(rounds(6) as u64));
     let (start, used) = (Instant::now(), cpu_time(pid));
-    pause(Duration::from_secs(rounds(20) as u64));
+    pause(Duration::from_secs(rounds(10) as u64));
     let share = 100.0 * (cpu_time(pid) - used) / start.elapsed().as_secs_f64();
     let after = megabytes(serving) - before;
     serving.cluster.recover();
-    pause(Duration::from_secs(rounds(10) as u64));
+    pause(Duration::from_secs(rounds(6) as u64));
     let restarted = megabytes(serving) - before;
     println!(
         "| {count} services at zero, coordinator | {after:.1} MB more; {restarted:.1} MB after a restart | {share:.2} % of a core |"
