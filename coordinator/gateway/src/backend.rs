@@ -48,7 +48,7 @@ pub(crate) struct BackendId {
 
 impl BackendId {
     pub(crate) fn published<'s>(&self, state: &'s State) -> Option<&'s routes::Backend> {
-        state.routing(&self.object)?.backends.get(&self.name)
+        state.routing(&self.object)?.backends.get(&self.name).map(Box::as_ref)
     }
 
     /// Whether the backend or the graph still exists.

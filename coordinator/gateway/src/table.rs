@@ -24,7 +24,7 @@ pub(crate) struct Found {
 
 impl Found {
     pub(crate) fn route(&self) -> Option<&Route> {
-        self.state.routing(&self.object)?.routes.get(&self.name)
+        self.state.routing(&self.object)?.routes.get(&self.name).map(Box::as_ref)
     }
 }
 

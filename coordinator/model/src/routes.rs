@@ -41,12 +41,14 @@ impl fmt::Display for BackendName {
 }
 
 /// The routes of one object, and the backends to which they lead.
+///
+/// The values are boxed because a map allocates room for eleven at once, and most have one or two.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Routing {
     /// The routes by name. If two objects of a namespace use the same name, the older one has it.
-    pub routes: BTreeMap<String, Route>,
+    pub routes: BTreeMap<String, Box<Route>>,
     /// A backend is scaled even if no route leads to it.
-    pub backends: BTreeMap<BackendName, Backend>,
+    pub backends: BTreeMap<BackendName, Box<Backend>>,
     /// The notebook that has the name of the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notebook: Option<NotebookRoute>,

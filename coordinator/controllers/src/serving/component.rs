@@ -341,7 +341,7 @@ impl Deployment<'_> {
                 failure,
                 ..revision.template.backend.clone()
             };
-            routing.backends.insert(BackendName(name), backend);
+            routing.backends.insert(BackendName(name), Box::new(backend));
         }
         let shares = self.routed_shares();
         let route_to = |weights: Vec<(&String, u32)>| {
@@ -353,7 +353,9 @@ impl Deployment<'_> {
         };
         for share in &shares {
             if let Some(tag) = &share.tag {
-                routing.routes.insert(self.tag_route(tag), route_to(vec![(&share.revision, 1)]));
+                routing
+                    .routes
+                    .insert(self.tag_route(tag), Box::new(route_to(vec![(&share.revision, 1)])));
             }
         }
         let weights = shares.iter().filter(|share| share.percent > 0);
@@ -363,7 +365,7 @@ impl Deployment<'_> {
             }
             _ => route_to(weights.map(|share| (&share.revision, share.percent)).collect()),
         };
-        routing.routes.insert(self.goal.prefix.clone(), route.clone());
+        routing.routes.insert(self.goal.prefix.clone(), Box::new(route.clone()));
         route
     }
 

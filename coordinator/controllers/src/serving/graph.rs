@@ -38,7 +38,7 @@ impl Controller for InferenceGraphs {
             .collect();
         let services = Verdict::worst(services.into_iter().map(|name| service_verdict(view, name)));
         let mut routing = Routing::default();
-        routing.routes.insert(view.key.name.clone(), Route::from(Target::Graph(graph)));
+        routing.routes.insert(view.key.name.clone(), Box::new(Route::from(Target::Graph(graph))));
         let mut outcome = Outcome::default();
         let verdict = Verdict::worst([routes::verdict(view, &routing, &mut outcome), services]);
         let conditions = vec![verdict.condition(ConditionType::Ready)];

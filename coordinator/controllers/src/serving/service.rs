@@ -114,7 +114,7 @@ fn stop(
     let names = components.iter().map(|kind| component_route(&view.key.name, *kind));
     let mut routing = Routing::default();
     for name in names.chain([view.key.name.clone()]) {
-        routing.routes.insert(name, Target::Unavailable(message.to_owned()).into());
+        routing.routes.insert(name, Box::new(Target::Unavailable(message.to_owned()).into()));
     }
     outcome.step.routing = Some(routing);
     let stopped = Verdict::Blocked { reason: "Stopped", message: message.to_owned() };
@@ -205,7 +205,9 @@ fn routing(view: &View<'_>, deployments: &[Deployment<'_>]) -> Routing {
             }
         }
     }
-    routing.routes.extend(entry.map(|route| (view.key.name.clone(), Route { explainer, ..route })));
+    routing
+        .routes
+        .extend(entry.map(|route| (view.key.name.clone(), Box::new(Route { explainer, ..route }))));
     routing
 }
 
