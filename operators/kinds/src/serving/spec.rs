@@ -3,7 +3,9 @@
 use muster_model::FieldPath;
 use serde_json::{Value, json};
 
+use super::SERVER_CONTAINER;
 use super::annotations::{self, DeploymentMode, STOP, TAG_ROUTING};
+use super::container::items;
 use super::runtimes::{ServingRuntimes, Unservable};
 use super::settings::{self, Unavailable};
 use super::status::Component;
@@ -124,11 +126,12 @@ impl Canary {
         let stable_replicas = stable.field("minReplicas").int().unwrap_or(1).clamp(0, 1 << 20);
         let share = (stable_replicas as u32 * percent).div_ceil(100).max(1);
         let replicas = own.field("minReplicas").int().unwrap_or(share.into());
-        let [mut predictor, changes] = [stable, &own].map(|node| {
+        let [mut predictor, mut changes] = [stable, &own].map(|node| {
             let mut value = node.value().cloned().unwrap_or_default();
             to_model_form(&mut value);
             value
         });
+        align_servers(&mut predictor, &mut changes);
         merge(&mut predictor, &changes);
         if let Some(fields) = predictor.as_object_mut() {
             fields.retain(|name, _| !NOT_OF_CANARIES.contains(&name.as_str()));
@@ -191,6 +194,28 @@ impl<'m> ComponentSpec<'m> {
         };
         let fields = forms.into_iter().map(|form| (form, self.spec.field(form)));
         fields.filter(|(_, model)| model.is_set()).collect()
+    }
+}
+
+/// Prepares two predictors so that merging them leaves one server: the canary's over the stable one's, or in its place
+/// if they have different forms.
+fn align_servers(stable: &mut Value, canary: &mut Value) {
+    let is_server = |container: &Value| container["name"] == SERVER_CONTAINER;
+    let has_server = |predictor: &Value| items(&predictor["containers"]).iter().any(is_server);
+    if !stable["model"].is_null() {
+        if has_server(canary) {
+            merge(stable, &json!({"model": null}));
+        }
+    } else if !canary["model"].is_null() {
+        merge(stable, &json!({"containers": null}));
+    } else if !has_server(stable) {
+        for predictor in [stable, canary] {
+            if !has_server(predictor)
+                && let Some(first) = predictor.pointer_mut("/containers/0")
+            {
+                merge(first, &json!({"name": SERVER_CONTAINER}));
+            }
+        }
     }
 }
 

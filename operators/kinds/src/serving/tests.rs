@@ -346,6 +346,30 @@ fn fields_take_precedence_over_annotations_and_the_mode_sets_the_defaults() {
     assert_eq!(scaling("serving.kserve.io/autoscalerClass: none", "minReplicas: 3").3, Some(3));
 }
 
+#[test]
+fn a_canary_has_one_server_whatever_the_forms() {
+    let own = "containers: [{image: new}]";
+    for (stable, canary, image) in [
+        ("containers: [{name: own, image: old}]", own, "new"),
+        (
+            "containers: [{image: old}]",
+            "sklearn: {storageUri: a}",
+            muster_model::MODEL_SERVER_IMAGE,
+        ),
+        ("sklearn: {storageUri: a}", "containers: [{name: kserve-container, image: new}]", "new"),
+    ] {
+        let spec =
+            format!("{{predictor: {{{stable}}}, canary: [{{predictor: {{name: b, {canary}}}}}]}}");
+        let (stored, _) = admit(&service(&spec), &[]).unwrap();
+        let service = Service::new(&stored);
+        let canaries = service.canaries();
+        let template =
+            canaries[0].component(&service).template(&ServingRuntimes::default()).unwrap();
+        assert_eq!(server(&template)["image"], image);
+        assert!(template.replica.pod["spec"]["containers"][1].is_null(), "{spec}");
+    }
+}
+
 /// What every component has.
 const EXTENSIONS: &str = "
 minReplicas: 2
