@@ -17,7 +17,7 @@ use agent::{COMMAND_PREFIX, JobRecord, Record};
 #[path = "queues/agent.rs"]
 mod agent;
 
-const JOBS_PER_REQUEST: usize = 100;
+const JOBS_PER_REQUEST: usize = 500;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn job_spec(command: Value) -> Value {
@@ -38,7 +38,7 @@ fn experiment(name: &str, trials: usize) -> Value {
         "spec": {
             "objective": {"type": "minimize", "objectiveMetricName": "loss"},
             "algorithm": {"algorithmName": "random"},
-            "parallelTrialCount": 4,
+            "parallelTrialCount": trials.min(32),
             "maxTrialCount": trials,
             "parameters": [{"name": "rate", "parameterType": "double", "feasibleSpace": {"min": "0.01", "max": "0.05"}}],
             "trialTemplate": {

@@ -14,7 +14,7 @@ fn batch_job(name: &str, team: &str, command: &[&str]) -> Value {
         "metadata": {"name": name, "labels": {"team": team}},
         "spec": {"backoffLimit": 0, "template": {"spec": {
             "restartPolicy": "Never",
-            "containers": [{"name": "main", "image": "busybox", "command": command}],
+            "containers": [{"name": "main", "image": "busybox", "command": command, "resources": {"requests": {"cpu": "100m"}}}],
         }}},
     })
 }
@@ -108,7 +108,9 @@ fn archived_jobs_are_served_like_others() {
     if !is_long_run("runs 1,200 jobs") {
         return;
     }
-    let Some(mut clients) = Clients::of(Instance::up()) else { return };
+    let Some(mut clients) = Clients::of(Instance::up_with(&["--capacity", "cpu=1"])) else {
+        return;
+    };
     apply(&clients.instance, [batch_job("oldest", "old", &["echo", "hello"])]);
     clients.instance.wait_for_phase("oldest", "Succeeded");
     let kubectl_lines = |clients: &Clients, arguments: &[&str]| {
@@ -119,7 +121,7 @@ fn archived_jobs_are_served_like_others() {
         &clients.instance,
         (1..JOBS).map(|number| batch_job(&format!("job-{number}"), "a", &["true"])),
     );
-    until_within(Duration::from_secs(280), "the oldest jobs are archived", || {
+    until_within(Duration::from_secs(600), "the oldest jobs are archived", || {
         std::thread::park_timeout(Duration::from_secs(1));
         let ended = names(&clients.instance, &["delete", "--older-than", "0s", "--dry-run"]);
         (ended.len() == JOBS && kubectl_lines(&clients, &["get", "pods"]) == 1_000).then_some(())

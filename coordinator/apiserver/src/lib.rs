@@ -25,7 +25,7 @@ pub use node_changes::{validate_labels, validate_taints};
 pub use objects::{
     LeaderView, gang_phase, has_pods, job_event, job_object, job_ref, job_summary,
     jobs_behind_name, node_object, node_ref, object_event, object_key, objects_of, pod_name,
-    replica_pod, replica_summaries, waiting_event,
+    replica_pod, replica_summaries, stored_object, waiting_event,
 };
 pub use pending::{PendingReasons, Reader, outlook_text, wait_text};
 pub use random::name_suffix;

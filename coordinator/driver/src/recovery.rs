@@ -8,6 +8,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::mpsc::{SyncSender, sync_channel};
 
 use bytes::Bytes;
 use muster_consensus as raft;
@@ -24,6 +25,10 @@ use crate::convert::{from_entry, from_position, to_hard_state, to_position};
 use crate::disk::{Disk, DiskError, start_recorder};
 use crate::request_batches::{BATCH_TABLE, BatchReader, RequestBatches};
 use crate::snapshot;
+
+/// How many records pass from the thread that reads them to the one that decodes them at a time, and how many such chunks may wait.
+const LOAD_CHUNK_RECORDS: usize = 256;
+const LOAD_QUEUE_CHUNKS: usize = 4;
 
 /// An opened disk and the state recovered from it.
 pub(crate) struct Recovery {
@@ -212,26 +217,45 @@ enum LoadError {
 
 /// Loads the state from the applied records, and verifies its digest.
 fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatches), LoadError> {
-    let (mut rows, mut reader, mut is_complete) = (Vec::new(), BatchReader::default(), true);
-    let visit = |record: Record| match record.table {
-        BATCH_TABLE => is_complete &= reader.read(&record),
-        _ => rows.push(record),
-    };
-    records.load(visit)?;
-    if !is_complete {
-        return Err(LoadError::IncompleteBatch);
-    }
-    let (outcomes, batches) = reader.finish();
-    rows.extend(outcomes);
-    let state = State::import(
-        Index(applied.index.0),
-        rows.into_iter().filter_map(|row| snapshot::row(&row)),
-    )?;
+    let (sender, chunks) = sync_channel(LOAD_QUEUE_CHUNKS);
+    let (batches, state) = std::thread::scope(|scope| {
+        let reading = scope.spawn(move || read_records(records, &sender));
+        let rows = chunks.into_iter().flatten().filter_map(|record| snapshot::row(&record));
+        let state = State::import(Index(applied.index.0), rows);
+        (reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), state)
+    });
+    let (batches, state) = (batches?, state?);
     if state.digest().to_string().as_bytes() == &applied.digest[..] {
         Ok((state, batches))
     } else {
         Err(LoadError::Digest)
     }
+}
+
+/// Sends all records in chunks, so that they are decoded while they are read, and are never in memory twice.
+fn read_records(
+    records: &RecordStore,
+    chunks: &SyncSender<Vec<Record>>,
+) -> Result<RequestBatches, LoadError> {
+    let (mut rows, mut reader, mut is_complete) = (Vec::new(), BatchReader::default(), true);
+    // The receiver goes away only if a record does not decode, and reports that itself.
+    let send = |rows: Vec<Record>| drop(chunks.send(rows));
+    records.load(|record| {
+        match record.table {
+            BATCH_TABLE => is_complete &= reader.read(&record),
+            _ => rows.push(record),
+        }
+        if rows.len() == LOAD_CHUNK_RECORDS {
+            send(std::mem::take(&mut rows));
+        }
+    })?;
+    if !is_complete {
+        return Err(LoadError::IncompleteBatch);
+    }
+    let (outcomes, batches) = reader.finish();
+    rows.extend(outcomes);
+    send(rows);
+    Ok(batches)
 }
 
 /// Rebuilds the records from the newest snapshot. Later log entries are applied when consensus
@@ -243,13 +267,12 @@ fn rebuild(
     reason: &str,
 ) -> Result<(RecordStore, RequestBatches, State), DiskError> {
     let at = recovered.snapshot.at;
-    let bytes = log.snapshots().read(at)?.read_all()?;
-    let state = snapshot::from_snapshot(Index(at.index.0), &bytes)
+    let state = snapshot::from_snapshot(Index(at.index.0), &log.snapshots().read(at)?.read_all()?)
         .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })?;
     info!(%reason, snapshot = at.index.0, "making the applied records from snapshot and log");
     let records = state.export().map(|(version, write)| snapshot::record(version, &write));
     let applied = Applied { index: at.index, digest: Bytes::from(state.digest().to_string()) };
-    let store = rebuild_target.rebuild(records.collect::<Vec<Record>>(), &applied)?;
+    let store = rebuild_target.rebuild(records, &applied)?;
     Ok((store, RequestBatches::default(), state))
 }
 

@@ -92,15 +92,15 @@ pub fn from_snapshot(applied: Index, bytes: &[u8]) -> Result<State, SnapshotErro
     }
     let digest_length = usize::from(reader.take(1)?[0]);
     let digest = reader.take(digest_length)?.to_vec();
-    let mut rows = Vec::new();
-    while !reader.0.is_empty() {
-        let version = Index(reader.u64()?);
-        let table = reader.take(1)?[0];
-        let key = reader.block()?;
-        let value = Some(reader.block()?);
-        rows.push((version, Write { table, key, value }));
-    }
+    let mut damage = None;
+    let rows = std::iter::from_fn(|| {
+        let row = (!reader.0.is_empty()).then(|| reader.row())?;
+        row.map_err(|error| damage = Some(error)).ok()
+    });
     let state = State::import(applied, rows)?;
+    if let Some(error) = damage {
+        return Err(error);
+    }
     if state.digest().to_string().as_bytes() == &digest[..] {
         Ok(state)
     } else {
@@ -115,6 +115,13 @@ impl<'a> Reader<'a> {
         let (taken, rest) = self.0.split_at_checked(length).ok_or(SnapshotError::Truncated)?;
         self.0 = rest;
         Ok(taken)
+    }
+
+    fn row(&mut self) -> Result<(Index, Write), SnapshotError> {
+        let version = Index(self.u64()?);
+        let table = self.take(1)?[0];
+        let key = self.block()?;
+        Ok((version, Write { table, key, value: Some(self.block()?) }))
     }
 
     fn u32(&mut self) -> Result<u32, SnapshotError> {

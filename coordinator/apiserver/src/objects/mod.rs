@@ -17,9 +17,7 @@ pub use names::jobs_behind_name;
 pub use node::{node_object, node_ref};
 pub(crate) use pod::owner_references;
 pub use pod::{has_pods, pod_name, replica_pod};
-pub(crate) use stored::{
-    implied_namespace, is_in_use, shipped_object, shipped_objects, stored_object,
-};
-pub use stored::{object_key, objects_of};
+pub(crate) use stored::{implied_namespace, is_in_use, shipped_object, shipped_objects};
+pub use stored::{object_key, objects_of, stored_object};
 pub use summary::{LeaderView, gang_phase, job_summary, replica_summaries};
 pub(crate) use version::{VERSIONS_PER_INDEX, index_of_version, set_version, with_version};

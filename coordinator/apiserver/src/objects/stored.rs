@@ -18,7 +18,7 @@ pub fn object_key(resource: Resource, namespace: &str, name: &str) -> ObjectKey 
 }
 
 /// Renders a stored object. Returns `None` if it does not exist.
-pub(crate) fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Option<Value> {
+pub fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Option<Value> {
     let object = state.tables().objects.get(key)?;
     // Stored objects are always valid JSON.
     let manifest: Value = serde_json::from_str(&object.json).ok()?;

@@ -42,6 +42,37 @@ impl Entry {
     }
 }
 
+/// How the history keeps an entry.
+#[derive(Debug)]
+enum StoredEntry {
+    Parsed(Entry),
+    /// An event, or an object that has ended. Those accumulate and are rarely read, and JSON takes a tenth of the memory.
+    Text {
+        version: u64,
+        json: Box<str>,
+    },
+}
+
+impl StoredEntry {
+    fn new(entry: Entry) -> Self {
+        let has_ended = entry.object["status"]["completionTime"].is_string();
+        if entry.replica.is_some() || !has_ended && entry.object["kind"] != "Event" {
+            return Self::Parsed(entry);
+        }
+        Self::Text { version: entry.version, json: entry.object.to_string().as_str().into() }
+    }
+
+    fn entry(&self) -> Entry {
+        match self {
+            Self::Parsed(entry) => entry.clone(),
+            Self::Text { version, json } => {
+                let object = Arc::new(serde_json::from_str(json).unwrap_or_default());
+                Entry { version: *version, object, replica: None }
+            }
+        }
+    }
+}
+
 fn shown_version(object: &Value) -> u64 {
     let version = object["metadata"]["resourceVersion"].as_str();
     version.and_then(|version| version.parse().ok()).unwrap_or(1)
@@ -64,7 +95,7 @@ pub(super) struct Change {
 /// The current objects and their recent changes.
 #[derive(Debug)]
 pub(super) struct History {
-    objects: BTreeMap<Key, Entry>,
+    objects: BTreeMap<Key, StoredEntry>,
     /// The jobs whose objects are not in `objects`.
     pub(super) archive: Archive,
     /// The number of objects per resource and namespace.
@@ -118,26 +149,25 @@ impl History {
         self.insert(key, Entry { version, object: Arc::new(object), replica });
     }
 
-    /// Inserts an entry and returns the previous one.
-    fn insert(&mut self, key: Key, entry: Entry) -> Option<Entry> {
+    fn insert(&mut self, key: Key, entry: Entry) {
         let collection = (key.0, key.1.clone());
-        let before = self.objects.insert(key, entry);
-        if before.is_none() {
+        if self.objects.insert(key, StoredEntry::new(entry)).is_none() {
             *self.counts.entry(collection).or_default() += 1;
         }
-        before
     }
 
     /// Stores an object, and records a change unless it equals the previous version.
     pub(super) fn put(&mut self, key: Key, mut object: Value, replica: Option<ReplicaId>) {
-        let before = self.objects.get(&key);
-        if let Some(before) = before {
-            set_version(&mut object, before.version);
-            if *before.object == object {
+        let mut before = None;
+        if let Some(old) = self.get(&key) {
+            set_version(&mut object, old.version);
+            if *old.object == object {
                 return;
             }
             // A different uid means that the previous object was deleted.
-            if before.object["metadata"]["uid"] != object["metadata"]["uid"] {
+            if old.object["metadata"]["uid"] == object["metadata"]["uid"] {
+                before = Some(old.object);
+            } else {
                 self.remove(&key);
             }
         }
@@ -146,13 +176,13 @@ impl History {
         let object = Arc::new(object);
         let resource = key.0;
         let entry = Entry { version, object: Arc::clone(&object), replica };
-        let before = self.insert(key, entry).map(|entry| entry.object);
+        self.insert(key, entry);
         self.push(Change { version, resource, before, object, is_deleted: false, bytes: 0 });
     }
 
     /// Removes an object without recording a change.
     pub(super) fn unload(&mut self, key: &Key) -> Option<Entry> {
-        let entry = self.objects.remove(key)?;
+        let entry = self.objects.remove(key)?.entry();
         let collection = (key.0, key.1.clone());
         if let Some(count @ 2..) = self.counts.remove(&collection) {
             self.counts.insert(collection, count - 1);
@@ -188,13 +218,13 @@ impl History {
         }
     }
 
-    pub(super) fn get(&self, key: &Key) -> Option<&Entry> {
-        self.objects.get(key)
+    pub(super) fn get(&self, key: &Key) -> Option<Entry> {
+        self.objects.get(key).map(StoredEntry::entry)
     }
 
     /// Like [`Self::get`], but also finds the objects of archived jobs.
     pub(super) fn find(&self, key: &Key) -> Option<Entry> {
-        self.get(key).cloned().or_else(|| self.archive.get(key))
+        self.get(key).or_else(|| self.archive.get(key))
     }
 
     /// Lists the objects of a resource in one namespace or in all, sorted by namespace and name.
@@ -202,7 +232,7 @@ impl History {
         &'h self,
         resource: Resource,
         namespace: Option<&'h str>,
-    ) -> impl Iterator<Item = (&'h Key, &'h Entry)> {
+    ) -> impl Iterator<Item = (&'h Key, Entry)> {
         self.list_after(resource, namespace, None, None)
     }
 
@@ -214,7 +244,7 @@ impl History {
         namespace: Option<&'h str>,
         name: Option<&'h str>,
         after: Option<Key>,
-    ) -> impl Iterator<Item = (&'h Key, &'h Entry)> {
+    ) -> impl Iterator<Item = (&'h Key, Entry)> {
         let name = name.filter(|_| namespace.is_some());
         let first = (
             resource,
@@ -228,7 +258,8 @@ impl History {
                 && namespace.is_none_or(|namespace| key.1 == namespace)
                 && name.is_none_or(|name| key.2 == name)
         };
-        self.objects.range((from, Bound::Unbounded)).take_while(move |(key, _)| within(key))
+        let stored = self.objects.range((from, Bound::Unbounded));
+        stored.take_while(move |(key, _)| within(key)).map(|(key, stored)| (key, stored.entry()))
     }
 
     /// Returns the number of objects that [`Self::list`] yields.
@@ -368,6 +399,20 @@ mod tests {
         let named =
             |name| history.list_after(config_maps(), Some("default"), Some(name), None).count();
         assert_eq!(["a", "b", "c"].map(named), [1, 0, 1]);
+    }
+
+    #[test]
+    fn an_object_that_has_ended_is_kept_as_text_and_reads_the_same() {
+        let mut history = History::new(1);
+        let start = history.version();
+        let ended =
+            json!({"metadata": {"uid": "u"}, "status": {"completionTime": "2026-01-01T00:00:00Z"}});
+        history.put(key("a"), ended.clone(), None);
+        history.put(key("a"), ended, None);
+        assert!(matches!(history.objects[&key("a")], StoredEntry::Text { .. }));
+        let (changes, _) = history.since(config_maps(), start, 100).unwrap();
+        assert_eq!(changes.len(), 1);
+        assert_eq!(history.get(&key("a")).unwrap().object, changes[0].object);
     }
 
     #[test]

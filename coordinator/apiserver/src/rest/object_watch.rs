@@ -59,8 +59,8 @@ impl ObjectWatch {
                     .and_then(|after| history.since(resource, after, MAX_BATCH_CHANGES).ok());
                 // A watcher whose version has expired starts over with a snapshot.
                 changes.ok_or_else(|| {
-                    let objects = history.list(resource, None).map(|(_, entry)| &entry.object);
-                    (objects.map(Arc::clone).collect(), history.version())
+                    let objects = history.list(resource, None).map(|(_, entry)| entry.object);
+                    (objects.collect(), history.version())
                 })
             });
             match found.await? {

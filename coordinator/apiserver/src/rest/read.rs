@@ -261,7 +261,7 @@ pub(super) async fn matching_entries(
     let found = context.feed.scan(|history| {
         let entries = history.list(target.resource.collection(), namespace);
         let matches = entries.filter(|(_, entry)| filter.matches(&entry.object));
-        let matches = matches.map(|(key, entry)| (key.clone(), entry.clone()));
+        let matches = matches.map(|(key, entry)| (key.clone(), entry));
         (matches.collect::<Vec<_>>(), history.archive.clone())
     });
     let (mut entries, archive) = found.await.map_err(|error| driver_status(&error))?;
@@ -349,7 +349,7 @@ fn page(
     let (mut objects, mut last) = (Vec::new(), None);
     for (key, entry) in matches.by_ref().take(limit) {
         last = Some(key);
-        objects.push(Arc::clone(&entry.object));
+        objects.push(entry.object);
     }
     let next = matches.next().and(last).cloned();
     let (total, version) = (Some(history.count(resource, namespace)), history.version());

@@ -202,7 +202,7 @@ impl Watch {
             );
             let matching = entries.filter(|(_, entry)| self.matches(&entry.object));
             let mut found: Vec<(u64, Arc<Value>)> =
-                matching.map(|(_, entry)| (entry.version, Arc::clone(&entry.object))).collect();
+                matching.map(|(_, entry)| (entry.version, entry.object)).collect();
             found.sort_by_key(|(version, _)| *version);
             (found, history.version(), history.archive.clone())
         });

@@ -7,7 +7,7 @@ use muster_apiserver::queues::{Overview, workload_object};
 use muster_apiserver::{
     AccessRequest, Caller, LeaderView, has_pods, job_event, job_object, job_ref, job_summary,
     jobs_behind_name, node_object, node_ref, object_at, object_event, object_key, objects_of,
-    pod_name, replica_pod, status_of, waiting_event, with_code,
+    pod_name, replica_pod, status_of, stored_object, waiting_event, with_code,
 };
 use muster_driver::DriverError;
 use muster_kinds::experiment::{EXPERIMENTS, TRIALS};
@@ -317,6 +317,20 @@ impl ApiContext {
                     events.extend(object_events(state, &request.namespace));
                 }
                 events
+            }
+            // There may be tens of thousands of these, such as trials, so they are rendered one at a time.
+            Source::Stored if resource.info().namespaced && !Overview::has_status(resource) => {
+                let qualified = resource.info().qualified();
+                let stored: Vec<_> = match request.namespace.as_str() {
+                    "" => state.objects_of(&qualified).collect(),
+                    namespace => state.objects_in(&qualified, namespace).collect(),
+                };
+                let stored = stored.into_iter().filter(|(_, object)| selection.may_match(object));
+                stored
+                    .filter_map(|(key, _)| stored_object(state, resource, key))
+                    .filter(|object| request.job.is_empty() || is_owned(object, &request.job))
+                    .map(|object| to_wire(&object))
+                    .collect()
             }
             Source::Stored | Source::Namespaces | Source::Reviews => {
                 let namespace = Some(&*request.namespace).filter(|namespace| !namespace.is_empty());

@@ -9,7 +9,7 @@ use muster_driver::Clock;
 use muster_kinds::Resource;
 use muster_model::{JobId, JobKey, JobPhase, Timestamp};
 use muster_proto::v1 as wire;
-use muster_state::{Owned, State};
+use muster_state::{Object, Owned, State};
 use serde_json::Value;
 
 /// The filters of a request.
@@ -99,6 +99,11 @@ impl<'r> Selection<'r> {
         };
         jobs.retain(|id| state.job(*id).is_some_and(|job| self.is_in_scope(&job.key)));
         jobs
+    }
+
+    /// Rules out most stored objects that lack a required label, without parsing them.
+    pub(super) fn may_match(&self, object: &Object) -> bool {
+        self.labels.equalities().all(|(_, value)| object.json.contains(&format!("\"{value}\"")))
     }
 
     /// Whether a rendered object passes the filters for labels, phase and age.
