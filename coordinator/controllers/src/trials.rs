@@ -148,9 +148,14 @@ fn job_uid(trial: &Uid) -> Uid {
 fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId) -> Option<Step> {
     let phase = view.state.status(job)?.phase;
     let has_metrics = || view.state.tables().metrics.get(&view.object.uid).is_some();
-    let object = shown_job(view.state, job, 0, None)?.to_string();
-    let failed = find_match(&object, &spec.failure_condition);
-    let succeeded = find_match(&object, &spec.success_condition);
+    let conditions = [&spec.failure_condition, &spec.success_condition];
+    let [failed, succeeded] =
+        if phase.is_final() || !conditions.iter().all(|condition| needs_end(condition)) {
+            let object = shown_job(view.state, job, 0, None)?.to_string();
+            conditions.map(|condition| find_match(&object, condition))
+        } else {
+            [None, None]
+        };
     // A job that ended without meeting either condition is judged by its phase.
     let step = match (failed, succeeded, phase) {
         (Some(cause), _, _) => status.failed(&cause, view.now),
@@ -175,6 +180,13 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
     }
     let message = format!("The job was stopped, because its trial is {}.", step.phase);
     Some(Step { fail: vec![FailJob { job, message }], ..step })
+}
+
+/// Returns whether a condition is one of Katib's defaults, which only a job that has ended can meet.
+fn needs_end(condition: &str) -> bool {
+    let kind = condition.strip_prefix("status.conditions.#(type==\"");
+    let kind = kind.and_then(|rest| rest.strip_suffix("\")#|#(status==\"True\")#"));
+    matches!(kind, Some("Complete" | "Succeeded" | "Failed"))
 }
 
 /// Returns whether a trial that ends in this phase keeps its job, and with it the log and the
