@@ -1,6 +1,6 @@
 //! Measures the best trial of each algorithm beside Optuna, the trials that are lost in failing
 //! regions, and the time of a suggestion after thousands of trials. Arguments select algorithms by
-//! name, and the parts `classic`, `mixed`, `failing` and `time`.
+//! name, the parts `classic`, `mixed`, `failing` and `time`, and functions of the middle two.
 
 mod functions;
 mod peer;
@@ -150,9 +150,9 @@ fn main() {
     println!("{}", describe_machine());
     let chosen: Vec<String> =
         std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
-    let select = |names: &[&'static str]| -> Vec<&str> {
+    let select = |names: &[&'static str]| -> Vec<&'static str> {
         let is_chosen = |name: &&str| chosen.iter().any(|argument| argument == name);
-        let selected: Vec<&str> = names.iter().copied().filter(is_chosen).collect();
+        let selected: Vec<&'static str> = names.iter().copied().filter(is_chosen).collect();
         if selected.is_empty() { names.to_vec() } else { selected }
     };
     let (algorithms, parts) = (select(&ALGORITHMS), select(&PARTS));
@@ -171,12 +171,14 @@ fn main() {
     }
     for (part, functions) in [("mixed", functions::mixed()), ("failing", functions::failing())] {
         let budget = Budget { seeds: 30, trials: 50 };
-        for function in functions.iter().filter(|_| parts.contains(&part)) {
-            println!(
-                "| Optuna's TPE, {} | | {} |",
-                function.name,
-                of_optuna(&mut optuna, "tpe", function, budget)
-            );
+        let names = select(&functions.iter().map(|function| function.name).collect::<Vec<_>>());
+        let is_chosen =
+            |function: &&Function| parts.contains(&part) && names.contains(&function.name);
+        for function in functions.iter().filter(is_chosen) {
+            if algorithms.contains(&"tpe") {
+                let peer = of_optuna(&mut optuna, "tpe", function, budget);
+                println!("| Optuna's TPE, {} | | {peer} |", function.name);
+            }
             for algorithm in &algorithms {
                 println!(
                     "| {algorithm}, {} | {} | |",
