@@ -18,6 +18,7 @@ from gateway import Reply, apply, component, muster, predict, service, until
 
 CLIENTS = 4
 LISTENING = "0A"
+FAILING = {"exiting": "exit 0", "hanging": "exec sleep 100"}
 
 
 def ready_nodes() -> list[str]:
@@ -68,9 +69,12 @@ def assert_port_is_private(pid: int) -> None:
 
 
 def main(gateway: str, agent: int) -> None:
-    crashing = component()
-    crashing["containers"][0]["command"] = ["sh", "-c", "echo no weights here; exit 0"]
-    muster("apply", "-f", "-", stdin=json.dumps(service("crashing", predictor=crashing)))
+    for name, script in FAILING.items():
+        failing = component()
+        probe = {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 2}
+        command = ["sh", "-c", f"echo no weights here; {script}"]
+        failing["containers"][0].update(command=command, startupProbe=probe)
+        muster("apply", "-f", "-", stdin=json.dumps(service(name, predictor=failing)))
     roll_out("1")
     assert_port_is_private(predict(gateway, "echo").json["pid"])
 
@@ -91,8 +95,9 @@ def main(gateway: str, agent: int) -> None:
     # Only requests that were on their way to the silent node may fail.
     assert sum(reply.status != 200 for reply in replies) <= CLIENTS, replies
 
-    status = muster("get", "isvc", "crashing", "-o", "json")
-    assert "no weights here" in status and "ModelLoadFailed" in status, status
+    for name in FAILING:
+        status = muster("get", "isvc", name, "-o", "json")
+        assert "no weights here" in status and "ModelLoadFailed" in status, status
 
 
 if __name__ == "__main__":
