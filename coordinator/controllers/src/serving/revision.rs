@@ -16,7 +16,7 @@ use crate::replica_set::SetStatus;
 /// The annotation of a pod that holds [`Revision::secrets_version`].
 const SECRETS_ANNOTATION: &str = "serving.muster.dev/secrets-version";
 
-/// A stored revision.
+/// A stored revision. A field that is added to it, or to anything in it, needs a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Revision {
@@ -27,6 +27,7 @@ pub(super) struct Revision {
     /// The models with their places and Secrets, once they have been found.
     pub(super) mounts: Option<Vec<ModelMount>>,
     /// The version of their Secrets. Replicas that fail are replaced when it changes, without waiting for their backoff.
+    #[serde(default)]
     pub(super) secrets_version: u64,
     /// The number of replicas to start with, so that it can take over the load of its predecessor.
     pub(super) initial: u32,

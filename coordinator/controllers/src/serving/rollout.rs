@@ -254,3 +254,16 @@ fn shortened(name: &str) -> String {
     let start: String = name.chars().take(MAX_PREFIX_LEN - 8).collect();
     format!("{start}{:08x}", xxh3_64(name.as_bytes()) as u32)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_version_0_3_has_stored_is_read_whole() {
+        let stored: serde_json::Value =
+            serde_json::from_str(include_str!("rollout-0.3.json")).unwrap();
+        let rollout = Rollout::deserialize(&stored).unwrap();
+        assert_eq!(serde_json::to_value(&rollout).unwrap(), stored);
+    }
+}

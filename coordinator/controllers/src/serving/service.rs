@@ -46,7 +46,11 @@ impl Controller for InferenceServices {
         let stored = view.object.status.as_deref().map(serde_json::from_str::<Value>);
         let stored = stored.and_then(Result::ok).unwrap_or_default();
         let previous = ServiceStatus::deserialize(&stored).unwrap_or_default();
-        let mut rollouts = Rollouts::deserialize(&stored[ROLLOUTS_FIELD]).unwrap_or_default();
+        // A newer leader may have stored what this one cannot read. Starting anew would give a canary all requests.
+        let Ok(rollouts) = Option::<Rollouts>::deserialize(&stored[ROLLOUTS_FIELD]) else {
+            return Outcome::finished();
+        };
+        let mut rollouts = rollouts.unwrap_or_default();
         let mut outcome = Outcome::default();
         let url = routes::url(view, &view.key.name);
         let mut status = ServiceStatus {
@@ -238,7 +242,7 @@ fn changes(before: &ServiceStatus, after: &ServiceStatus) -> Vec<Notice> {
     for (kind, component) in &after.components {
         let (old, new) =
             (before.components.get(kind).map(split).unwrap_or_default(), split(component));
-        if !old.is_empty() && old != new {
+        if !old.is_empty() && !new.is_empty() && old != new {
             events.push(notice(
                 Severity::Normal,
                 "TrafficChanged",
