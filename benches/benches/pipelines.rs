@@ -1,5 +1,5 @@
 //! Measures pipelines with trivial steps, from the start of `muster pipeline run` to its end,
-//! compared with kfp.local without its import time.
+//! compared with kfp.local without its import time. The argument `steps` selects only the chains.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -35,12 +35,26 @@ fn main() {
     };
     // Builds the environment.
     run("chain", &[]);
+    // The difference between two lengths leaves out the start of the command and of the run.
+    for (what, short, long) in
+        [("a warm Python step", "chain", "long"), ("a step that runs `true`", "true5", "true25")]
+    {
+        let mut step = Samples::default();
+        for _ in 0..rounds(7) {
+            step.add(run(long, &[]).saturating_sub(run(short, &[])) / 20);
+        }
+        println!("{what}: {step}");
+    }
+    let only_steps = std::env::args().any(|argument| argument == "steps");
     for (what, name, peer, their_name) in [
         ("chain of 5", "chain", "kfp.local, the same components", "chain"),
         ("chain of 5", "chain", "kfp.local, components without pip", "bare"),
         ("chain of 5, not warm", "cold", "kfp.local, components without pip", "bare"),
         ("8 sleeps of 1 s", "naps", "kfp.local, components without pip", "naps"),
     ] {
+        if only_steps && their_name != "bare" {
+            continue;
+        }
         let [mut ours, mut theirs] = [(); 2].map(|()| Samples::default());
         for _ in 0..rounds(5) {
             ours.add(run(name, &[]));
@@ -48,12 +62,9 @@ fn main() {
         }
         compare(what, &ours, peer, &theirs);
     }
-    // The difference between two lengths leaves out the start of the command and of the run.
-    let mut step = Samples::default();
-    for _ in 0..rounds(5) {
-        step.add(run("long", &[]).saturating_sub(run("chain", &[])) / 20);
+    if only_steps {
+        return;
     }
-    println!("one more warm step: {step}");
     let (tasks, runs) = if is_measurement() { (1_000, 100) } else { (10, 3) };
     let took = run("wide", &["-p", &format!("numbers={:?}", Vec::from_iter(0..tasks))]);
     println!("{tasks} tasks fanned out: {:.1} s", took.as_secs_f64());

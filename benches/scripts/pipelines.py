@@ -41,6 +41,16 @@ def chain(installs: bool, warm: bool, length: int = 5) -> Any:
     return steps
 
 
+def empty_chain(length: int) -> Any:
+    @dsl.pipeline
+    def steps() -> None:
+        task = nothing(number=0)
+        for number in range(1, length):
+            task = nothing(number=number).after(task)
+
+    return steps
+
+
 def loop(step: Any, count: int) -> Any:
     @dsl.pipeline
     def wide(numbers: list[int] = list(range(count))) -> None:  # noqa: B006, B008
@@ -54,6 +64,8 @@ COMPILES = sys.argv[1] == "compile"
 PIPELINES = {
     "chain": chain(installs=True, warm=True),
     "long": chain(installs=True, warm=True, length=25),
+    "true5": empty_chain(5),
+    "true25": empty_chain(25),
     "cold": chain(installs=True, warm=False),
     "bare": chain(installs=False, warm=True),
     "naps": loop(dsl.component(nap, base_image="python", install_kfp_package=COMPILES), 8),

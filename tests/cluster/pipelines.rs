@@ -114,6 +114,17 @@ fn runs_are_compiled_explained_compared_and_scheduled_on_the_command_line() {
 }
 
 #[test]
+fn a_step_runs_on_a_tensorflow_that_conflicts_with_the_dependencies_of_kfp() {
+    if !is_long_run("a step with TensorFlow 2.13") {
+        return;
+    }
+    let (instance, source) = (Instance::up(), script("pipelines_source.py"));
+    let mut command = instance.command(&["pipeline", "run", "--function=old_tensorflow"]);
+    let done = Outcome::of(command.arg(source).output().expect("muster runs"));
+    assert_eq!(done.ok().stdout, "Output=2.13.0 3.0\n");
+}
+
+#[test]
 fn pipelines_of_upstream_succeed() {
     let Some(corpus) = std::env::var_os("MUSTER_CORPUS").map(PathBuf::from) else {
         skip!(LongRun, "MUSTER_CORPUS names no folder with pipelines");

@@ -28,7 +28,14 @@ def training(marker: str, rate: float = 0.25) -> str:
     return train(rate=rate, marker=marker).set_retry(1).outputs["Output"]
 
 
-@dsl.pipeline(pipeline_config=dsl.PipelineConfig(active_deadline_seconds=3))
+@dsl.pipeline(pipeline_config=dsl.PipelineConfig(active_deadline_seconds=8))
 def overdue():
     with dsl.ExitHandler(shell(script="echo cleaned")):
         shell(script="[[ a == a ]]; echo hanging; sleep 1000")
+
+
+@dsl.component(base_image="tensorflow/tensorflow:2.13.0")
+def old_tensorflow() -> str:
+    import tensorflow as tf
+
+    return f"{tf.__version__} {float(tf.reduce_sum([1.0, 2.0]))}"
