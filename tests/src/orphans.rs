@@ -21,8 +21,11 @@ pub fn replica_processes(data: &Path) -> Vec<i32> {
             let bytes = fs::read(entry.path().join(file)).unwrap_or_default();
             String::from_utf8_lossy(&bytes).into_owned()
         };
-        let marked = text("environ").split('\0').any(|variable| variable == mark);
-        if marked || text("cmdline").contains(&replicas) {
+        let environment = text("environ");
+        let has = |wanted: &str| environment.split('\0').any(|variable| variable == wanted);
+        // The pods of services come from controllers, and so have no mark.
+        let is_pod = has("MUSTER_JOB_KIND=Pod") && environment.contains(&replicas);
+        if has(&mark) || is_pod || text("cmdline").contains(&replicas) {
             found.push(pid);
         }
     }
