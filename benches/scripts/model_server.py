@@ -1,10 +1,11 @@
 """model_server.py MUSTER...: serves iris with Muster, MLServer and the kserve SDK.
 
-MUSTER is the command of a running cluster. The working directory receives the environments.
+MUSTER is the command of a running cluster. The peers are installed in ~/.cache/muster-benches.
 """
 
 import json
 import os
+import re
 import selectors
 import socket
 import statistics
@@ -13,9 +14,10 @@ import sys
 import time
 from urllib.parse import urlsplit
 
-ROUNDS, SECONDS, CONNECTIONS = 5, 3, 8
+ROUNDS, SECONDS, CONNECTIONS = 5, 2, 8
 TENSOR = {"name": "x", "shape": [1, 4], "datatype": "FP64", "data": [6.8, 2.8, 4.8, 1.4]}
 BODY = json.dumps({"inputs": [TENSOR]})
+HEAD = re.compile(rb".*?content-length: (\d+).*?\r\n\r\n", re.IGNORECASE | re.DOTALL)
 TRAIN = """
 import joblib, sklearn.datasets, sklearn.svm
 joblib.dump(sklearn.svm.SVC().fit(*sklearn.datasets.load_iris(return_X_y=True)), "model.joblib")
@@ -28,7 +30,7 @@ configure = uvicorn.Config.__init__
 uvicorn.Config.__init__ = lambda *a, **k: configure(*a, **k | {"host": "127.0.0.1", "access_log": False})
 
 class Iris(kserve.Model):
-    def predict(self, payload, headers=None):
+    def predict(self, payload, headers=None, response_headers=None):
         return get_predict_response(payload, model.predict(get_predict_input(payload)), self.name)
 
 model, iris = joblib.load("model.joblib"), Iris("iris")
@@ -43,9 +45,14 @@ def muster(*arguments, **options):
 
 
 def install(name, *packages):
-    if not os.path.exists(name):
-        subprocess.run([sys.executable, "-m", "venv", name], check=True)
-        subprocess.run([f"{name}/bin/pip", "install", "-q", "scikit-learn", *packages], check=True)
+    """Returns the `bin` folder of an environment with these packages."""
+    folder = os.path.expanduser(f"~/.cache/muster-benches/{name}")
+    if not os.path.exists(f"{folder}/installed"):
+        subprocess.run([sys.executable, "-m", "venv", folder], check=True)
+        pip = [f"{folder}/bin/pip", "install", "-q", "scikit-learn==1.9.1", *packages]
+        subprocess.run(pip, check=True)
+        os.mkdir(f"{folder}/installed")
+    return f"{folder}/bin"
 
 
 def free_port():
@@ -66,12 +73,15 @@ def load(url, seconds, connections=CONNECTIONS):
         connection.sendall(request)
         selector.register(connection, selectors.EVENT_READ, bytearray())
     while selector.get_map():
-        for key, _ in selector.select():
+        ready = selector.select(timeout=60)
+        assert ready, f"{url} does not answer"
+        for key, _ in ready:
             received = key.fileobj.recv(1 << 16)
             key.data.extend(received)
             if not received or not key.data.startswith(b"HTTP/1.1 200"):
                 raise ConnectionError(bytes(key.data))
-            if key.data.endswith(b"]}") or key.data.endswith(b"null}"):
+            head = HEAD.match(key.data)
+            if head and len(key.data) >= head.end() + int(head[1]):
                 key.data.clear()
                 count += 1
                 if time.perf_counter() - started < seconds:
@@ -86,38 +96,42 @@ def show(what, values, digits=0):
     print(f"{what}: {numbers[0]} ({numbers[1]} to {numbers[2]}, {len(values)} rounds)", flush=True)
 
 
+def starts(name, url):
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            return load(url, 0.5) > 0
+        except ConnectionError as error:
+            if time.monotonic() > deadline:
+                print(f"skipped: {name} does not answer: {error}", file=sys.stderr)
+                return False
+            time.sleep(0.5)
+
+
 def compare(urls):
-    deadline = time.monotonic() + 120
-    for url in urls.values():
-        while True:
-            try:
-                load(url, 1)
-                break
-            except ConnectionError:
-                assert time.monotonic() < deadline, f"{url} does not answer"
-                time.sleep(0.5)
+    urls = {name: url for name, url in urls.items() if starts(name, url)}
     rounds = [{name: load(url, SECONDS) for name, url in urls.items()} for _ in range(ROUNDS)]
     for name in urls:
         show(f"{name}, requests/s", [rates[name] for rates in rounds])
 
 
 def from_zero(url):
-    scaling = {"autoscaling.knative.dev/window": "6s"}
+    scaling = {"autoscaling.knative.dev/window": "2s"}
     service = json.loads(muster("get", "isvc", "iris", "-o", "json"))
     service["metadata"] = {"name": "iris", "annotations": scaling}
     service["spec"]["predictor"]["minReplicas"] = 0
     muster("apply", "-f", "-", input=json.dumps(service))
     times = []
     for _ in range(ROUNDS):
-        while "iris" in muster("get", "pods", "-o", "name"):
+        while "iris-predictor" in muster("get", "pods", "-o", "name"):
             time.sleep(1)
         times.append(1 / load(url, 0, connections=1))
     show("from zero replicas to the first answer, s", times, 2)
 
 
-install("kserve-env", "kserve==0.21.0")
-install("mlserver-env", "mlserver==1.7.1", "mlserver-sklearn==1.7.1")
-subprocess.run(["kserve-env/bin/python", "-c", TRAIN], check=True)
+kserve_bin = install("kserve", "kserve==0.21.0")
+mlserver_bin = install("mlserver", "mlserver==1.7.1", "mlserver-sklearn==1.7.1")
+subprocess.run([f"{kserve_bin}/python", "-c", TRAIN], check=True)
 ours = json.loads(muster("serve", "model.joblib", "--name", "iris", "-o", "json"))["url"]
 ports = {"kserve SDK": free_port(), "MLServer": free_port()}
 mlserver = {
@@ -136,8 +150,8 @@ os.makedirs("empty", exist_ok=True)
 peers = [
     subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     for command in (
-        ["kserve-env/bin/python", "-c", KSERVE, ports["kserve SDK"]],
-        ["mlserver-env/bin/mlserver", "start", "empty"],
+        [f"{kserve_bin}/python", "-c", KSERVE, ports["kserve SDK"]],
+        [f"{mlserver_bin}/mlserver", "start", "empty"],
     )
 ]
 try:

@@ -11,7 +11,11 @@ use muster_tests::{
 };
 use serde_json::{Value, json};
 
+use crate::kubernetes::clients;
 use crate::pipelines::Minio;
+
+/// The content of a model, or parts of the message of its failure.
+type Expected = Result<&'static str, &'static [&'static str]>;
 
 /// The web server and model hub of `model_storage.py`.
 pub(crate) struct Storage {
@@ -146,7 +150,7 @@ fn models_come_from_every_source_and_private_ones_need_their_secret() {
     Outcome::of(instance.command(&run).current_dir(folder.path()).output().expect("it runs")).ok();
 
     let web = |path: &str| format!("{}/{path}", storage.url);
-    let cases: [(String, Option<&str>, Result<&str, &[&str]>); 12] = [
+    let cases: [(String, Option<&str>, Expected); 12] = [
         ("s3://runs/v1".into(), None, Ok("from a bucket")),
         ("gs://runs/v1/weights".into(), Some("bucket"), Ok("from a bucket")),
         (web("model.tgz"), None, Ok("from an archive")),
@@ -223,6 +227,12 @@ fn run_script(instance: &Instance, packages: &str, script: &str, arguments: &[&s
     instance.muster(&[run.as_slice(), arguments].concat()).ok();
 }
 
+fn model_clients(programs: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(programs.join("python"));
+    command.arg(script_path("model_clients.py")).args(arguments);
+    command
+}
+
 /// Serves a model, checks the printed command, and returns the gateway's address.
 fn serve(instance: &Instance, arguments: &[&str]) -> String {
     let served = instance.muster(&[&["serve", "-o", "json"], arguments].concat()).ok().json();
@@ -236,6 +246,7 @@ fn real_clients_call_every_format() {
     if !is_long_run("it installs eight frameworks") || !has_programs(&["curl"]) {
         return;
     }
+    let Some(clients) = clients("model-clients") else { return };
     let instance = Instance::up();
     let folder = instance.data().join("saved").display().to_string();
     let groups: [(&str, &[&str]); 5] = [
@@ -252,7 +263,7 @@ fn real_clients_call_every_format() {
         run_script(&instance, packages, "make_models.py", &[&[folder.as_str()], kinds].concat());
         for &kind in kinds.iter().filter(|kind| **kind != "alibi") {
             let gateway = serve(&instance, &[&format!("{folder}/{kind}")]);
-            run_script(&instance, "tritonclient[http,grpc]", "model_clients.py", &[&gateway, kind]);
+            Outcome::of(model_clients(&clients, &[&gateway, kind]).output().expect("it runs")).ok();
             instance.muster(&["delete", "isvc", kind]).ok();
         }
     }
@@ -275,9 +286,14 @@ fn the_openai_package_streams_from_a_language_model() {
     if !is_long_run("it downloads a language model") || !has_programs(&["curl"]) {
         return;
     }
+    let Some(clients) = clients("model-clients") else { return };
     let instance = Instance::up();
     let gateway = serve(&instance, &["hf://HuggingFaceTB/SmolLM2-135M-Instruct", "--name", "chat"]);
-    run_script(&instance, "openai", "model_clients.py", &[&gateway, "--chat", "chat"]);
+    let token =
+        instance.muster(&["token", "create", "--user", "chat", "--grant", "viewer:default"]);
+    let mut client = model_clients(&clients, &[&gateway, "--chat", "chat"]);
+    Outcome::of(client.env("OPENAI_API_KEY", token.ok().stdout.trim()).output().expect("it runs"))
+        .ok();
 }
 
 #[test]

@@ -1,6 +1,6 @@
 """model_clients.py HOST:PORT NAME...: calls models of make_models.py with real clients.
 
-With --chat before the names, they are language models.
+With --chat before the names, they are language models, and OPENAI_API_KEY holds a token.
 """
 
 import json
@@ -55,7 +55,9 @@ def triton(name):
         check(infer(ROWS * 20_000)[-2:])
         is_http = module is tritonclient.http
         option = "request_compression_algorithm" if is_http else "compression_algorithm"
-        check(infer(ROWS * 100, **{option: "gzip"})[-2:])
+        # The gateway cannot find the model's name in a compressed message.
+        options = {option: "gzip", "headers": {"muster-service": f"default/{name}"}}
+        check(infer(ROWS * 100, **options)[-2:])
         try:
             infer([[1, 2, 3]])
             raise AssertionError("a short row was accepted")
@@ -101,9 +103,7 @@ def http(name):
 def chat(name):
     import openai
 
-    client = openai.OpenAI(
-        base_url=f"http://{ADDRESS}/serving/default/{name}/openai/v1", api_key="-"
-    )
+    client = openai.OpenAI(base_url=f"http://{ADDRESS}/serving/default/{name}/openai/v1")
     assert [model.id for model in client.models.list()] == [name]
     messages = [{"role": "user", "content": "What is the capital of France?"}]
     stream = client.chat.completions.create(
