@@ -5,6 +5,7 @@ mod jobs;
 mod pages;
 mod proxy;
 mod results;
+mod services;
 mod speed;
 
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -16,6 +16,7 @@ use muster_apiserver::response::{self, HttpResponse, driver_status};
 use muster_apiserver::{Caller, RestContext, require_own_account};
 use muster_buckets::{Location, Object};
 use muster_controllers::{Runs, run_progress};
+use muster_driver::Clock;
 use muster_model::{Rank, ReplicaId, Uid};
 use muster_pipelines::{Artifact, TaskProgress, in_bucket};
 use muster_proto::v1 as wire;
@@ -127,6 +128,9 @@ async fn unpack_single_file(mut archive: Chunks) -> io::Result<Content> {
     while start.len() < TAR_BLOCK {
         start.extend(archive.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)?);
     }
+    if start[..TAR_BLOCK] == [0; TAR_BLOCK] {
+        return Err(io::Error::other("it is neither a file nor a folder"));
+    }
     let header = tar::Header::from_byte_slice(&start[..TAR_BLOCK]);
     let size = header.entry_size().ok().filter(|_| header.entry_type().is_file());
     let start = Bytes::from(start).slice(size.map_or(0, |_| TAR_BLOCK)..);
@@ -184,6 +188,7 @@ fn tar_header(name: &str, size: u64) -> io::Result<Bytes> {
     let mut header = tar::Header::new_gnu();
     header.set_size(size);
     header.set_mode(0o644);
+    header.set_mtime(Clock.now().0 / 1000);
     let mut builder = tar::Builder::new(Vec::new());
     builder.append_data(&mut header, format!("{ARCHIVE_ROOT}/{name}"), io::empty())?;
     Ok(std::mem::take(builder.get_mut()).into())

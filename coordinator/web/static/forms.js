@@ -6,20 +6,31 @@ import { pageOf } from './route.js';
 
 let problems = [];
 let isSending = false;
+/** The request whose warnings the user has seen. */
+let warned;
 
-addEventListener('hashchange', () => (problems = []));
+addEventListener('hashchange', () => ([problems, warned] = [[], undefined]));
 
-async function send({ name, query, body }) {
+/** A request with warnings is carried out only when it is sent a second time. */
+async function create({ name, query, body }) {
+  const options = { method: 'POST', body: JSON.stringify(body) };
+  const post = async (dryRun) => (await call(name, { ...query, dryRun }, options)).json();
+  const preview = await post(true);
+  const warnings = preview.objects?.[0].warnings ?? [];
+  if (warnings.length && warned !== options.body) {
+    warned = options.body;
+    const listed = warnings.map((message) => ({ field: message.split(': ')[0], message }));
+    return [...listed, { field: '', message: 'Correct this, or send the form again to go on.' }];
+  }
+  const result = preview.problems ? preview : await post(false);
+  if (result.objects) location.hash = pageOf(result.objects[0]);
+  return result.problems ?? [];
+}
+
+async function send(request) {
   if (isSending) return;
   isSending = true;
-  try {
-    const answer = await call(name, query, { method: 'POST', body: JSON.stringify(body) });
-    const result = await answer.json();
-    problems = result.problems ?? [];
-    if (result.objects) location.hash = pageOf(result.objects[0]);
-  } catch (error) {
-    problems = [{ field: '', message: error.message }];
-  }
+  problems = await create(request).catch(({ message }) => [{ field: '', message }]);
   isSending = false;
   redraw();
 }

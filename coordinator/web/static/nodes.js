@@ -70,7 +70,8 @@ const GPU_COLUMNS = [
   { title: 'Busy', cell: (gpu) => (gpu.busy === null ? '–' : meter(gpu.busy, 100)) },
   {
     title: 'Memory',
-    cell: ({ memory, total }) => meter(memory, total, `${bytes(memory)} of ${bytes(total)}`),
+    cell: ({ memory, total }) =>
+      meter(memory, total, `${Math.round(memory / 2 ** 30)} of ${bytes(total)}`),
   },
 ];
 

@@ -32,7 +32,11 @@ function buttons(notebook) {
   return [notebook.phase === 'Ready' ? openButton : null, button('Stop', notebook, { loss })];
 }
 
-const detail = ({ phase, detail }) => (/^Stop/.test(phase) ? null : sentence(detail));
+/** Only the pod says why it waits, and how far its environment is built. */
+function detail({ phase, detail, job }) {
+  if (phase.startsWith('Stop')) return null;
+  return sentence((['Waiting', 'Starting'].includes(phase) && job?.detail) || detail);
+}
 
 const lastActive = ({ active }) => (active ? `${age(active)} ago` : null);
 
@@ -101,7 +105,7 @@ export function notebook({ notebook, log, events }) {
   return [
     heading(
       `${notebook.name} ${ANSWERS[notebook.phase] ?? `is ${notebook.phase.toLowerCase()}`}`,
-      notebook.phase === 'Starting' && job?.detail ? sentence(job.detail) : detail(notebook),
+      detail(notebook),
       [buttons(notebook), deleteButton(notebook, 'Its kernels stop. Files in its claims stay.')],
     ),
     facts({

@@ -48,7 +48,7 @@ function extent(values) {
 /** Returns the ticks of the vertical axis, and a function that maps values to the range 0 to 1. */
 function valueAxis(values, { from, to, isLogarithmic }) {
   let [least, most] = extent(values);
-  if (isLogarithmic && least > 0 && most > least * 3) {
+  if (isLogarithmic && least > 0 && most > least * 8) {
     const [low, high] = [Math.floor(Math.log10(least)), Math.ceil(Math.log10(most))];
     const ticks = multiples(Math.ceil((high - low) / 5), low, high).map((power) => 10 ** power);
     return { ticks, part: (value) => (Math.log10(value) - low) / (high - low) };
@@ -65,7 +65,7 @@ function valueAxis(values, { from, to, isLogarithmic }) {
 }
 
 function horizontalTicks(from, to, room, { isTime, isFraction }) {
-  const least = (to - from) / Math.max(2, room / 80);
+  const least = (to - from) / Math.max(2, room / (isTime ? 80 : 48));
   if (!isTime) {
     const ticks = multiples(roundStep(Math.max(least, isFraction ? 0 : 1)), from, to);
     return ticks.map((at) => ({ at, text: compact(at) }));

@@ -115,7 +115,7 @@ fn an_experiment_shows_its_best_trial_and_the_log_of_a_failed_one() {
     tab.wait_for_text(".lead", "Succeeded with 6 trials, 1 failed");
     tab.wait_for_text("h1", "The best loss of depth is 2");
     tab.wait_for_text(".log", "diverged");
-    tab.wait_for_text(".pairs div:first-child", "layers");
+    tab.wait_for_text(".lead", "do not show which parameters matter");
     assert_eq!(tab.run("document.querySelectorAll('.chart circle').length"), 5);
     check_layout(&tab);
     tab.click("th a", "loss");
