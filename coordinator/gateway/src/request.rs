@@ -43,6 +43,8 @@ const HEALTH_PATH: &str = "/serving/healthz";
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Domains in which nobody can register a name, and so make a browser call this machine by it.
 const RESERVED_DOMAINS: [&str; 3] = [".localhost", ".example.com", ".svc.cluster.local"];
+/// What the users of OpenAI's clients, which insist on a key, write when there is none.
+const PLACEHOLDER_TOKENS: [&str; 2] = ["Bearer EMPTY", "Bearer none"];
 /// Credentials, and headers that only the gateway may set.
 const WITHHELD_HEADERS: [&str; 6] = [
     "authorization",
@@ -211,7 +213,12 @@ async fn authenticate(
     is_local: &OnceCell<Result<(), String>>,
     call: &Call,
 ) -> Result<Caller, Refusal> {
-    if call.headers.contains_key(header::AUTHORIZATION) || peer.subject.is_some() {
+    let has_token = call.headers.get(header::AUTHORIZATION).is_some_and(|value| {
+        !PLACEHOLDER_TOKENS
+            .iter()
+            .any(|none| value.as_bytes().eq_ignore_ascii_case(none.as_bytes()))
+    });
+    if has_token || peer.subject.is_some() {
         let admitted =
             gateway.api.guard.admit(Some(peer), bearer_of(&call.headers).as_deref(), GUARD_PATH);
         return admitted.map_err(|status| {
