@@ -32,7 +32,7 @@ impl Node {
             name: NodeName::new("n").expect("a name"),
             address: "10.0.0.1".into(),
             capacity: Resources::new().with("cpu", 1_000_000),
-            labels: [].into(),
+            labels: [(muster_model::annotations::SERVICES.into(), "true".into())].into(),
             version: "0.2.0".into(),
             agent: "a".into(),
             cut_off: None,

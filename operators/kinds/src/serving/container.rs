@@ -22,12 +22,11 @@ pub(super) fn items(list: &Value) -> &[Value] {
 pub(super) fn overlay(base: &mut Value, user: &Value) {
     let args = [items(&base["args"]), items(&user["args"])].concat();
     // A variable or a probe has one source, so each is replaced as a whole.
-    let is_replaced = |variable: &Value| {
-        items(&user["env"]).iter().any(|other| other["name"] == variable["name"])
-    };
-    let env: Vec<&Value> = items(&base["env"]).iter().filter(|old| !is_replaced(old)).collect();
-    let env = json!({"env": if env.is_empty() { Value::Null } else { json!(env) }});
-    merge(base, &env);
+    for variable in base.get_mut("env").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(own) = items(&user["env"]).iter().find(|own| own["name"] == variable["name"]) {
+            variable.clone_from(own);
+        }
+    }
     for field in ["livenessProbe", "readinessProbe", "startupProbe", "ports"] {
         if !user[field].is_null() && user[field] != json!([]) {
             merge(base, &json!({field: null}));

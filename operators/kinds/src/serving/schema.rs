@@ -4,7 +4,9 @@ use crate::schema::Type::{
     self, Any, Flag, Int32, Int64, IntOrText, List, Map, Object as Obj, Quantity, Text,
 };
 use crate::schema::core::{CONTAINER, LOCAL_REF, POD, VOLUME};
-use crate::schema::{AFFINITY, Field, Object, TOLERATION, ignored_with_advice, unsupported, used};
+use crate::schema::{
+    AFFINITY, Field, Object, TOLERATION, ignored_unless, ignored_with_advice, unsupported, used,
+};
 
 /// Concatenates lists of fields, because KServe embeds one type in another.
 macro_rules! fields {
@@ -52,7 +54,7 @@ static EXTENSIONS: [Field; 18] = [
     used("minReplicas", Int32),
     used("maxReplicas", Int32),
     used("scaleMetric", Text),
-    used("scaleMetricType", Text),
+    ignored_unless("scaleMetricType", Text, &["Utilization"]),
     used("scaleTarget", Int32),
     used("autoScaling", Obj(&AUTO_SCALING)),
     used("containerConcurrency", Int64),
@@ -163,7 +165,7 @@ const NO_KEDA: &str = "there is no KEDA; scale by concurrency, rps, cpu or memor
 static METRIC: Object = Object {
     name: "MetricsSpec",
     fields: &[
-        used("type", Text),
+        ignored_unless("type", Text, &["Resource"]),
         used("resource", Obj(&RESOURCE_METRIC)),
         unsupported("external", Any, NO_KEDA),
         unsupported("podmetric", Any, NO_KEDA),
@@ -180,7 +182,7 @@ const AS_PERCENTAGE: &str = "give a percentage of the request in averageUtilizat
 static METRIC_TARGET: Object = Object {
     name: "MetricTarget",
     fields: &[
-        used("type", Text),
+        ignored_unless("type", Text, &["Utilization"]),
         used("averageUtilization", Int32),
         unsupported("averageValue", Quantity, AS_PERCENTAGE),
         unsupported("value", Quantity, AS_PERCENTAGE),

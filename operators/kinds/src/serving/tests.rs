@@ -271,7 +271,7 @@ fn runtimes_are_chosen_by_name_then_by_scope_then_by_priority() {
 #[test]
 fn a_model_is_merged_over_the_container_of_its_runtime() {
     let manifest = service(
-        "predictor: {model: {modelFormat: {name: sklearn}, storageUri: a, runtimeVersion: '2', args: [--fast],
+        "predictor: {model: {modelFormat: {name: sklearn}, storageUri: a, runtimeVersion: '2', args: [--fast], protocolVersion: v2,
            env: [{name: A, value: own}], resources: {limits: {cpu: 0.5}}}}",
     );
     let template = templates(&manifest, &[full_runtime()]).remove(0).unwrap();
