@@ -230,11 +230,14 @@ fn what_a_controller_creates_belongs_to_the_user_who_owns_its_object() {
     let version = world.state.tables().objects.version(&object("a"));
     let takeover = PutObject { json: "{}".into(), ..put("a", version, user("alice")) };
     world.command(Body::PutObject(takeover)).into_result().unwrap();
-    let create = vec![CreateJob { owner: user("bob"), ..job(&world, "trial", OWNED_MANIFEST) }];
+    // A replica of an earlier revision keeps running as the author of that revision.
+    let replica = CreateJob { owner: user("bob"), ..job(&world, "replica", OWNED_MANIFEST) };
+    let create = vec![CreateJob { owner: None, ..job(&world, "trial", OWNED_MANIFEST) }, replica];
     let put = vec![PutOwned { object: put("b", None, user("bob")), status: None }];
     let body = step(&world, Step { create, put, ..Step::default() });
     world.command(body).into_result().unwrap();
     let tables = world.state.tables();
-    assert_eq!(tables.jobs.iter().next().unwrap().1.owner, user("alice"));
+    let owners: Vec<_> = tables.jobs.iter().map(|(_, job)| job.owner.clone()).collect();
+    assert_eq!(owners, [user("alice"), user("bob")]);
     assert_eq!(tables.objects.get(&object("b")).unwrap().owner, user("alice"));
 }
