@@ -33,6 +33,9 @@ fn all_tasks_of_a_tfjob_reach_each_other() {
 
 #[test]
 fn two_workers_of_tensorflow_train_together() {
+    if !muster_tests::is_long_run("a training with TensorFlow") {
+        return;
+    }
     let line = |worker| format!("worker {worker} of 2: y = 3.00 x + 1.00");
     assert_example_prints("tfjob/strategy.yaml", &[&line(0), &line(1)]);
 }
@@ -52,12 +55,18 @@ fn servers_and_workers_of_an_mxjob_register_with_its_scheduler() {
 
 #[test]
 fn a_jaxjob_fits_a_line_in_two_processes() {
+    if !muster_tests::is_long_run("a training with JAX") {
+        return;
+    }
     let line = |process| format!("process {process} of 2: y = 3.00 x + 1.00");
     assert_example_prints("jaxjob/jaxjob.yaml", &[&line(0), &line(1)]);
 }
 
 #[test]
 fn an_xgboostjob_trains_one_model_in_all_replicas() {
+    if !muster_tests::is_long_run("a training with XGBoost") {
+        return;
+    }
     let stdout = run_example("xgboostjob/xgboostjob.yaml");
     let loss = |rank: usize| {
         let begins = format!("rank {rank} of 3: loss ");

@@ -202,6 +202,9 @@ fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
 
 #[test]
 fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_off() {
+    if !muster_tests::is_long_run("a training without any coordinator") {
+        return;
+    }
     let (lease, cut_off) = (["--lease", "2"], ["--cut-off-after", "10s"]);
     let Some(mut machines) = Machines::start_with(3, &lease, 4, &cut_off) else { return };
     let counting = CountingJob::submit(&machines, 3);
@@ -219,6 +222,9 @@ fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_
 
 #[test]
 fn torch_trains_across_machines_while_packets_are_lost_and_the_leader_dies() {
+    if !muster_tests::is_long_run("a training with packet loss") {
+        return;
+    }
     let Some(mut machines) = Machines::start(3, 4) else { return };
     // The simulated machines have no package access, so build the environment first.
     Instance::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();

@@ -7,6 +7,9 @@ const JOB_COUNT: usize = 200;
 
 #[test]
 fn two_hundred_jobs_submitted_at_once_all_finish() {
+    if !muster_tests::is_long_run("200 jobs at once") {
+        return;
+    }
     let instance = Instance::up();
     let mut documents = String::new();
     for number in 0..JOB_COUNT {

@@ -165,6 +165,9 @@ fn a_spare_replaces_a_lost_node_beside_the_survivor() {
 
 #[test]
 fn an_elastic_training_grows_is_scaled_and_shrinks_at_checkpoints() {
+    if !muster_tests::is_long_run("an elastic training") {
+        return;
+    }
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let (instance, job) = (&clients.instance, format!("pytorchjob/{JOB}"));
     run(instance, "1:3");
@@ -187,6 +190,9 @@ fn an_elastic_training_grows_is_scaled_and_shrinks_at_checkpoints() {
 
 #[test]
 fn the_survivors_of_ddp_repeat_the_loss_curve_from_the_committed_step() {
+    if !muster_tests::is_long_run("the loss curve of survivors") {
+        return;
+    }
     let instance = Instance::up();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/checkpoints/restartable.py");
     // In a ring of four, one rank is not a neighbour of the killed rank.

@@ -193,6 +193,9 @@ async fn an_environment_that_somebody_deleted_is_built_again() {
 /// Measures the cost of a layer as the time from the prepare call to `Ready`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_in_an_environment_of_its_own_is_ready_as_soon_as_one_without() {
+    if !muster_tests::is_long_run("a limit on the time of a start") {
+        return;
+    }
     let (lab, _folder) = lab();
     let mut node = lab.open().await;
     let mut times = [Vec::new(), Vec::new()];

@@ -13,6 +13,9 @@ const REPLICA_COUNT: u32 = 200;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_replicas_at_once_are_prepared_run_and_gone() {
+    if !muster_tests::is_long_run("200 replicas against a time limit") {
+        return;
+    }
     let lab = Lab::new();
     let mut node = lab.open().await;
     let specs: Vec<_> = (0..REPLICA_COUNT)
@@ -41,6 +44,9 @@ async fn two_hundred_replicas_at_once_are_prepared_run_and_gone() {
 /// On an idle machine, the kernel delays work that it would otherwise do alongside other activity.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_after_a_pause_is_not_slower() {
+    if !muster_tests::is_long_run("a limit on the time of a start") {
+        return;
+    }
     let lab = Lab::new();
     let mut node = lab.open().await;
     for (limited, offset) in [(false, 0), (true, 100)] {
@@ -72,6 +78,9 @@ async fn a_start_after_a_pause_is_not_slower() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_replica_is_ready_and_runs_within_milliseconds() {
+    if !muster_tests::is_long_run("a limit on the time of a start") {
+        return;
+    }
     let lab = Lab::new();
     let mut node = lab.open().await;
     let (mut ready, mut running, mut ended) = (Vec::new(), Vec::new(), Vec::new());
