@@ -118,12 +118,15 @@ pub(crate) fn block(text: &str) -> String {
 #[test]
 fn the_pipeline() {
     let Some(machines) = Machines::new(1) else { return };
-    // The machine reaches no package index, so its environment is built outside.
+    // The machine reaches no package index, so the environments of the compiler and the steps are built outside.
     let mut outside = Instance::new();
     outside.environment = vec![("PATH".into(), machines.path.clone())];
     outside.start(Role::Up);
     outside.wait_until_ready();
-    outside.muster(&["pipeline", "run", &example("preprocess_train")]).ok();
+    let mut run =
+        outside.command(&["pipeline", "run", &example("preprocess_train").replace(".yaml", ".py")]);
+    run.env("PATH", &machines.path).env("MUSTER_ENVIRONMENTS", environments());
+    muster_tests::Outcome::of(run.output().expect("muster runs")).ok();
     machines.run(0, &block("muster pipeline run"));
     machines.run(0, "muster down");
     for line in ["Output=3", "epoch 29: slope", "train.model"] {

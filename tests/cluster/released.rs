@@ -110,6 +110,10 @@ fn data_of_0_2_opens_whole_and_its_work_continues() {
         "pods \"running-",
     ];
     found.retain(|difference| !may_differ.iter().any(|prefix| difference.starts_with(prefix)));
+    // Version 0.2 showed `OnFailure` for the pods of a Job whose template says `Never`.
+    found.retain(|difference| {
+        !difference.ends_with(".spec.restartPolicy: \"OnFailure\" is now \"Never\"")
+    });
     for (file, command) in [
         ("tokens.json", &["token", "list"][..]),
         ("checkpoints.json", &["checkpoints", "ls", "saved"]),

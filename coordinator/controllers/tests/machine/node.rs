@@ -32,7 +32,12 @@ impl Node {
             name: NodeName::new("n").expect("a name"),
             address: "10.0.0.1".into(),
             capacity: Resources::new().with("cpu", 1_000_000),
-            labels: [(muster_model::annotations::SERVICES.into(), "true".into())].into(),
+            labels: [
+                (muster_model::annotations::SERVICES, "true"),
+                ("kubernetes.io/hostname", "n"),
+            ]
+            .map(|(key, value)| (key.into(), value.into()))
+            .into(),
             version: "0.2.0".into(),
             agent: "a".into(),
             cut_off: None,
