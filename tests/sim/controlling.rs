@@ -262,7 +262,11 @@ pub(crate) fn unsettled(state: &State) -> Option<String> {
         }
     }
     for (key, run) in state.tables().objects.iter().filter(|(key, _)| key.resource == RUNS) {
-        let steps = state.owned(&run.uid).count();
+        // A run also owns the results that it has cached.
+        let steps = state
+            .owned(&run.uid)
+            .filter(|owned| matches!(owned, muster_state::Owned::Job(_)))
+            .count();
         let has_ended = ["SUCCEEDED", "FAILED", "CANCELED"].contains(&&*run.phase);
         if !has_ended || steps > STEPS_PER_RUN {
             return Some(format!("{key} has {steps} of {STEPS_PER_RUN} steps: {:?}", run.status));
