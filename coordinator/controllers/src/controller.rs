@@ -1,12 +1,14 @@
 //! The interface between controllers and the manager.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use muster_model::{ObjectKey, Reason, Timestamp, Uid};
 use muster_state::{Object, OwnedIndex, State, Step};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cache::Cache;
 use crate::question::{Answer, Question};
@@ -74,6 +76,13 @@ impl View<'_> {
             }
             parsed.clone()
         })
+    }
+
+    /// Returns a uid that an earlier job or object with this key cannot have had.
+    pub(crate) fn new_uid(&self, key: &impl Display) -> Uid {
+        let seed = format!("{} {key} {}", self.object.uid, self.state.applied());
+        let hex = format!("{:032x}", xxh3_128(seed.as_bytes()));
+        Uid([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
     }
 
     /// Returns `metadata.ownerReferences` for a dependent of this object, which is of the given kind.

@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 pub use self::idle::{Activity, IdleNotebook, idle_notebooks};
 use self::status::{Phase, Status};
 use crate::controller::{Controller, Outcome, View};
-use crate::profiles::new_uid;
 use crate::replica_set::{self, Replacement, ReplicaSet};
 
 const CLAIMS: &str = "persistentvolumeclaims";
@@ -126,7 +125,7 @@ fn create_claim(view: &View<'_>, name: &str) -> Option<PutOwned> {
     });
     let object = PutObject {
         based_on: None,
-        uid: new_uid(view, &key),
+        uid: view.new_uid(&key),
         json: claim.to_string(),
         held: false,
         quota: None,

@@ -4,10 +4,9 @@
 mod parts;
 
 use muster_kinds::{Resource, Source};
-use muster_model::{Millis, Namespace, ObjectKey, Severity, Uid};
+use muster_model::{Millis, Namespace, ObjectKey, Severity};
 use muster_state::{Notice, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
-use xxhash_rust::xxh3::xxh3_128;
 
 use self::parts::Part;
 use crate::admission::{AdmissionError, admit_in};
@@ -136,20 +135,13 @@ fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<Put
     }
     Ok(Some(PutObject {
         based_on: objects.version(&key),
-        uid: new_uid(view, &key),
+        uid: view.new_uid(&key),
         json: manifest.to_string(),
         held: is_held(&manifest) || resource.source() == Source::Namespaces,
         quota: quota_of(resource, &manifest),
         owner: None,
         key,
     }))
-}
-
-/// Returns a uid that an earlier object with this key cannot have had.
-pub(crate) fn new_uid(view: &View<'_>, key: &ObjectKey) -> Uid {
-    let seed = format!("{} {key} {}", view.object.uid, view.state.applied());
-    let hex = format!("{:032x}", xxh3_128(seed.as_bytes()));
-    Uid([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
 }
 
 /// Returns the quota and queues that the profile has made, and no longer asks for.

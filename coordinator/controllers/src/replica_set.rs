@@ -7,12 +7,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::service::{Endpoint, ServiceSpec, Upstream};
-use muster_model::{
-    JobId, JobKey, JobKind, JobName, Millis, ModelMount, Namespace, Timestamp, Uid,
-};
+use muster_model::{JobId, JobKey, JobKind, JobName, Millis, ModelMount, Namespace, Timestamp};
 use muster_state::{CreateJob, Owned, ServiceHealth, ServiceReplica};
 use serde_json::{Value, json};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::admission::{AdmissionError, admit_job};
 use crate::controller::{Outcome, View};
@@ -255,10 +253,7 @@ fn new_replica(
         set.models.iter().for_each(|model| role.pod.add_model(model));
         role.pod.make_service(spec.clone());
     }
-    // An earlier replica may have had the same name.
-    let seed = format!("{} {key} {}", view.object.uid, view.state.applied());
-    let hex = format!("{:032x}", xxh3_128(seed.as_bytes()));
-    let uid = Uid([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"));
+    let uid = view.new_uid(&key);
     let job = creation(admitted, uid, String::new(), Vec::new());
     Ok(CreateJob { owner: view.object.owner.clone(), ..job })
 }
