@@ -19,7 +19,7 @@ use crate::server::Target;
 
 const IRIS_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/iris.py");
 const BODY: &str = r#"{"inputs":[{"name":"x","shape":[2,4],"datatype":"FP32","data":[6.8,2.8,4.8,1.4,6.0,3.4,4.5,1.6]}]}"#;
-const PATIENT: Duration = Duration::from_secs(600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[expect(clippy::disallowed_methods, reason = "load is paced by the clock")]
 fn pause(duration: Duration) {
@@ -34,7 +34,7 @@ impl Running {
     fn start(command: &mut Command, target: &Target) -> Self {
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let running = Self(child.expect("the program is there"));
-        until("the server answers", || target.succeeds(PATIENT).then_some(()));
+        until("the server answers", || target.succeeds(RESPONSE_TIMEOUT).then_some(()));
         running
     }
 }
@@ -84,7 +84,7 @@ impl Serving {
         self.apply(std::iter::once((name.to_owned(), predictor)));
         let path = format!("/serving/default/{name}/v2/models/{name}/infer");
         let target = Target::new(&self.gateway, &path, &self.token, BODY);
-        until("the service answers", || target.succeeds(PATIENT).then_some(()));
+        until("the service answers", || target.succeeds(RESPONSE_TIMEOUT).then_some(()));
         target
     }
 
@@ -173,7 +173,7 @@ fn latency(serving: &Serving, has_nginx: bool) {
         let mut samples = vec![Samples::default(); targets.len()];
         for _ in 0..rounds(10) {
             for ((_, target), samples) in targets.iter().zip(&mut samples) {
-                let mut connection = target.connect(PATIENT).expect("it listens");
+                let mut connection = target.connect(RESPONSE_TIMEOUT).expect("it listens");
                 assert!(connection.succeeds());
                 pace(rate, Duration::from_millis(100) * rounds(8) as u32, || {
                     let start = Instant::now();
@@ -231,7 +231,7 @@ fn overload(serving: &Serving, has_nginx: bool) {
 fn throughput(target: &Target) -> f64 {
     let (start, span) = (Instant::now(), Duration::from_secs(1));
     let client = || {
-        let mut connection = target.connect(PATIENT).expect("it listens");
+        let mut connection = target.connect(RESPONSE_TIMEOUT).expect("it listens");
         let requests = std::iter::repeat_with(|| assert!(connection.succeeds()));
         requests.take_while(|()| start.elapsed() < span).count()
     };
@@ -265,7 +265,7 @@ fn iris(serving: &Serving) {
     for _ in 0..rounds(5) {
         serving.wait_for_zero();
         let start = Instant::now();
-        assert!(ours.succeeds(PATIENT));
+        assert!(ours.succeeds(RESPONSE_TIMEOUT));
         from_zero.add(start.elapsed());
     }
     println!("| from zero replicas to the first answer | {from_zero} |");
@@ -291,7 +291,7 @@ fn iris(serving: &Serving) {
     let mut rates = vec![Vec::new(); targets.len()];
     for _ in 0..5 {
         for ((_, target), rates) in targets.iter().zip(&mut rates) {
-            assert!(target.succeeds(PATIENT));
+            assert!(target.succeeds(RESPONSE_TIMEOUT));
             rates.push(throughput(target));
         }
     }

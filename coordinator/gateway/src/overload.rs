@@ -10,7 +10,7 @@ const MAX_LIMIT: u32 = 1024;
 /// Requests with at most this many in flight show the latency without a queue.
 const MIN_LIMIT: u32 = 2;
 /// A response is slow if it takes this many times the latency without a queue...
-const SLOWDOWN: u32 = 4;
+const MAX_SLOWDOWN_FACTOR: u32 = 4;
 /// ...and at least this long.
 const MIN_SLOW_LATENCY: Duration = Duration::from_millis(200);
 /// This many slow responses in a row are a standing queue. A mix of short and long requests is not.
@@ -48,7 +48,7 @@ impl AdaptiveLimit {
             self.baseline = Some(self.baseline.map_or(latency, |old| (old * 3 + latency) / 4));
         }
         let Some(baseline) = self.baseline else { return };
-        let tolerated = (baseline * SLOWDOWN).max(MIN_SLOW_LATENCY);
+        let tolerated = (baseline * MAX_SLOWDOWN_FACTOR).max(MIN_SLOW_LATENCY);
         if latency <= tolerated {
             (self.slow_responses, self.suggested) = (0, MIN_LIMIT);
             if depth * 10 >= self.limit * 9 {
