@@ -171,13 +171,22 @@ pub(crate) fn this_machine() -> BTreeMap<OsString, OsString> {
 pub(crate) fn uv() -> Option<PathBuf> {
     static UV: OnceLock<Option<PathBuf>> = OnceLock::new();
     let uv = UV.get_or_init(|| {
-        let machine = Machine::from_variables(this_machine());
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let mut installed = std::env::split_paths(&path).map(|folder| folder.join("uv"));
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("store-with-uv");
+        let mut variables = this_machine();
+        let is_usable = |uv: &PathBuf| !uv.exists() || runs_without_variables(uv);
+        let folders = std::env::split_paths(&path).filter(|folder| is_usable(&folder.join("uv")));
+        variables.insert("PATH".into(), std::env::join_paths(folders).expect("a path"));
+        let machine = Machine::from_variables(variables);
         let store = EnvironmentStore::open_on(&root, machine).expect("a store");
         // Building an environment checks that the index is reachable, and fetches uv if necessary.
         let built = store.ensure(&spec("iniconfig"), &BuildContext::default(), &mut |_| {});
         match built {
-            Ok(_) => Some(which_uv(&root)),
+            Ok(_) => {
+                let installed = installed.find(|uv| runs_without_variables(uv));
+                Some(installed.unwrap_or_else(|| root.join(".tools/uv")))
+            }
             Err(Error::NoNetwork { .. }) => None,
             Err(error) => panic!("{error}"),
         }
@@ -188,14 +197,8 @@ pub(crate) fn uv() -> Option<PathBuf> {
     uv.clone()
 }
 
-fn which_uv(root: &Path) -> PathBuf {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .map(|folder| folder.join("uv"))
-        .chain([root.join(".tools/uv")])
-        .find(|file| {
-            let version = Command::new(file).arg("--version").output();
-            version.is_ok_and(|output| output.status.success())
-        })
-        .expect("the store found a uv")
+/// Some tests run uv without the machine's variables, which the shim of a version manager needs.
+fn runs_without_variables(uv: &Path) -> bool {
+    let version = Command::new(uv).arg("--version").env_clear().env("PATH", "").output();
+    version.is_ok_and(|output| output.status.success())
 }
