@@ -137,7 +137,12 @@ impl Notebooks<'_> {
 
     async fn set_stopped(&self, name: &str, is_stopped: bool) -> Result<(), Failure> {
         let now = jiff::Timestamp::now().strftime("%FT%TZ").to_string();
-        self.annotate(&self.request(name), notebook::STOPPED, is_stopped.then_some(&*now)).await
+        self.annotate(
+            &self.request(name),
+            notebook::STOPPED_ANNOTATION,
+            is_stopped.then_some(&*now),
+        )
+        .await
     }
 
     /// Sets or removes an annotation.

@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, hea
 use muster_apiserver::audit::{self, Entry};
 use muster_apiserver::{Caller, ReceivedRequest, own_socket};
 use muster_driver::Clock;
-use muster_kinds::notebook::STOPPED;
+use muster_kinds::notebook::STOPPED_ANNOTATION;
 use muster_model::routes::NotebookRoute;
 use muster_model::routes::notebook::{ENDPOINT, PATH_PREFIX};
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -331,7 +331,8 @@ async fn start(gateway: &Gateway, caller: Caller, address: Address<'_>) -> Resul
     let entry = Entry::http(gateway.api.guard.audit_log(), &Method::PATCH, &target, None);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/merge-patch+json"));
-    let bytes = json!({"metadata": {"annotations": {STOPPED: null}}}).to_string().into_bytes();
+    let bytes =
+        json!({"metadata": {"annotations": {STOPPED_ANNOTATION: null}}}).to_string().into_bytes();
     let request = ReceivedRequest {
         caller,
         method: Method::PATCH,

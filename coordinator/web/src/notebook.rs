@@ -5,7 +5,7 @@ use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, Reader, RestContext, audit};
 use muster_driver::Clock;
 use muster_gateway::NotebookLinks;
-use muster_kinds::notebook::{NotebookRequest, STOPPED, is_stopped};
+use muster_kinds::notebook::{NotebookRequest, STOPPED_ANNOTATION, is_stopped};
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::ObjectKey;
 use muster_state::{Job, Object};
@@ -105,5 +105,6 @@ pub(super) fn with_port(mut response: HttpResponse, port: Option<u16>) -> HttpRe
 
 /// Adds to a merge patch what stops or starts a notebook.
 pub(super) fn set_stopped(patch: &mut Value, stops: bool) {
-    patch["metadata"]["annotations"][STOPPED] = stops.then(|| rfc3339(Clock.now())).into();
+    patch["metadata"]["annotations"][STOPPED_ANNOTATION] =
+        stops.then(|| rfc3339(Clock.now())).into();
 }

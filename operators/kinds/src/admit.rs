@@ -251,6 +251,7 @@ fn admit_job(
         spec,
         policies: &policies,
         runtimes: &context.runtimes,
+        pod_defaults: &context.pod_defaults,
     };
     scheduling::check(&job.metadata, &mut findings);
     let mut gang = kind.expand(&job, &mut findings);

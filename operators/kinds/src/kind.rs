@@ -61,6 +61,8 @@ pub(crate) struct Job<'m> {
     pub(crate) group: Node<'m>,
     /// The runtimes that a TrainJob may refer to.
     pub(crate) runtimes: &'m Runtimes,
+    /// The namespace's PodDefaults. The pod templates in `spec` already have them.
+    pub(crate) pod_defaults: &'m [Value],
 }
 
 /// One kind of job.

@@ -8,6 +8,11 @@ use std::collections::BTreeMap;
 use muster_model::FieldPath;
 use serde_json::Value;
 
+/// Returns the items of a list, or none.
+pub(crate) fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
 /// A value, or its absence, at a path. Null counts as absent, as for Kubernetes.
 #[derive(Debug, Clone)]
 pub(crate) struct Node<'m> {

@@ -12,7 +12,7 @@ use muster_model::annotations::Scope;
 use muster_model::{NameError, is_dns1035_label};
 use serde_json::Value;
 
-pub use self::pod::{DEFAULT_IMAGE, GPU_IMAGE, HOME, NotebookPod, SERVER_COMMAND};
+pub use self::pod::{DEFAULT_IMAGE, GPU_IMAGE, HOME_DIR, NotebookPod, SERVER_COMMAND};
 pub use self::request::NotebookRequest;
 use crate::findings::Findings;
 use crate::node::Node;
@@ -26,7 +26,7 @@ use crate::schema::{Object, used};
 /// The resource, as the keys of objects name it.
 pub const NOTEBOOKS: &str = "notebooks.kubeflow.org";
 /// A notebook with this annotation is stopped, whatever the value.
-pub const STOPPED: &str = "kubeflow-resource-stopped";
+pub const STOPPED_ANNOTATION: &str = "kubeflow-resource-stopped";
 pub const REWRITE_URI: &str = "notebooks.kubeflow.org/http-rewrite-uri";
 pub const REQUEST_HEADERS: &str = "notebooks.kubeflow.org/http-headers-request-set";
 /// The annotations that show fields of the status, with those fields.
@@ -126,7 +126,7 @@ impl Definition for Notebook {
 /// Whether a notebook's manifest asks for it to be stopped.
 #[must_use]
 pub fn is_stopped(notebook: &Value) -> bool {
-    !notebook["metadata"]["annotations"][STOPPED].is_null()
+    !notebook["metadata"]["annotations"][STOPPED_ANNOTATION].is_null()
 }
 
 /// Parses the value of [`REQUEST_HEADERS`].

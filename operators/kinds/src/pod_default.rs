@@ -5,7 +5,7 @@ use muster_model::FieldPath;
 use serde_json::{Value, json};
 
 use crate::findings::Findings;
-use crate::node::Node;
+use crate::node::{Node, items};
 use crate::resource::Definition;
 use crate::schema::Type::{Flag, List, Map, Object as Obj, Text};
 use crate::schema::core::{CONTAINER, ENV, ENV_FROM, LOCAL_REF, MOUNT, VOLUME};
@@ -91,11 +91,9 @@ impl Definition for PodDefault {
 
 /// Whether a volume projects the token of a service account, as the usual PodDefault for Kubeflow Pipelines does.
 fn is_token(volume: &Value) -> bool {
-    items(&volume["projected"]["sources"]).any(|source| source["serviceAccountToken"].is_object())
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
+    items(&volume["projected"]["sources"])
+        .iter()
+        .any(|source| source["serviceAccountToken"].is_object())
 }
 
 /// Returns a job's manifest with `defaults`, which are manifests, applied to its pod templates.
@@ -114,7 +112,13 @@ fn visit(value: &mut Value, path: &FieldPath, defaults: &[Value], findings: &mut
     }
 }
 
-fn apply_to_pod(pod: &mut Value, path: &FieldPath, defaults: &[Value], findings: &mut Findings) {
+/// Applies `defaults` to a well-formed pod template.
+pub(crate) fn apply_to_pod(
+    pod: &mut Value,
+    path: &FieldPath,
+    defaults: &[Value],
+    findings: &mut Findings,
+) {
     if pod["metadata"]["annotations"][EXCLUDE_ANNOTATION] == "true" {
         return;
     }
@@ -135,6 +139,7 @@ fn apply_to_pod(pod: &mut Value, path: &FieldPath, defaults: &[Value], findings:
 
 fn without_tokens(spec: &Value) -> Value {
     let tokens: Vec<&Value> = items(&spec["volumes"])
+        .iter()
         .filter(|volume| is_token(volume))
         .map(|volume| &volume["name"])
         .collect();
@@ -162,7 +167,7 @@ fn merge(pod: &mut Value, additions: &Value) -> Vec<String> {
     let mut extend = |target: &mut Value, list: &str, added: &Value, key: Option<&str>| {
         for item in items(added) {
             let has_same_key = |own: &&Value| key.map_or(*own == item, |key| own[key] == item[key]);
-            let is_equal = items(&target[list]).find(has_same_key).map(|own| own == item);
+            let is_equal = items(&target[list]).iter().find(has_same_key).map(|own| own == item);
             match is_equal {
                 Some(true) => {}
                 Some(false) => {
@@ -222,6 +227,30 @@ mod tests {
             "the manifest stays as it was written"
         );
         Ok(admission)
+    }
+
+    #[test]
+    fn the_pods_of_a_runtime_get_the_additions() {
+        let default = json!({"metadata": {"name": "data"}, "spec": {
+            "selector": {"matchLabels": {"data": "true"}},
+            "env": [{"name": "DATA", "value": "/data"}],
+        }});
+        let context = AdmitContext { pod_defaults: vec![default], ..context() };
+        for label in ["true", "false"] {
+            let patch =
+                json!({"targetJobs": [{"name": "node"}], "metadata": {"labels": {"data": label}}});
+            let job = json!({
+                "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainJob", "metadata": {"name": "job"},
+                "spec": {
+                    "runtimeRef": {"name": "torch-distributed"},
+                    "trainer": {"command": ["torchrun", "train.py"]},
+                    "podTemplateOverrides": [patch],
+                },
+            });
+            let gang = crate::testing::admit(&job, &context).unwrap().gang;
+            let variables = &gang.roles[0].pod.containers[0].env;
+            assert_eq!(variables.iter().any(|variable| variable.name == "DATA"), label == "true");
+        }
     }
 
     #[test]

@@ -40,6 +40,7 @@ use crate::launcher::inspect;
 use crate::mpi;
 use crate::node::Node;
 use crate::pod::{self, PodRules};
+use crate::pod_default;
 use crate::replica::Replica;
 use crate::roles::{self, Plan, ReplicaSpec};
 use crate::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
@@ -94,6 +95,7 @@ impl Kind for TrainJob {
         let path_mappings = trainer::apply(&trainer, &mut blueprint);
         let nodes = set_nodes(job, &mut blueprint, findings);
         claims::add(&mut blueprint, job.name);
+        apply_pod_defaults(job, &mut blueprint.steps, findings);
 
         let mut step_findings = Findings::default();
         let mut replica_specs = read(&blueprint, &mut step_findings);
@@ -288,6 +290,22 @@ fn set_nodes(job: &Job<'_>, blueprint: &mut Blueprint, findings: &mut Findings) 
         }
     }
     nodes
+}
+
+/// Adds the namespace's PodDefaults to the pod templates. A malformed one is reported when it is read.
+fn apply_pod_defaults(job: &Job<'_>, steps: &mut [Step], findings: &mut Findings) {
+    if job.pod_defaults.is_empty() {
+        return;
+    }
+    for step in steps {
+        let path = trainer::path_of(&step.name).field("template");
+        let template = &mut step.job["template"];
+        let mut problems = Findings::default();
+        check(template, &POD_TEMPLATE, &path, &mut problems);
+        if problems.errors() == 0 {
+            pod_default::apply_to_pod(template, &path, job.pod_defaults, findings);
+        }
+    }
 }
 
 /// Returns the name of the trainer's step, or an empty string if there is none.

@@ -1,6 +1,6 @@
 //! Tracks when a notebook was last used, and stops it after its idle timeout.
 
-use muster_kinds::notebook::{NOTEBOOKS, STOPPED};
+use muster_kinds::notebook::{NOTEBOOKS, STOPPED_ANNOTATION};
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::annotations::{IDLE_TIMEOUT, duration};
 use muster_model::{JobId, Millis, ObjectKey, Severity, Timestamp};
@@ -133,7 +133,7 @@ fn timeout(view: &View<'_>, job: &Job) -> Option<Millis> {
 /// Returns the step that stops a notebook as a user would.
 pub(super) fn stop(view: &View<'_>, manifest: &Value, timeout: Millis) -> Outcome {
     let mut manifest = manifest.clone();
-    manifest["metadata"]["annotations"][STOPPED] = rfc3339(view.now).into();
+    manifest["metadata"]["annotations"][STOPPED_ANNOTATION] = rfc3339(view.now).into();
     let object = PutObject {
         key: view.key.clone(),
         based_on: view.state.tables().objects.version(view.key),

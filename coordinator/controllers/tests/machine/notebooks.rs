@@ -1,7 +1,7 @@
 //! Notebooks, with a clock that the tests advance.
 
 use muster_controllers::{Activity, Answer, Notebooks};
-use muster_kinds::notebook::{DEFAULT_IMAGE, NOTEBOOKS, STOPPED, is_stopped};
+use muster_kinds::notebook::{DEFAULT_IMAGE, NOTEBOOKS, STOPPED_ANNOTATION, is_stopped};
 use muster_model::{MemberId, ObjectKey, Uid};
 use muster_state::{AnnounceMember, Body, PutObject, ReplicaReport, ReportReplicas, Reported};
 use serde_json::{Value, json};
@@ -95,7 +95,7 @@ fn a_restarted_notebook_returns_to_the_node_of_its_home() {
     assert!(cluster.member.object_names().contains(&"lab-workspace"));
 
     let notebook = cluster.notebook.clone();
-    cluster.annotate(&notebook, json!({STOPPED: ""}));
+    cluster.annotate(&notebook, json!({STOPPED_ANNOTATION: ""}));
     assert_eq!(
         (&cluster.status()["phase"], &cluster.status()["conditions"]),
         (&json!("Stopped"), &json!([]))

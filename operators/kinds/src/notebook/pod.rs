@@ -5,9 +5,10 @@ use muster_model::routes::notebook::{self as route, GRPC_API_ROUTE, HTTP_API_ROU
 use muster_model::service::{Endpoint, Upstream};
 use serde_json::{Map, Value, json};
 
-use super::{REWRITE_URI, STOPPED};
+use super::{REWRITE_URI, STOPPED_ANNOTATION};
+use crate::node::items;
 
-pub const HOME: &str = "/home/jovyan";
+pub const HOME_DIR: &str = "/home/jovyan";
 pub const DEFAULT_IMAGE: &str = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter-scipy";
 pub const GPU_IMAGE: &str = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter-pytorch-cuda-full";
 /// Runs Muster's own JupyterLab in the environment of the container's image.
@@ -57,7 +58,7 @@ impl NotebookPod {
         let container = &mut template["spec"]["containers"][0];
         set_default_variable(container, "NB_PREFIX", &prefix);
         if text(&container["workingDir"]).is_empty() {
-            container["workingDir"] = HOME.into();
+            container["workingDir"] = HOME_DIR.into();
         }
         if container["ports"][0].is_null() {
             container["ports"] = json!([{"name": "notebook-port", "containerPort": DEFAULT_PORT, "protocol": "TCP"}]);
@@ -87,10 +88,6 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 fn push(list: &mut Value, item: Value) {
     match list {
         Value::Array(items) => items.push(item),
@@ -99,7 +96,7 @@ fn push(list: &mut Value, item: Value) {
 }
 
 fn set_default_variable(container: &mut Value, name: &str, value: &str) {
-    if items(&container["env"]).all(|variable| variable["name"] != name) {
+    if items(&container["env"]).iter().all(|variable| variable["name"] != name) {
         push(&mut container["env"], json!({"name": name, "value": value}));
     }
 }
@@ -114,7 +111,7 @@ fn pod_metadata(metadata: &Value) -> Value {
     annotations.retain(|key, _| {
         !key.contains("kubectl")
             && !key.contains("notebook")
-            && key != STOPPED
+            && key != STOPPED_ANNOTATION
             && key != IDLE_TIMEOUT
     });
     json!({"labels": labels, "annotations": annotations})
@@ -153,7 +150,7 @@ fn use_built_in_server(template: &mut Value) -> bool {
     if container["command"] != json!(SERVER_COMMAND) {
         return false;
     }
-    set_default_variable(container, "HOME", HOME);
+    set_default_variable(container, "HOME", HOME_DIR);
     let annotations = &mut template["metadata"]["annotations"];
     if annotations[RUNTIME].is_null() && is_known_image(&image) {
         annotations[RUNTIME] = "process".into();
@@ -176,13 +173,14 @@ fn use_built_in_server(template: &mut Value) -> bool {
 fn mount_home(template: &mut Value, name: &str) -> Option<String> {
     let spec = &mut template["spec"];
     let mounts = &mut spec["containers"][0]["volumeMounts"];
-    if items(mounts).any(|mount| text(&mount["mountPath"]).trim_end_matches('/') == HOME) {
+    if items(mounts).iter().any(|mount| text(&mount["mountPath"]).trim_end_matches('/') == HOME_DIR)
+    {
         return None;
     }
     let claim = format!("{name}-workspace");
-    let mut all = vec![json!({"name": "muster-home", "mountPath": HOME})];
+    let mut all = vec![json!({"name": "muster-home", "mountPath": HOME_DIR})];
     // Other volumes may be mounted below the home.
-    all.extend(items(mounts).cloned());
+    all.extend(items(mounts).iter().cloned());
     *mounts = all.into();
     push(
         &mut spec["volumes"],

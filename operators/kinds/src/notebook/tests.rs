@@ -59,14 +59,14 @@ fn the_settings_of_a_manifest_take_precedence() {
         "env": [{"name": "NB_PREFIX", "value": "/mine"}], "volumeMounts": [{"name": "home", "mountPath": "/home/jovyan/"}],
     }));
     manifest["metadata"]["annotations"] =
-        json!({"muster.dev/packages": "kfp==2.7.0", STOPPED: "now"});
+        json!({"muster.dev/packages": "kfp==2.7.0", STOPPED_ANNOTATION: "now"});
     manifest["spec"]["template"]["spec"]["automountServiceAccountToken"] = false.into();
     let pod = NotebookPod::of(&manifest);
     assert_eq!((pod.endpoint.port, pod.implicit_claim, pod.upstreams), (9000, None, Vec::new()));
     let annotations = json!({"muster.dev/packages": "jupyterlab>=4.2, kubeflow, kfp==2.7.0", "muster.dev/runtime": "process"});
     assert_eq!(pod.template["metadata"]["annotations"], annotations);
     let variables =
-        json!([{"name": "NB_PREFIX", "value": "/mine"}, {"name": "HOME", "value": HOME}]);
+        json!([{"name": "NB_PREFIX", "value": "/mine"}, {"name": "HOME", "value": HOME_DIR}]);
     assert_eq!(pod.template["spec"]["containers"][0]["env"], variables);
 }
 

@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::suggest::nearest;
 
 /// The prefixes of annotations that KServe or Knative would act on.
-const PREFIXES: [&str; 4] = [
+const UPSTREAM_PREFIXES: [&str; 4] = [
     "serving.kserve.io/",
     "prometheus.kserve.io/",
     "serving.knative.dev/",
@@ -14,26 +14,26 @@ const PREFIXES: [&str; 4] = [
 ];
 pub(super) const DEPLOYMENT_MODE: &str = "serving.kserve.io/deploymentMode";
 pub(super) const AUTOSCALER_CLASS: &str = "serving.kserve.io/autoscalerClass";
-pub(super) const METRICS: &str = "serving.kserve.io/metrics";
+pub(super) const AUTOSCALER_METRIC: &str = "serving.kserve.io/metrics";
 pub(super) const TARGET_UTILIZATION: &str = "serving.kserve.io/targetUtilizationPercentage";
 pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-pub(super) const STOP: &str = "serving.kserve.io/stop";
+pub(super) const STOP_ANNOTATION: &str = "serving.kserve.io/stop";
 pub(super) const TAG_ROUTING: &str = "serving.kserve.io/enable-tag-routing";
 pub(super) const STORAGE_SECRET: &str = "serving.kserve.io/storageSecretName";
 
-const KNOWN: [&str; 7] = [
+const KNOWN_ANNOTATIONS: [&str; 7] = [
     DEPLOYMENT_MODE,
     AUTOSCALER_CLASS,
-    METRICS,
+    AUTOSCALER_METRIC,
     TARGET_UTILIZATION,
-    STOP,
+    STOP_ANNOTATION,
     TAG_ROUTING,
     STORAGE_SECRET,
 ];
 
 /// The annotations that pods do not inherit, so that changing one does not create a revision.
 pub(super) const NOT_INHERITED: [&str; 4] =
-    [LAST_APPLIED, "kubernetes.io/change-cause", STOP, TAG_ROUTING];
+    [LAST_APPLIED, "kubernetes.io/change-cause", STOP_ANNOTATION, TAG_ROUTING];
 
 /// The mode of KServe whose defaults for scaling apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub(super) fn check(annotations: &Node<'_>, findings: &mut Findings) {
             DEPLOYMENT_MODE => {
                 keyword(&value, &["Knative", "Standard", "Serverless", "RawDeployment"], findings);
             }
-            STOP | TAG_ROUTING if !["true", "false"].contains(&&*text.to_ascii_lowercase()) => {
+            STOP_ANNOTATION | TAG_ROUTING if !["true", "false"].contains(&&*text.to_ascii_lowercase()) => {
                 findings.not_supported(value.path(), text, &["true", "false"]);
             }
             "storage.kserve.io/readonly" if text != "true" => {
@@ -89,8 +89,8 @@ pub(super) fn check(annotations: &Node<'_>, findings: &mut Findings) {
                 value.path(),
                 "there is no Istio; the gateway authenticates and routes every request",
             ),
-            _ if PREFIXES.iter().any(|prefix| key.starts_with(prefix)) && !KNOWN.contains(&key) => {
-                let advice = nearest(key, KNOWN).map(|known| format!("; did you mean {known}?"));
+            _ if UPSTREAM_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) && !KNOWN_ANNOTATIONS.contains(&key) => {
+                let advice = nearest(key, KNOWN_ANNOTATIONS).map(|known| format!("; did you mean {known}?"));
                 let advice = advice.unwrap_or_default();
                 findings.note(value.path(), format!("accepted, but not acted on{advice}"));
             }

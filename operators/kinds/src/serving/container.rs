@@ -7,16 +7,11 @@ use muster_model::Quantity;
 use serde_json::{Value, json};
 
 use crate::merge::merge;
-use crate::node::Node;
+use crate::node::{Node, items};
 use crate::schema::quantity;
 
 /// What KServe requests for a container, and limits it to, unless the manifest says otherwise.
 const DEFAULT_RESOURCES: [(&str, &str); 2] = [("cpu", "1"), ("memory", "2Gi")];
-
-/// Returns the items of a list, or none.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
 
 /// Merges a user's container over a runtime's. The user's arguments follow the runtime's.
 pub(super) fn overlay(base: &mut Value, user: &Value) {

@@ -64,7 +64,7 @@ impl Definition for InferenceGraph {
         let graph = read(&spec, findings);
         let mut walk = Walk { graph: &graph, path: Vec::new(), visited: BTreeSet::new(), steps: 0 };
         if let Err(problem) = walk.enter(ROOT_NODE) {
-            return findings.forbidden(nodes.path(), problem);
+            return findings.forbidden(nodes.path(), problem.to_string());
         }
         for (_, node) in nodes.entries().filter(|(name, _)| !walk.visited.contains(name)) {
             findings.note(node.path(), "no request reaches this node");
@@ -200,6 +200,16 @@ fn target(step: &Node<'_>, nodes: &Node<'_>, findings: &mut Findings) -> Option<
     None
 }
 
+#[derive(Debug, thiserror::Error)]
+enum ShapeError {
+    #[error("the nodes form a cycle: {}", .0.join(" -> "))]
+    Cycle(Vec<String>),
+    #[error("nodes are nested at most {MAX_DEPTH} deep")]
+    TooDeep,
+    #[error("the paths of a graph have at most {MAX_STEPS} steps in all")]
+    TooManySteps,
+}
+
 /// Follows every path of a graph, to find cycles and graphs that multiply a request without bounds.
 struct Walk<'g> {
     graph: &'g Graph,
@@ -210,12 +220,13 @@ struct Walk<'g> {
 }
 
 impl<'g> Walk<'g> {
-    fn enter(&mut self, name: &'g str) -> Result<(), String> {
+    fn enter(&mut self, name: &'g str) -> Result<(), ShapeError> {
         if self.path.contains(&name) {
-            return Err(format!("the nodes form a cycle: {} -> {name}", self.path.join(" -> ")));
+            let cycle = self.path.iter().copied().chain([name]);
+            return Err(ShapeError::Cycle(cycle.map(str::to_owned).collect()));
         }
         if self.path.len() == MAX_DEPTH {
-            return Err(format!("nodes are nested at most {MAX_DEPTH} deep"));
+            return Err(ShapeError::TooDeep);
         }
         self.visited.insert(name);
         self.path.push(name);
@@ -223,7 +234,7 @@ impl<'g> Walk<'g> {
         for step in graph.nodes.get(name).into_iter().flat_map(|node| &node.steps) {
             self.steps += 1;
             if self.steps > MAX_STEPS {
-                return Err(format!("the paths of a graph have at most {MAX_STEPS} steps in all"));
+                return Err(ShapeError::TooManySteps);
             }
             if let StepTarget::Node(next) = &step.target {
                 self.enter(next)?;

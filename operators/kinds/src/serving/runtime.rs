@@ -5,12 +5,12 @@ use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::FieldPath;
 use serde_json::{Value, json};
 
-use super::container::{self, items};
-use super::runtimes::{CLUSTER_KIND, NAMESPACED_KIND, PROTOCOLS, STOCK};
+use super::container;
+use super::runtimes::{CLUSTER_KIND, NAMESPACED_KIND, PROTOCOLS, STOCK_RUNTIMES};
 use super::values::{keyword, number};
 use super::{INFO, SERVER_CONTAINER, schema};
 use crate::findings::Findings;
-use crate::node::Node;
+use crate::node::{Node, items};
 use crate::pod::{self, PodRules};
 use crate::resource::Definition;
 use crate::schema::Object;
@@ -82,7 +82,7 @@ impl Definition for ServingRuntime {
     fn shipped(&self) -> Vec<Value> {
         match self {
             Self::Namespaced => Vec::new(),
-            Self::Cluster => STOCK.clone(),
+            Self::Cluster => STOCK_RUNTIMES.clone(),
         }
     }
 }

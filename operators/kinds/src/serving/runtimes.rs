@@ -19,7 +19,7 @@ pub(super) const CLUSTER_KIND: &str = "ClusterServingRuntime";
 /// The values of `protocolVersion`.
 pub(super) const PROTOCOLS: [&str; 4] = ["v1", "v2", "grpc-v1", "grpc-v2"];
 
-pub(super) static STOCK: LazyLock<Vec<Value>> = LazyLock::new(stock::runtimes);
+pub(super) static STOCK_RUNTIMES: LazyLock<Vec<Value>> = LazyLock::new(stock::runtimes);
 
 /// The runtimes that the services of one namespace can use, including the built-in ones.
 #[derive(Debug, Clone, Default)]
@@ -159,9 +159,10 @@ impl ServingRuntimes {
     /// Returns the runtimes of the namespace, and then those of the cluster.
     fn all(&self) -> Vec<Runtime<'_>> {
         let mut seen = BTreeSet::new();
-        let mut all: Vec<Runtime<'_>> = (self.created.iter().chain(STOCK.iter()).map(Runtime))
-            .filter(|runtime| seen.insert((runtime.is_namespaced(), runtime.name())))
-            .collect();
+        let mut all: Vec<Runtime<'_>> =
+            (self.created.iter().chain(STOCK_RUNTIMES.iter()).map(Runtime))
+                .filter(|runtime| seen.insert((runtime.is_namespaced(), runtime.name())))
+                .collect();
         all.sort_by_key(|runtime| !runtime.is_namespaced());
         all
     }
@@ -211,7 +212,9 @@ fn choose_named<'r>(
         return Err(refusal(FailureReason::NoSupportingRuntime, "needs ModelMesh (multiModel)"));
     }
     let protocol = wanted.protocols().into_iter().find(|protocol| runtime.speaks(protocol));
-    match protocol.filter(|_| name == stock::UNIVERSAL || !runtime.matching(wanted).is_empty()) {
+    match protocol
+        .filter(|_| name == stock::UNIVERSAL_RUNTIME || !runtime.matching(wanted).is_empty())
+    {
         Some(protocol) => Ok(runtime.chosen(protocol)),
         None => {
             let problem = format!("does not serve {}", wanted.describe());

@@ -6,14 +6,13 @@ use muster_model::{NameError, is_dns1035_label};
 use serde_json::Value;
 
 use super::annotations::{DEPLOYMENT_MODE, LAST_APPLIED};
-use super::container::items;
 use super::spec::{FRAMEWORKS, Service, to_model_form};
 use super::{
     INFO, READY, ROLLOUTS_FIELD, SERVER_CONTAINER, URL, ready_condition, schema, validation,
 };
 use crate::admit::AdmitContext;
 use crate::findings::Findings;
-use crate::node::Node;
+use crate::node::{Node, items};
 use crate::object::ObjectView;
 use crate::resource::{Definition, InvalidName};
 use crate::schema::Object;

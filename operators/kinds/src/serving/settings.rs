@@ -9,7 +9,7 @@ use muster_model::routes::{
     Scaling,
 };
 
-use super::annotations::{AUTOSCALER_CLASS, DeploymentMode, METRICS, TARGET_UTILIZATION};
+use super::annotations::{AUTOSCALER_CLASS, AUTOSCALER_METRIC, DeploymentMode, TARGET_UTILIZATION};
 use super::spec::ComponentSpec;
 use super::template::HTTP_ENDPOINT;
 use super::values::{http_url, keyword, number, timeout};
@@ -115,7 +115,9 @@ fn read_metric(component: &ComponentSpec<'_>, scaling: &mut Scaling, findings: &
     for kind in [spec.field("scaleMetricType"), resource.field("target").field("type")] {
         keyword(&kind, &["Utilization"], findings);
     }
-    for name in [component.annotation(METRICS), spec.field("scaleMetric"), resource.field("name")] {
+    for name in
+        [component.annotation(AUTOSCALER_METRIC), spec.field("scaleMetric"), resource.field("name")]
+    {
         let name = keyword(&name, &["concurrency", "rps", "cpu", "memory"], findings);
         scaling.metric = name.and_then(ScaleMetric::named).unwrap_or(scaling.metric);
     }

@@ -4,15 +4,14 @@ use muster_model::FieldPath;
 use serde_json::{Value, json};
 
 use super::SERVER_CONTAINER;
-use super::annotations::{self, DeploymentMode, STOP, TAG_ROUTING};
-use super::container::items;
+use super::annotations::{self, DeploymentMode, STOP_ANNOTATION, TAG_ROUTING};
 use super::runtimes::{ServingRuntimes, Unservable};
 use super::settings::{self, Unavailable};
 use super::status::Component;
 use super::template::{self, Template};
 use crate::findings::Findings;
 use crate::merge::merge;
-use crate::node::Node;
+use crate::node::{Node, items};
 
 /// The fields that each stand for `model` with the format of the same name.
 pub(super) const FRAMEWORKS: [&str; 10] = [
@@ -91,7 +90,7 @@ impl<'m> Service<'m> {
     /// Whether the service is to run no replicas.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        annotations::is_on(&self.metadata("annotations"), STOP)
+        annotations::is_on(&self.metadata("annotations"), STOP_ANNOTATION)
     }
 
     /// Whether the latest ready revision has the tag `latest`.

@@ -54,11 +54,11 @@ const RUNTIMES: [Runtime; 11] = [
     Runtime { name: "kserve-huggingfaceserver", formats: &[("huggingface", "1")], priority: 1 },
     Runtime { name: "kserve-vllmserver", formats: &[("vLLM", "1")], priority: 1 },
     // The format is found from the files.
-    Runtime { name: UNIVERSAL, formats: &[("auto", "1")], priority: 1 },
+    Runtime { name: UNIVERSAL_RUNTIME, formats: &[("auto", "1")], priority: 1 },
 ];
 
 /// The runtime that serves any format if a service names it. It sets no resources, as `muster run` sets none.
-pub(super) const UNIVERSAL: &str = "muster-model-server";
+pub(super) const UNIVERSAL_RUNTIME: &str = "muster-model-server";
 
 /// The only runtime whose image tag is the version of a framework.
 pub(super) const TENSORFLOW_SERVING: &str = "kserve-tensorflow-serving";

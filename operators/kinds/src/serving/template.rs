@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::annotations::{NOT_INHERITED, STORAGE_SECRET};
-use super::container::{self, items, option};
+use super::container::{self, option};
 use super::runtimes::{RuntimeName, ServingRuntimes, Unservable, Wanted};
 use super::schema::is_pod_field;
 use super::spec::ComponentSpec;
@@ -14,7 +14,7 @@ use super::status::Component;
 use super::{COMPONENT_LABEL, SERVER_CONTAINER, SERVICE_LABEL, settings, stock};
 use crate::findings::Findings;
 use crate::merge::merge;
-use crate::node::Node;
+use crate::node::{Node, items};
 use crate::schema::core::CONTAINER;
 
 /// The name of the endpoint that gets HTTP requests.
@@ -145,7 +145,7 @@ pub(super) fn render(
     }
     draft.add_probes(ports.http);
     draft.add_variables(component, ports.http);
-    if runtime != Some(RuntimeName::Cluster(stock::UNIVERSAL.into())) {
+    if runtime != Some(RuntimeName::Cluster(stock::UNIVERSAL_RUNTIME.into())) {
         // Hardly any language model fits into the default limit.
         let has_limits = !["huggingface", "vLLM"].contains(&format);
         container::add_default_resources(draft.server(), has_limits);

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use muster_model::{FieldPath, MODEL_DIR, StorageUri};
 use serde_json::{Map, Value, json};
 
-use super::container::items;
 use super::runtimes::{PROTOCOLS, RuntimeName, ServingRuntimes, Wanted};
 use super::schema::is_pod_field;
 use super::spec::{ComponentSpec, FRAMEWORKS, NOT_OF_CANARIES, Service};
@@ -16,7 +15,7 @@ use super::values::{keyword, number};
 use super::{SERVER_CONTAINER, annotations, settings};
 use crate::findings::Findings;
 use crate::merge::merge;
-use crate::node::Node;
+use crate::node::{Node, items};
 use crate::pod::{self, PodRules};
 use crate::syntax::{DNS_LABEL, is_dns_label};
 
