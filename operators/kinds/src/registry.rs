@@ -232,4 +232,10 @@ impl Resource {
         }
         schema::schemas(self.info(), spec, fields, prefix)
     }
+
+    /// Returns the schema for a CustomResourceDefinition of the resource, without its status.
+    #[must_use]
+    pub fn structural_schema(self) -> Value {
+        schema::structural(self.definition().spec(), self.definition().fields())
+    }
 }

@@ -13,10 +13,12 @@ mod lifecycle;
 mod openapi;
 pub(crate) mod pipeline;
 mod scheduling;
+mod structural;
 pub(crate) mod training;
 
 pub(crate) use openapi::schemas;
 pub(crate) use scheduling::{AFFINITY, LABEL_SELECTOR, TOLERATION};
+pub(crate) use structural::structural;
 
 use muster_model::{FieldPath, Quantity, QuantityError};
 use serde_json::Value;
