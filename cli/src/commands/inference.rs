@@ -133,6 +133,12 @@ fn unmet(status: &ServiceStatus) -> [Option<&Condition>; 2] {
     [ready, latest.filter(|latest| ready.is_none_or(|ready| ready.message != latest.message))]
 }
 
+/// Returns the condition of a service that answers although some of its replicas are missing.
+fn shortage(status: &ServiceStatus) -> Option<&Condition> {
+    let ready = status.conditions.get(ConditionType::Ready);
+    ready.filter(|ready| ready.status == ConditionStatus::True && !ready.reason.is_empty())
+}
+
 fn print_message_of(condition: &Condition, indent: usize) {
     condition.message.lines().for_each(|text| line(format!("{:indent$}{text}", "")));
 }
@@ -151,7 +157,10 @@ pub(super) async fn describe(
     {
         print_field("Runtime:", runtime);
     }
-    if status.conditions.is_true(ConditionType::Ready) {
+    if let Some(condition) = shortage(&status) {
+        print_field("Ready:", &format!("True ({})", condition.reason));
+        print_message_of(condition, 13);
+    } else if status.conditions.is_true(ConditionType::Ready) {
         print_field("Ready:", "True");
     }
     for (label, condition) in ["Ready:", "Update:"].into_iter().zip(unmet(&status)) {
@@ -213,7 +222,7 @@ pub(super) async fn explain(
         let replicas = replicas.into_iter().map(|Replica { name, phase, node, restarts, detail }| {
             json!({"name": name, "node": node, "phase": phase, "restarts": restarts, "detail": detail})
         });
-        let cause = ready.or(latest);
+        let cause = ready.or(latest).or(shortage(&status));
         let value = json!({
             "kind": object["kind"],
             "namespace": global.namespace,
@@ -237,6 +246,9 @@ pub(super) async fn explain(
             line(format!("{subject} is ready at {}", status.url.as_deref().unwrap_or("-")))
         }
         None => line(format!("{subject} has just been created")),
+    }
+    if let Some(condition) = shortage(&status) {
+        print_message_of(condition, 2);
     }
     if let Some(condition) = latest {
         line(format!("Its latest revision is not ready ({})", condition.reason));

@@ -15,7 +15,7 @@ use self::status::{Phase, Status};
 use crate::controller::{Controller, Outcome, View};
 use crate::replica_set::{self, Replacement, ReplicaSet};
 
-const CLAIMS: &str = "persistentvolumeclaims";
+const CLAIM_RESOURCE: &str = "persistentvolumeclaims";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// How often a notebook that waits looks at things that do not wake it, such as claims and nodes.
 const RETRY_INTERVAL: Millis = Millis(2_000);
@@ -115,7 +115,7 @@ fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
 /// Creates the claim of the home directory if it is missing. It has no owner, because it outlives the notebook.
 fn create_claim(view: &View<'_>, name: &str) -> Option<PutOwned> {
     let namespace = view.key.namespace.clone();
-    let key = ObjectKey { resource: CLAIMS.into(), namespace, name: name.into() };
+    let key = ObjectKey { resource: CLAIM_RESOURCE.into(), namespace, name: name.into() };
     if view.state.tables().objects.get(&key).is_some() {
         return None;
     }

@@ -22,6 +22,8 @@ const MAX_CREATED_PER_STEP: usize = 16;
 const MAX_PREFIX_CHARS: usize = 57;
 /// How often a replica that a quota refuses is tried again.
 const RETRY_INTERVAL: Millis = Millis(2_000);
+/// Every replica passes through the queue. One that stays longer than this lacks room or quota.
+const MAX_QUEUE_PASSAGE: Millis = Millis(5_000);
 
 /// The replicas that an owner wants of one template.
 #[derive(Debug, Clone, Copy)]
@@ -63,6 +65,8 @@ pub struct SetStatus {
     pub failing: u32,
     /// Why a replica is not ready, or cannot be created.
     pub waiting: Option<String>,
+    /// Why a replica lacks room or quota, if one does.
+    pub shortage: Option<String>,
     /// The latest failure of a failing replica.
     pub failure: Option<ReplicaFailure>,
     /// Why the template is not admitted.
@@ -144,6 +148,17 @@ fn reconcile_set(
             status.add(replica, replica.spec.template == digest);
         }
     }
+    let is_queued = |replica: &&ServiceReplica<'_>| {
+        replica.health == ServiceHealth::Queued && !plan.delete.contains(&replica.job.id)
+    };
+    if let Some(oldest) = replicas.iter().find(is_queued) {
+        let overdue = oldest.job.created.plus(MAX_QUEUE_PASSAGE);
+        if overdue <= view.now {
+            status.shortage = Some(waits_for_node(&oldest.job.key.name));
+        } else {
+            outcome.wake_by(overdue);
+        }
+    }
     // The dependents of an object that is being deleted would be deleted again at once.
     if plan.create > 0 && view.object.deleting.is_none() {
         let spec = ServiceSpec {
@@ -166,8 +181,8 @@ fn reconcile_set(
         if let Some((position, reason)) = view.state.first_refused(&outcome.step.create) {
             outcome.step.create.truncate(position.max(before));
             status.waiting = Some(format!("A replica cannot be created: {reason}"));
-            let retry = view.now.plus(RETRY_INTERVAL);
-            outcome.wake = Some(outcome.wake.map_or(retry, |wake| wake.min(retry)));
+            status.shortage.clone_from(&status.waiting);
+            outcome.wake_by(view.now.plus(RETRY_INTERVAL));
         }
         let created = &outcome.step.create[before..];
         status.replicas += created.len() as u32;
@@ -175,6 +190,10 @@ fn reconcile_set(
         status.waiting = status.waiting.take().or(starting);
     }
     status
+}
+
+fn waits_for_node(name: &JobName) -> String {
+    format!("Replica {name} waits for a node; `muster explain {name}` says why.")
 }
 
 fn plan(members: &[Member], wanted: usize, replacement: Replacement) -> Plan {
@@ -278,9 +297,7 @@ impl SetStatus {
                 return;
             }
             ServiceHealth::Lost => format!("The node of replica {name} cannot be reached."),
-            ServiceHealth::Queued => {
-                format!("Replica {name} waits for a node; `muster explain {name}` says why.")
-            }
+            ServiceHealth::Queued => waits_for_node(name),
             _ => match replica.spec.endpoints.first().filter(|endpoint| !endpoint.is_socket) {
                 Some(Endpoint { port, .. }) => {
                     format!("Replica {name} is starting; its server is expected on port {port}.")
@@ -309,12 +326,12 @@ mod tests {
 
     use super::*;
 
-    const OLD: bool = false;
-    const NEW: bool = true;
+    const OUTDATED: bool = false;
+    const UPDATED: bool = true;
 
     fn members(replicas: &[(ServiceHealth, bool)]) -> Vec<Member> {
-        let member = |(id, &(health, is_updated))| Member { job: JobId(id), health, is_updated };
-        (0..).zip(replicas).map(member).collect()
+        let numbered = (0..).map(JobId).zip(replicas);
+        numbered.map(|(job, &(health, is_updated))| Member { job, health, is_updated }).collect()
     }
 
     fn planned(
@@ -330,31 +347,31 @@ mod tests {
     fn a_successor_is_ready_before_a_replica_stops() {
         let planned = |replicas: &[_], wanted| planned(replicas, wanted, Replacement::StartFirst);
         assert_eq!(planned(&[], 3), (3, vec![]));
-        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD)], 2), (1, vec![]));
-        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD), (Starting, NEW)], 2), (0, vec![]));
-        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD), (Ready, NEW)], 2), (1, vec![1]));
-        assert_eq!(planned(&[(Ready, OLD), (Starting, OLD)], 2), (2, vec![1]));
-        assert_eq!(planned(&[(Ready, NEW), (Queued, NEW), (Starting, NEW)], 2), (0, vec![1]));
-        assert_eq!(planned(&[(Ended, NEW), (Stopping, NEW)], 1), (1, vec![0]));
-        assert_eq!(planned(&[(Lost, NEW)], 1), (1, vec![]));
-        assert_eq!(planned(&[(Lost, NEW), (Ready, NEW)], 1), (0, vec![0]));
+        assert_eq!(planned(&[(Ready, OUTDATED), (Ready, OUTDATED)], 2), (1, vec![]));
+        assert_eq!(planned(&[(Ready, OUTDATED), (Ready, OUTDATED), (Starting, UPDATED)], 2), (0, vec![]));
+        assert_eq!(planned(&[(Ready, OUTDATED), (Ready, OUTDATED), (Ready, UPDATED)], 2), (1, vec![1]));
+        assert_eq!(planned(&[(Ready, OUTDATED), (Starting, OUTDATED)], 2), (2, vec![1]));
+        assert_eq!(planned(&[(Ready, UPDATED), (Queued, UPDATED), (Starting, UPDATED)], 2), (0, vec![1]));
+        assert_eq!(planned(&[(Ended, UPDATED), (Stopping, UPDATED)], 1), (1, vec![0]));
+        assert_eq!(planned(&[(Lost, UPDATED)], 1), (1, vec![]));
+        assert_eq!(planned(&[(Lost, UPDATED), (Ready, UPDATED)], 1), (0, vec![0]));
     }
 
     #[test]
     fn an_exclusive_replica_has_stopped_before_its_successor_starts() {
         let planned = |replicas: &[_], wanted| planned(replicas, wanted, Replacement::StopFirst);
-        assert_eq!(planned(&[(Ready, OLD), (Ready, OLD)], 2), (0, vec![1]));
-        assert_eq!(planned(&[(Ready, OLD), (Stopping, OLD)], 2), (0, vec![]));
-        assert_eq!(planned(&[(Ready, OLD)], 2), (1, vec![]));
-        assert_eq!(planned(&[(Ready, OLD), (Starting, NEW)], 2), (0, vec![]));
-        assert_eq!(planned(&[(Lost, NEW)], 1), (0, vec![]));
+        assert_eq!(planned(&[(Ready, OUTDATED), (Ready, OUTDATED)], 2), (0, vec![1]));
+        assert_eq!(planned(&[(Ready, OUTDATED), (Stopping, OUTDATED)], 2), (0, vec![]));
+        assert_eq!(planned(&[(Ready, OUTDATED)], 2), (1, vec![]));
+        assert_eq!(planned(&[(Ready, OUTDATED), (Starting, UPDATED)], 2), (0, vec![]));
+        assert_eq!(planned(&[(Lost, UPDATED)], 1), (0, vec![]));
     }
 
     #[test]
     fn no_plan_stops_a_ready_replica_that_is_needed() {
         let kinds: Vec<_> = [Ended, Stopping, Lost, Queued, Starting, Ready]
             .into_iter()
-            .flat_map(|health| [(health, OLD), (health, NEW)])
+            .flat_map(|health| [(health, OUTDATED), (health, UPDATED)])
             .collect();
         for number in 0..kinds.len().pow(4) {
             let replicas =

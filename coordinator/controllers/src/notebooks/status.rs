@@ -7,7 +7,7 @@ use muster_state::{Notice, Object, ServiceHealth};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::CLAIMS;
+use super::CLAIM_RESOURCE;
 use crate::controller::View;
 use crate::replica_set::SetStatus;
 
@@ -81,7 +81,7 @@ impl Status {
         let now = rfc3339(view.now);
         let is_ready = phase == Phase::Ready;
         let was_ready = self.phase == Phase::Ready;
-        let condition = |(kind, is_true): (&str, bool)| {
+        let condition = |kind: &str, is_true: bool| {
             let status = if is_true { "True" } else { "False" };
             let same =
                 self.conditions.iter().find(|old| old.r#type == kind && old.status == status);
@@ -94,11 +94,11 @@ impl Status {
             }
         };
         let is_scheduled = phase != Phase::Waiting;
-        let conditions = [
-            ("Ready", is_ready),
-            ("ContainersReady", is_ready),
-            ("Initialized", is_scheduled),
-            ("PodScheduled", is_scheduled),
+        let conditions = vec![
+            condition("Ready", is_ready),
+            condition("ContainersReady", is_ready),
+            condition("Initialized", is_scheduled),
+            condition("PodScheduled", is_scheduled),
         ];
         let container_state = match phase {
             Phase::Ready if was_ready => self.container_state.clone(),
@@ -118,7 +118,7 @@ impl Status {
             (false, _) => None,
         };
         Self {
-            conditions: if is_stopped { Vec::new() } else { conditions.map(condition).into() },
+            conditions: if is_stopped { Vec::new() } else { conditions },
             ready_replicas: u32::from(is_ready),
             container_state,
             phase,
@@ -176,7 +176,7 @@ fn missing_claim(view: &View<'_>, pod: &NotebookPod) -> Option<String> {
         volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
     let missing = claims.find(|name| {
         let namespace = view.key.namespace.clone();
-        let key = ObjectKey { resource: CLAIMS.into(), namespace, name: (*name).into() };
+        let key = ObjectKey { resource: CLAIM_RESOURCE.into(), namespace, name: (*name).into() };
         Some(*name) != pod.implicit_claim.as_deref()
             && view.state.tables().objects.get(&key).is_none()
     })?;

@@ -182,12 +182,12 @@ impl<'v> Deployment<'v> {
 
     pub(super) fn wanted_sets(&self) -> Vec<WantedSet> {
         let predictor = component_route(&self.view.key.name, Component::Predictor);
-        let set = |(name, replicas): (&String, &u32)| {
+        let set = |name: &String, replicas: u32| {
             let revision = self.revision(Some(name))?;
             let upstream = |port| Upstream { port, route: predictor.clone() };
             Some(WantedSet {
                 name: name.clone(),
-                replicas: *replicas,
+                replicas,
                 pod: revision.pod(name),
                 endpoints: revision.endpoints(),
                 upstreams: revision
@@ -202,7 +202,7 @@ impl<'v> Deployment<'v> {
                 models: revision.mounts.clone().unwrap_or_default(),
             })
         };
-        self.wanted.iter().filter_map(set).collect()
+        self.wanted.iter().filter_map(|(name, replicas)| set(name, *replicas)).collect()
     }
 
     /// Takes its own sets from `sets`, and moves requests to the revisions that have loaded. A revision that this
@@ -308,6 +308,16 @@ impl Deployment<'_> {
         Verdict::worst(serving.map(|share| self.verdict_of(&share.revision)))
     }
 
+    /// Says why a revision that gets requests has fewer replicas than it should, if it lacks room or quota.
+    pub(super) fn shortage(&self) -> Option<String> {
+        self.routed_shares().into_iter().filter(|share| share.percent > 0).find_map(|share| {
+            let name = share.revision;
+            let (set, wanted) = (self.sets.get(&name)?, self.wanted.get(&name)?);
+            let cause = set.shortage.as_ref()?;
+            Some(format!("Revision {name} has {} of {wanted} replicas. {cause}", set.ready))
+        })
+    }
+
     /// Returns where requests go. If no revision has a replica to serve them, they wait for the newest.
     fn routed_shares(&self) -> Vec<Share> {
         let shares = self.rollout.shares(&self.goal);
@@ -344,26 +354,24 @@ impl Deployment<'_> {
             routing.backends.insert(BackendName(name), Box::new(backend));
         }
         let shares = self.routed_shares();
-        let route_to = |weights: Vec<(&String, u32)>| {
-            let first = self.revision(weights.first().map(|(name, _)| *name));
+        let route_to = |shares: &[Share]| {
+            let shares = || shares.iter().filter(|share| share.percent > 0);
+            let first = self.revision(shares().next().map(|share| &share.revision));
             let predict_path = first.map(|revision| revision.template.replica.predict_path.clone());
-            let weights =
-                weights.into_iter().map(|(name, weight)| (BackendName(name.clone()), weight));
+            let weights = shares().map(|share| (BackendName(share.revision.clone()), share.percent));
             Route { predict_path, ..Route::from(Target::Backends(weights.collect())) }
         };
         for share in &shares {
             if let Some(tag) = &share.tag {
-                routing
-                    .routes
-                    .insert(self.tag_route(tag), Box::new(route_to(vec![(&share.revision, 1)])));
+                let route = route_to(&[Share { percent: 1, ..share.clone() }]);
+                routing.routes.insert(self.tag_route(tag), Box::new(route));
             }
         }
-        let weights = shares.iter().filter(|share| share.percent > 0);
         let route = match self.unrendered.get(&None).and_then(Verdict::failure) {
             Some(failure) if shares.is_empty() => {
                 Target::Unavailable(failure.message.clone()).into()
             }
-            _ => route_to(weights.map(|share| (&share.revision, share.percent)).collect()),
+            _ => route_to(&shares),
         };
         routing.routes.insert(self.goal.prefix.clone(), Box::new(route.clone()));
         route
@@ -440,7 +448,7 @@ impl Deployment<'_> {
 
     pub(super) fn canary_statuses(&self) -> Vec<CanaryStatus> {
         let shares = self.rollout.shares(&self.goal);
-        let status = |(name, track): (&String, &Track)| {
+        let status = |name: &String, track: &Track| {
             let verdict = self.target_verdict(track, Some(name));
             let share = shares.iter().find(|share| Some(&share.revision) == track.ready.as_ref());
             CanaryStatus {
@@ -450,7 +458,7 @@ impl Deployment<'_> {
                 model_status: self.model_status_of(track, &verdict),
             }
         };
-        self.rollout.canaries.iter().map(status).collect()
+        self.rollout.canaries.iter().map(|(name, track)| status(name, track)).collect()
     }
 }
 

@@ -21,6 +21,9 @@ use super::{RETRY_INTERVAL, serving_runtimes};
 use crate::controller::{Controller, Outcome, View};
 use crate::replica_set::{self, Replacement, ReplicaSet};
 
+/// The reason of a service that is ready, but lacks room or quota for some of its replicas.
+const MISSING_REPLICAS: &str = "MissingReplicas";
+
 type Rollouts = BTreeMap<Component, Rollout>;
 
 /// Runs the revisions of each InferenceService, and routes requests to them.
@@ -220,8 +223,15 @@ fn conditions(deployments: &[Deployment<'_>], reachable: &Verdict) -> Vec<Condit
     let ready = Verdict::worst(verdicts.iter().chain([reachable]).cloned());
     let canaries = deployments.iter().find_map(Deployment::canary_verdict);
     let latest = deployments.iter().map(Deployment::latest_verdict).chain(canaries.clone());
+    let mut ready_condition = ready.condition(ConditionType::Ready);
+    if let Some(shortage) = deployments.iter().find_map(Deployment::shortage)
+        && ready == Verdict::Ready
+    {
+        ready_condition.reason = MISSING_REPLICAS.into();
+        ready_condition.message = shortage;
+    }
     let mut conditions = vec![
-        ready.condition(ConditionType::Ready),
+        ready_condition,
         ready.condition(ConditionType::IngressReady),
         ready.condition(ConditionType::RoutesReady),
         Verdict::worst(latest).condition(ConditionType::LatestDeploymentReady),
@@ -251,6 +261,10 @@ fn changes(before: &ServiceStatus, after: &ServiceStatus) -> Vec<Notice> {
         }
     }
     let [old, new] = [before, after].map(|status| status.conditions.get(ConditionType::Ready));
+    let is_short = |condition: &&Condition| condition.reason == MISSING_REPLICAS;
+    if let (None, Some(short)) = (old.filter(is_short), new.filter(is_short)) {
+        events.push(notice(Severity::Warning, MISSING_REPLICAS, short.message.clone()));
+    }
     let Some(new) = new.filter(|new| old.is_none_or(|old| old.status != new.status)) else {
         return events;
     };

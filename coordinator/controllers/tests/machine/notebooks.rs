@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::member::{Member, key};
 use crate::node::{Node, Played};
 
-const MINUTE: u64 = 60_000;
+const MINUTE_MILLIS: u64 = 60_000;
 
 struct Cluster {
     member: Member,
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     fn advance(&mut self, minutes: u64) {
-        self.member.clock_offset += minutes * MINUTE;
+        self.member.clock_offset += minutes * MINUTE_MILLIS;
         // A server never ends, so the node does not come to rest. A start or a stop takes fewer rounds than this.
         for _ in 0..8 {
             self.member.settle();
@@ -57,12 +57,12 @@ impl Cluster {
         }
         let state = &self.member.state;
         let node = state.node_id("n").unwrap();
-        let serving = |(id, replica): (&_, &muster_state::Replica)| ReplicaReport {
+        let reports = state.tables().replicas.iter().map(|(id, replica)| ReplicaReport {
             id: *id,
             fence: replica.fence,
             change: Reported::Serving(true),
-        };
-        let reports = state.tables().replicas.iter().map(serving).collect();
+        });
+        let reports = reports.collect();
         self.member
             .command(Body::ReportReplicas(ReportReplicas { node, reports }))
             .into_result()

@@ -16,7 +16,7 @@ use muster_model::{
     Placement, ReplicaPhase, Resources, Uid, UserName,
 };
 use muster_state::{
-    Accepted, AnnounceGateway, AnnounceMember, Body, Job, Order, PutObject, RegisterNode,
+    Accepted, AnnounceGateway, AnnounceMember, Body, Job, Order, PutObject, Quota, RegisterNode,
     ReplicaReport, ReportReplicas, Reported, Scale,
 };
 use serde_json::{Value, json};
@@ -424,6 +424,38 @@ fn replicas_follow_the_autoscaler_and_the_service_stays_ready_at_zero() {
         world.load("a");
         world.apply(scaled("b"));
         assert_eq!(world.replicas(), "b b b", "the successor starts with the same capacity");
+    });
+}
+
+#[test]
+fn a_service_that_lacks_quota_or_room_says_so() {
+    scenario(|world| {
+        let put = PutObject {
+            based_on: None,
+            uid: Uid("quota".into()),
+            key: key("resourcequotas", "default", "small"),
+            json: "{}".into(),
+            held: false,
+            quota: Some(Quota { replicas: Some(2), ..Quota::default() }),
+            owner: None,
+        };
+        world.member.command(Body::PutObject(put)).into_result().unwrap();
+        world.apply(with(sklearn("a"), "minReplicas", 0));
+        world.scale("iris-predictor-00001", 3);
+        let ready = world.status().conditions.get(ConditionType::Ready).unwrap().clone();
+        assert_eq!((ready.status, &*ready.reason), (ConditionStatus::True, "MissingReplicas"));
+        assert!(ready.message.contains("2 of 3") && ready.message.contains("small"), "{ready:?}");
+
+        world.scale("iris-predictor-00001", 0);
+        world.room = 0;
+        world.scale("iris-predictor-00001", 1);
+        assert_eq!(world.condition(ConditionType::Ready), (ConditionStatus::True, String::new()));
+        world.member.clock_offset += 10_000;
+        world.run();
+        assert_eq!(world.condition(ConditionType::Ready), (ConditionStatus::Unknown, "Pending".into()));
+        world.room = 1;
+        world.run();
+        assert_eq!(world.condition(ConditionType::Ready), (ConditionStatus::True, String::new()));
     });
 }
 
