@@ -348,10 +348,19 @@ mod tests {
         let planned = |replicas: &[_], wanted| planned(replicas, wanted, Replacement::StartFirst);
         assert_eq!(planned(&[], 3), (3, vec![]));
         assert_eq!(planned(&[(Ready, OUTDATED), (Ready, OUTDATED)], 2), (1, vec![]));
-        assert_eq!(planned(&[(Ready, OUTDATED), (Ready, OUTDATED), (Starting, UPDATED)], 2), (0, vec![]));
-        assert_eq!(planned(&[(Ready, OUTDATED), (Ready, OUTDATED), (Ready, UPDATED)], 2), (1, vec![1]));
+        assert_eq!(
+            planned(&[(Ready, OUTDATED), (Ready, OUTDATED), (Starting, UPDATED)], 2),
+            (0, vec![])
+        );
+        assert_eq!(
+            planned(&[(Ready, OUTDATED), (Ready, OUTDATED), (Ready, UPDATED)], 2),
+            (1, vec![1])
+        );
         assert_eq!(planned(&[(Ready, OUTDATED), (Starting, OUTDATED)], 2), (2, vec![1]));
-        assert_eq!(planned(&[(Ready, UPDATED), (Queued, UPDATED), (Starting, UPDATED)], 2), (0, vec![1]));
+        assert_eq!(
+            planned(&[(Ready, UPDATED), (Queued, UPDATED), (Starting, UPDATED)], 2),
+            (0, vec![1])
+        );
         assert_eq!(planned(&[(Ended, UPDATED), (Stopping, UPDATED)], 1), (1, vec![0]));
         assert_eq!(planned(&[(Lost, UPDATED)], 1), (1, vec![]));
         assert_eq!(planned(&[(Lost, UPDATED), (Ready, UPDATED)], 1), (0, vec![0]));

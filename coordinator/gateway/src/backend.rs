@@ -290,7 +290,7 @@ impl Backend {
 /// Returns the response of a healthy server to a health check or a scrape.
 pub(crate) fn healthy(call: &Call) -> http::Response<Body> {
     if call.is_grpc {
-        return grpc::reply(grpc::HEALTHY);
+        return grpc::reply(grpc::HEALTHY_MESSAGE);
     }
     let body = match model_in_path(call.target.path()) {
         _ if call.purpose == Purpose::Scrape => return http::Response::default(),

@@ -9,6 +9,7 @@ use http::{Request, Response};
 use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use muster_apiserver::UntrustedOrigin;
 use muster_model::Namespace;
 use muster_model::routes::notebook::{GRPC_API_ROUTE, HTTP_API_ROUTE};
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -36,7 +37,7 @@ pub(crate) enum Client {
     External {
         peer: Peer,
         /// Whether it is a program of the coordinator's own user, or else why not.
-        is_local: OnceCell<Result<(), String>>,
+        is_local: OnceCell<Result<(), UntrustedOrigin>>,
         /// Whether it runs as the coordinator's own user, as that user's browser does.
         is_own_socket: OnceCell<bool>,
     },

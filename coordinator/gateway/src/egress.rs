@@ -78,6 +78,17 @@ impl FromStr for AllowedHost {
 )]
 struct Denied(String);
 
+/// Why a URL outside the cluster was not called, or did not respond.
+#[derive(Debug, Error)]
+enum CallError {
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error(transparent)]
+    Http(#[from] reqwest::Error),
+}
+
 /// The addresses that one kind of user may call.
 #[derive(Debug, Clone)]
 struct Policy {
@@ -123,7 +134,7 @@ impl Resolve for Policy {
 /// The clients for the operator and for other users. They share no connections.
 pub(crate) struct Egress {
     allowed: Arc<[AllowedHost]>,
-    clients: [OnceLock<Result<reqwest::Client, String>>; 2],
+    clients: [OnceLock<reqwest::Client>; 2],
 }
 
 impl Egress {
@@ -136,28 +147,31 @@ impl Egress {
         url: Url,
         post: Post,
         is_operator: bool,
-    ) -> Result<Response<Body>, String> {
+    ) -> Result<Response<Body>, CallError> {
         let policy = Policy { allowed: Arc::clone(&self.allowed), is_operator };
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         if host.parse().is_ok_and(|address| !policy.permits(host, address)) {
-            return Err(Denied(host.to_owned()).to_string());
+            return Err(Denied(host.to_owned()).into());
         }
-        let client = self.clients[usize::from(is_operator)].get_or_init(|| build_client(policy));
-        let request = client.clone()?.post(url).headers(post.headers).body(post.body);
+        let slot = &self.clients[usize::from(is_operator)];
+        let client = match slot.get() {
+            Some(client) => client,
+            None => build_client(policy).map(|built| slot.get_or_init(|| built))?,
+        };
+        let request = client.post(url).headers(post.headers).body(post.body);
         // The coordinator's APIs do not trust requests of proxies for coming from its own user.
         let request = request.header(header::VIA, HeaderValue::from_static("1.1 muster"));
-        let response = request.send().await.map_err(|error| root_cause(&error.without_url()))?;
+        let response = request.send().await.map_err(reqwest::Error::without_url)?;
         Ok(Response::<reqwest::Body>::from(response).map(Body::streaming))
     }
 }
 
-fn build_client(policy: Policy) -> Result<reqwest::Client, String> {
+fn build_client(policy: Policy) -> Result<reqwest::Client, CallError> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
     let builder = reqwest::Client::builder()
@@ -166,7 +180,7 @@ fn build_client(policy: Policy) -> Result<reqwest::Client, String> {
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT);
-    builder.build().map_err(|error| root_cause(&error))
+    Ok(builder.build()?)
 }
 
 /// A request that the gateway makes.
@@ -239,7 +253,8 @@ pub(crate) async fn post(
     if let Some(address) = local.filter(|address| gateway.find(*address).is_ok()) {
         return post_to_route(gateway, address, Some(target), post).await;
     }
-    let response = gateway.egress.post(url, post, is_operator).await.map_err(failed)?;
+    let response = gateway.egress.post(url, post, is_operator).await;
+    let response = response.map_err(|error| failed(root_cause(&error)))?;
     read_reply(gateway, response).await
 }
 

@@ -13,7 +13,7 @@ use crate::body::Body;
 /// The start of the paths of the Open Inference Protocol's methods.
 pub(crate) const INFERENCE_SERVICE: &str = "/inference.GRPCInferenceService/";
 /// A message whose first field is true, which is the good answer to every health check.
-pub(crate) const HEALTHY: &[u8] = &[0x08, 0x01];
+pub(crate) const HEALTHY_MESSAGE: &[u8] = &[0x08, 0x01];
 
 const CONTENT_TYPE: &str = "application/grpc";
 /// A flag for compression, and the length of the message.

@@ -12,6 +12,7 @@ use muster_driver::Clock;
 use muster_model::routes::Logging;
 use muster_service::{OnEnd, OnStop, TaskKind};
 use serde_json::{Map, Value};
+use thiserror::Error;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -35,6 +36,19 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pauses before the attempts to deliver an event.
 const ATTEMPT_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(200), Duration::from_secs(2)];
+
+/// Why an event was lost.
+#[derive(Debug, Error)]
+pub(crate) enum DeliveryError {
+    #[error("more than {} MiB wait for delivery", MAX_BACKLOG_BYTES >> 20)]
+    BacklogFull,
+    #[error("its URL responds with {0}")]
+    Rejected(StatusCode),
+    #[error("its URL does not respond")]
+    Timeout,
+    #[error(transparent)]
+    Unsent(Refusal),
+}
 
 /// The limits on the events of one backend.
 pub(crate) struct Logger {
@@ -91,10 +105,10 @@ fn attributes(logging: &Logging, source: &str, request: &HeaderMap) -> HeaderMap
     let metadata = Value::Object(metadata).to_string();
     let own = [("specversion", "1.0"), ("id", &*id), ("source", source), ("metadata", &*metadata)];
     let configured = logging.attributes.iter().map(|(name, value)| (&**name, &**value));
-    let header = |(name, value): (&str, &str)| {
+    let header = |name: &str, value: &str| {
         Some((HeaderName::try_from(format!("ce-{name}")).ok()?, HeaderValue::from_str(value).ok()?))
     };
-    configured.chain(own).filter_map(header).collect()
+    configured.chain(own).filter_map(|(name, value)| header(name, value)).collect()
 }
 
 impl Event {
@@ -124,11 +138,7 @@ impl Event {
             Some((backlog.try_acquire_many_owned(size).ok()?, data))
         });
         let Some((permit, data)) = reserved else {
-            let limit = MAX_BACKLOG_BYTES >> 20;
-            return self
-                .backend
-                .meter
-                .lose_event(format!("more than {limit} MiB wait for delivery"));
+            return self.backend.meter.lose_event(&DeliveryError::BacklogFull);
         };
         self.headers.insert("ce-type", HeaderValue::from_static(kind));
         let now = i64::try_from(Clock.now().0).unwrap_or_default();
@@ -139,16 +149,16 @@ impl Event {
         let tasks = self.gateway.dialer.tasks.clone();
         tasks.spawn(DELIVERY_TASK, async move {
             let _permit = permit;
-            if let Err(reason) = self.deliver(data).await {
-                self.backend.meter.lose_event(reason);
+            if let Err(error) = self.deliver(data).await {
+                self.backend.meter.lose_event(&error);
             }
             Ok::<(), Infallible>(())
         });
     }
 
-    async fn deliver(&self, data: Bytes) -> Result<(), String> {
+    async fn deliver(&self, data: Bytes) -> Result<(), DeliveryError> {
         let _delivery = self.backend.logger.deliveries.acquire().await;
-        let mut failure = String::new();
+        let mut failure = DeliveryError::Timeout;
         for delay in ATTEMPT_DELAYS {
             tokio::time::sleep(delay).await;
             let (headers, body) = (self.headers.clone(), data.clone());
@@ -156,9 +166,9 @@ impl Event {
             let sent = egress::post(&self.gateway, &self.backend.id.object, &self.url, post);
             failure = match tokio::time::timeout(DELIVERY_TIMEOUT, sent).await {
                 Ok(Ok(reply)) if reply.status.is_success() => return Ok(()),
-                Ok(Ok(reply)) => format!("its URL responds with {}", reply.status),
-                Ok(Err(refusal)) => refusal.to_string(),
-                Err(_) => "its URL does not respond".into(),
+                Ok(Ok(reply)) => DeliveryError::Rejected(reply.status),
+                Ok(Err(refusal)) => DeliveryError::Unsent(refusal),
+                Err(_) => DeliveryError::Timeout,
             };
         }
         Err(failure)

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::backend::BackendId;
 use crate::body::Observer;
+use crate::logger::DeliveryError;
 use crate::refusal::{Outcome, Refusal};
 
 /// The upper bounds of the latency histogram's buckets, in seconds. One more takes the rest.
@@ -101,10 +102,10 @@ impl Meter {
         Measurement { meter: Arc::clone(self), started: Instant::now(), is_concluded: false }
     }
 
-    pub(crate) fn lose_event(&self, reason: String) {
+    pub(crate) fn lose_event(&self, error: &DeliveryError) {
         self.record(|totals, period| {
             totals.lost_events += 1;
-            period.log_error = reason;
+            period.log_error = error.to_string();
         });
     }
 

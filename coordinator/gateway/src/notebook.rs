@@ -40,7 +40,7 @@ use crate::request::{GUARD_PATH, bearer_of, withhold_headers};
 
 const WATCH_TASK: TaskKind =
     TaskKind { name: "notebook-access", on_stop: OnStop::Abort, on_end: OnEnd::Log };
-const COOKIE: &str = "muster-notebook";
+const SESSION_COOKIE: &str = "muster-notebook";
 /// How long a request waits for a server or an agent that is restarting.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -226,7 +226,7 @@ fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
 }
 
 fn session_in(cookie: &[u8]) -> Option<&str> {
-    std::str::from_utf8(cookie).ok()?.strip_prefix(COOKIE)?.strip_prefix('=')
+    std::str::from_utf8(cookie).ok()?.strip_prefix(SESSION_COOKIE)?.strip_prefix('=')
 }
 
 fn redirect(location: &str) -> Response<Body> {
@@ -242,7 +242,9 @@ fn logged_in(prefix: &str, session: Option<String>) -> Response<Body> {
     let mut response = redirect(&format!("{prefix}/"));
     let max_age = links::SESSION_LIFETIME.0 / 1000;
     let cookie = session.map(|session| {
-        format!("{COOKIE}={session}; Path={prefix}; Max-Age={max_age}; HttpOnly; SameSite=Lax")
+        format!(
+            "{SESSION_COOKIE}={session}; Path={prefix}; Max-Age={max_age}; HttpOnly; SameSite=Lax"
+        )
     });
     if let Some(Ok(cookie)) = cookie.map(HeaderValue::try_from) {
         response.headers_mut().insert(header::SET_COOKIE, cookie);
@@ -411,10 +413,10 @@ mod tests {
     fn other_pages_can_only_link_to_a_notebook() {
         let is_accepted = |method, pairs: &[(&'static str, &'static str)]| {
             let pairs = pairs.iter().chain(&[("host", "a.localhost:1")]);
-            let header = |(name, value): &(&'static str, &'static str)| {
+            let headers = pairs.map(|(name, value)| {
                 (HeaderName::from_static(name), HeaderValue::from_static(value))
-            };
-            check_site(&method, &pairs.map(header).collect()).is_ok()
+            });
+            check_site(&method, &headers.collect()).is_ok()
         };
         let link = [("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")];
         assert!(is_accepted(Method::GET, &link));

@@ -142,7 +142,7 @@ pub(crate) fn withhold_headers(call: &mut Call) {
 async fn serve_external(
     gateway: &Arc<Gateway>,
     peer: &Peer,
-    is_local: &OnceCell<Result<(), String>>,
+    is_local: &OnceCell<Result<(), UntrustedOrigin>>,
     call: &mut Call,
 ) -> Outcome {
     if call.target.path() == HEALTH_PATH {
@@ -210,7 +210,7 @@ pub(crate) fn bearer_of(headers: &HeaderMap) -> Option<Cow<'_, str>> {
 async fn authenticate(
     gateway: &Gateway,
     peer: &Peer,
-    is_local: &OnceCell<Result<(), String>>,
+    is_local: &OnceCell<Result<(), UntrustedOrigin>>,
     call: &Call,
 ) -> Result<Caller, Refusal> {
     let has_token = call.headers.get(header::AUTHORIZATION).is_some_and(|value| {
@@ -247,12 +247,10 @@ async fn authenticate(
     }
     let (from, at) = (peer.address, peer.at);
     let check = is_local.get_or_init(|| async move {
-        match tokio::task::spawn_blocking(move || check_program(from, at)).await {
-            Ok(checked) => checked.map_err(|origin| origin.to_string()),
-            Err(error) => Err(error.to_string()),
-        }
+        let checked = tokio::task::spawn_blocking(move || check_program(from, at)).await;
+        checked.unwrap_or_else(|error| Err(UntrustedOrigin::Lookup(error.into())))
     });
-    check.await.as_ref().map(|()| Caller::Owner).map_err(|reason| refusal(reason))
+    check.await.as_ref().map(|()| Caller::Owner).map_err(|origin| refusal(&origin.to_string()))
 }
 
 fn is_reserved(host: &str) -> bool {

@@ -114,10 +114,13 @@ impl Traffic {
     #[must_use]
     pub fn figures(&self, object: &ObjectKey) -> BTreeMap<BackendName, Figures> {
         let now = Clock.now().0;
-        let of_backend = |(name, buckets): (&BackendName, &VecDeque<Bucket>)| {
-            Some((name.clone(), recent_figures(buckets.iter(), now)?))
-        };
-        self.0.lock().get(object).into_iter().flatten().filter_map(of_backend).collect()
+        let objects = self.0.lock();
+        let backends = objects.get(object).into_iter().flatten();
+        backends
+            .filter_map(|(name, buckets)| {
+                Some((name.clone(), recent_figures(buckets.iter(), now)?))
+            })
+            .collect()
     }
 
     /// Returns the figures of the last minute for some backends of an object together.

@@ -81,7 +81,7 @@ struct Shared {
 /// The control connection of an agent.
 struct Control {
     requests: mpsc::UnboundedSender<wire::TunnelOpen>,
-    pending: Mutex<BTreeMap<u64, oneshot::Sender<Result<Connection, String>>>>,
+    pending: Mutex<BTreeMap<u64, oneshot::Sender<Result<Connection, TunnelError>>>>,
     silence: CancellationToken,
 }
 
@@ -126,7 +126,7 @@ impl Tunnels {
         sent.map_err(|_| TunnelError::NotConnected)?;
         let answer = timeout(SILENCE_TIMEOUT, answer).await.map_err(|_| TunnelError::Timeout)?;
         let connection = answer.map_err(|_| TunnelError::NotConnected)?;
-        Ok(Tunnel::new(connection.map_err(TunnelError::Refused)?, &control, permit))
+        Ok(Tunnel::new(connection?, &control, permit))
     }
 
     /// Waits until a replica connects to one of its upstreams through this member.
@@ -187,7 +187,7 @@ impl Tunnels {
             if let Some(error) = result.error
                 && let Some(caller) = control.pending.lock().remove(&result.id)
             {
-                let _ = caller.send(Err(error));
+                let _ = caller.send(Err(TunnelError::Refused(error)));
             }
         });
         // After an orderly close, each tunnel finds out by itself whether the agent is still there.
@@ -238,14 +238,14 @@ impl Drop for PendingGuard<'_> {
 
 // === impl Tunnel ===
 
-const READ: usize = 0;
-const WRITE: usize = 1;
+const READ_DIRECTION: usize = 0;
+const WRITE_DIRECTION: usize = 1;
 
 impl Tunnel {
     fn new(connection: Connection, control: &Control, permit: OwnedSemaphorePermit) -> Self {
         // Tokens of its own keep the tunnels of a node from contending for one lock.
-        let silence =
-            [READ, WRITE].map(|_| Box::pin(control.silence.child_token().cancelled_owned()));
+        let silence = [READ_DIRECTION, WRITE_DIRECTION]
+            .map(|_| Box::pin(control.silence.child_token().cancelled_owned()));
         Self { connection, silence, _permit: permit }
     }
 
@@ -278,7 +278,9 @@ impl AsyncRead for Tunnel {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_direction(READ, context, |stream, context| stream.poll_read(context, buffer))
+        self.poll_direction(READ_DIRECTION, context, |stream, context| {
+            stream.poll_read(context, buffer)
+        })
     }
 }
 
@@ -288,7 +290,9 @@ impl AsyncWrite for Tunnel {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_direction(WRITE, context, |stream, context| stream.poll_write(context, bytes))
+        self.poll_direction(WRITE_DIRECTION, context, |stream, context| {
+            stream.poll_write(context, bytes)
+        })
     }
 
     fn poll_write_vectored(
@@ -296,7 +300,7 @@ impl AsyncWrite for Tunnel {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_direction(WRITE, context, |stream, context| {
+        self.poll_direction(WRITE_DIRECTION, context, |stream, context| {
             stream.poll_write_vectored(context, slices)
         })
     }
@@ -306,10 +310,12 @@ impl AsyncWrite for Tunnel {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_direction(WRITE, context, |stream, context| stream.poll_flush(context))
+        self.poll_direction(WRITE_DIRECTION, context, |stream, context| stream.poll_flush(context))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_direction(WRITE, context, |stream, context| stream.poll_shutdown(context))
+        self.poll_direction(WRITE_DIRECTION, context, |stream, context| {
+            stream.poll_shutdown(context)
+        })
     }
 }

@@ -31,8 +31,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_FILES: usize = 100_000;
 
 /// The bytes written so far, and those expected. The process has only one task.
-static DONE: AtomicU64 = AtomicU64::new(0);
-static TOTAL: AtomicU64 = AtomicU64::new(0);
+static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
+static EXPECTED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -85,8 +85,8 @@ pub fn run() -> ExitCode {
             Ok(Err(error)) => Report::Failed(error.to_string()),
             Err(RecvTimeoutError::Disconnected) => return ExitCode::FAILURE,
             Err(RecvTimeoutError::Timeout) => Report::Progress {
-                done: DONE.load(Ordering::Relaxed),
-                total: TOTAL.load(Ordering::Relaxed),
+                done: WRITTEN_BYTES.load(Ordering::Relaxed),
+                total: EXPECTED_BYTES.load(Ordering::Relaxed),
             },
         };
         if writeln!(io::stdout(), "{}", json!(report)).is_err() {

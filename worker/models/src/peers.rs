@@ -15,7 +15,7 @@ use tonic::Status;
 
 use crate::store::{Lease, Store};
 
-const ARCHIVE: &str = "files.tar";
+const ARCHIVE_FILE: &str = "files.tar";
 const CHUNK_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a request waits for this node to start fetching, since the other one may be ahead.
@@ -92,7 +92,7 @@ pub(crate) async fn receive(
     mut output: impl Write,
     is_abandoned: &AtomicBool,
 ) -> Option<()> {
-    let selection = Selection::Name(ARCHIVE.to_owned());
+    let selection = Selection::Name(ARCHIVE_FILE.to_owned());
     let request = BlobRequest { collection: Collection::Model(key), selection, offset: 0 };
     let mut chunks = timeout(IDLE_TIMEOUT, peer.get(request)).await.ok()?.ok()?;
     let mut hasher = Hasher::default();

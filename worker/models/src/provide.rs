@@ -16,7 +16,7 @@ use crate::child::{Child, TaskError};
 use crate::fetcher::is_archive;
 use crate::peers;
 use crate::server::{self, Request};
-use crate::settings::{EMULATOR, ENDPOINT, HUB, Settings};
+use crate::settings::{DEFAULT_HUB, EMULATOR_VARIABLE, ENDPOINT_VARIABLE, Settings};
 use crate::store::{Lease, Staging, Store};
 use crate::task::{Destination, Listing, Remote, Task};
 
@@ -325,11 +325,12 @@ fn remote_error(remote: &Remote, secret: Option<&str>, source: TaskError) -> Err
     let settings = &remote.settings;
     let (scheme, rest) = remote.uri.split_once("://").unwrap_or_default();
     let (server, entry) = match scheme {
-        "s3" => (settings.get(ENDPOINT).unwrap_or("Amazon S3"), "AWS_SECRET_ACCESS_KEY"),
-        "gs" => {
-            (settings.get(EMULATOR).unwrap_or("Google Cloud Storage"), crate::settings::GOOGLE_KEY)
-        }
-        "hf" => (settings.get("HF_ENDPOINT").unwrap_or(HUB), "HF_TOKEN"),
+        "s3" => (settings.get(ENDPOINT_VARIABLE).unwrap_or("Amazon S3"), "AWS_SECRET_ACCESS_KEY"),
+        "gs" => (
+            settings.get(EMULATOR_VARIABLE).unwrap_or("Google Cloud Storage"),
+            crate::settings::GOOGLE_KEY,
+        ),
+        "hf" => (settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB), "HF_TOKEN"),
         _ => (rest.split('/').next().unwrap_or_default(), "headers"),
     };
     let credentials = match (secret, settings.has_credentials()) {

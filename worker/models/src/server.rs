@@ -16,8 +16,8 @@ use crate::provide::Error;
 use crate::store::{Store, create_private};
 
 /// The prefix of the names under which the image map has an environment for each format.
-const ENVIRONMENTS: &str = "muster.dev/servers";
-const PACKAGE: &str = "muster_serving";
+const ENVIRONMENT_PREFIX: &str = "muster.dev/servers";
+const SERVER_PACKAGE: &str = "muster_serving";
 const SERVER_MODULES: &str =
     "argparse, asyncio, concurrent.futures.thread, http, httptools, numpy, orjson, uvloop";
 
@@ -27,7 +27,7 @@ macro_rules! sources {
     };
 }
 
-const SOURCES: &[(&str, &str)] = sources![
+const SERVER_SOURCES: &[(&str, &str)] = sources![
     "__init__.py",
     "__main__.py",
     "api.py",
@@ -52,12 +52,12 @@ const SOURCES: &[(&str, &str)] = sources![
     "v2.py"
 ];
 
-static VERSION: LazyLock<Digest> = LazyLock::new(|| {
-    Digest::of(SOURCES.iter().map(|(_, text)| *text).collect::<String>().as_bytes())
+static SERVER_VERSION: LazyLock<Digest> = LazyLock::new(|| {
+    Digest::of(SERVER_SOURCES.iter().map(|(_, text)| *text).collect::<String>().as_bytes())
 });
 
 pub(crate) fn package_folder(store: &Store) -> PathBuf {
-    store.path("servers").join(VERSION.short())
+    store.path("servers").join(SERVER_VERSION.short())
 }
 
 /// Writes the server's package unless it is there, and returns the folder for `PYTHONPATH`.
@@ -66,16 +66,16 @@ pub(crate) fn install(store: &Store) -> io::Result<PathBuf> {
     if folder.exists() {
         return Ok(folder);
     }
-    let staging = store.stage(*VERSION)?;
+    let staging = store.stage(*SERVER_VERSION)?;
     if !folder.exists() {
         let files = staging.empty_folder()?;
-        fs::create_dir(files.join(PACKAGE))?;
-        for (name, text) in SOURCES {
-            let path = files.join(PACKAGE).join(name);
+        fs::create_dir(files.join(SERVER_PACKAGE))?;
+        for (name, text) in SERVER_SOURCES {
+            let path = files.join(SERVER_PACKAGE).join(name);
             fs::write(&path, text)?;
             fs::set_permissions(path, Permissions::from_mode(0o644))?;
         }
-        for path in [files.join(PACKAGE), files.clone()] {
+        for path in [files.join(SERVER_PACKAGE), files.clone()] {
             fs::set_permissions(path, Permissions::from_mode(0o755))?;
         }
         create_private(&store.path("servers"))?;
@@ -93,11 +93,11 @@ pub(crate) fn is_unconfigured(container: &ContainerSpec) -> bool {
 /// Returns the last value of an option, as the server's parser does.
 fn option<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
     let args = &container.args;
-    let value = |(index, arg): (usize, &'a String)| match arg.strip_prefix(name)? {
+    let value = |index: usize| match args[index].strip_prefix(name)? {
         "" => args.get(index + 1).map(String::as_str),
         rest => rest.strip_prefix('='),
     };
-    args.iter().enumerate().rev().find_map(value)
+    (0..args.len()).rev().find_map(value)
 }
 
 /// What a container of the built-in server asks for.
@@ -114,7 +114,8 @@ pub(crate) struct Request {
 impl Request {
     /// Returns the request of the container that serves the model in `volume`, if there is one.
     pub(crate) fn of(pod: &PodSpec, volume: &str) -> Result<Option<Self>, Error> {
-        let serves = |(index, container): (usize, &ContainerSpec)| {
+        let serves = |index: usize| {
+            let container = &pod.containers[index];
             let folder = Path::new(option(container, "--model_dir")?);
             let mount = container.mounts.iter().find(|mount| mount.volume == volume)?;
             let inside = match folder.strip_prefix(&mount.path) {
@@ -123,7 +124,7 @@ impl Request {
             };
             is_unconfigured(container).then_some((index, inside))
         };
-        let Some((index, inside)) = pod.containers.iter().enumerate().find_map(serves) else {
+        let Some((index, inside)) = (0..pod.containers.len()).find_map(serves) else {
             return Ok(None);
         };
         let container = &pod.containers[index];
@@ -173,7 +174,8 @@ impl Request {
             (true, false) => (model.format.name(), "transformers"),
             (false, _) => (model.format.name(), model.format.name()),
         };
-        container.image = format!("{ENVIRONMENTS}/{environment}:{}", version.unwrap_or("latest"));
+        container.image =
+            format!("{ENVIRONMENT_PREFIX}/{environment}:{}", version.unwrap_or("latest"));
         // With the node's own path, the server also runs where mounts are not permitted.
         container.mounts.retain(|mount| mount.volume != self.volume);
         let literal = |path: &Path| path.display().to_string().replace('$', "$$");

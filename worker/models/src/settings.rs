@@ -11,10 +11,10 @@ use muster_model::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub(crate) const HUB: &str = "https://huggingface.co";
+pub(crate) const DEFAULT_HUB: &str = "https://huggingface.co";
 pub(crate) const GOOGLE_KEY: &str = "gcloud-application-credentials.json";
-pub(crate) const EMULATOR: &str = "STORAGE_EMULATOR_HOST";
-pub(crate) const ENDPOINT: &str = "AWS_ENDPOINT_URL";
+pub(crate) const EMULATOR_VARIABLE: &str = "STORAGE_EMULATOR_HOST";
+pub(crate) const ENDPOINT_VARIABLE: &str = "AWS_ENDPOINT_URL";
 pub(crate) const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 
@@ -23,12 +23,12 @@ const BUCKET_SETTINGS: [&[&str]; 10] = [
     &[ACCESS_KEY, "awsAccessKeyID", "access_key_id"],
     &[SECRET_KEY, "awsSecretAccessKey", "secret_access_key"],
     &["AWS_SESSION_TOKEN"],
-    &[ENDPOINT, "AWS_ENDPOINT_URL_S3", "endpoint_url"],
+    &[ENDPOINT_VARIABLE, "AWS_ENDPOINT_URL_S3", "endpoint_url"],
     &["AWS_REGION", "AWS_DEFAULT_REGION", "region"],
     &["AWS_CA_BUNDLE", "ca_bundle"],
     &["AWS_S3_ADDRESSING_STYLE"],
     &["S3_VERIFY_SSL", "verify_ssl"],
-    &[EMULATOR],
+    &[EMULATOR_VARIABLE],
     &[GOOGLE_KEY],
 ];
 const HUB_SETTINGS: [&[&str]; 2] = [&["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"], &["HF_ENDPOINT"]];
@@ -36,13 +36,13 @@ const HTTP_SETTINGS: [&[&str]; 2] = [&["https-host"], &["headers"]];
 
 /// The agent's variables that say where servers are. Its credentials are never used for a job.
 const NODE_VARIABLES: [&str; 10] = [
-    ENDPOINT,
+    ENDPOINT_VARIABLE,
     "AWS_ENDPOINT_URL_S3",
     "AWS_REGION",
     "AWS_DEFAULT_REGION",
     "AWS_CA_BUNDLE",
     "AWS_S3_ADDRESSING_STYLE",
-    EMULATOR,
+    EMULATOR_VARIABLE,
     "HF_ENDPOINT",
     "SSL_CERT_FILE",
     "SSL_CERT_DIR",
@@ -133,9 +133,9 @@ fn translate(layer: &mut Layer, scheme: &str) {
             (false, false) => format!("https://{host}"),
         };
         if scheme == "gs" {
-            layer.entry(EMULATOR.into()).or_insert_with(|| url.clone());
+            layer.entry(EMULATOR_VARIABLE.into()).or_insert_with(|| url.clone());
         }
-        layer.entry(ENDPOINT.into()).or_insert(url);
+        layer.entry(ENDPOINT_VARIABLE.into()).or_insert(url);
     }
     if is_true(layer, "S3_USER_VIRTUAL_BUCKET") {
         layer.insert("AWS_S3_ADDRESSING_STYLE".into(), "virtual".into());

@@ -20,8 +20,8 @@ use std::time::{Duration, SystemTime};
 use muster_blobs::Digest;
 use muster_disk::{Cache, Durability, Entry, Trash, sync_file_system, usage, write_atomic_private};
 
-const FILES: &str = "files";
-const USERS: &str = "users";
+const FILES_DIR: &str = "files";
+const USERS_DIR: &str = "users";
 /// A revision that has not started a replica for this long asks its source again.
 const REVISION_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
@@ -71,13 +71,13 @@ impl Store {
     pub(crate) fn lease(&self, key: Digest) -> Option<Lease> {
         let lock = File::open(self.entry(key)).ok()?;
         lock.lock_shared().ok()?;
-        let files = self.entry(key).join(FILES);
+        let files = self.entry(key).join(FILES_DIR);
         is_at(&lock, &self.entry(key)).then_some(Lease { files, _lock: lock })
     }
 
     /// Keeps a leased model as long as the directory `replica` exists.
     pub(crate) fn register(&self, key: Digest, replica: &Path) -> io::Result<()> {
-        let users = self.entry(key).join(USERS);
+        let users = self.entry(key).join(USERS_DIR);
         for user in fs::read_dir(&users)?.flatten().map(|user| user.path()) {
             // A recent one may belong to a replica that is still waiting for its environment.
             if !user.exists() && age(&user) > Duration::from_secs(86_400) {
@@ -124,14 +124,14 @@ impl Store {
     /// Moves a fetched model into the cache.
     pub(crate) fn commit(&self, staging: &Staging, key: Digest) -> io::Result<Lease> {
         let entry = staging.entry();
-        create_private(&entry.join(USERS))?;
+        create_private(&entry.join(USERS_DIR))?;
         create_private(&self.path("entries"))?;
         // After a power cut, an entry must not hold empty files.
         sync_file_system(&entry)?;
         let lock = File::open(&entry)?;
         lock.lock_shared()?;
         match fs::rename(&entry, self.entry(key)) {
-            Ok(()) => Ok(Lease { files: self.entry(key).join(FILES), _lock: lock }),
+            Ok(()) => Ok(Lease { files: self.entry(key).join(FILES_DIR), _lock: lock }),
             Err(error) => self.lease(key).ok_or(error),
         }
     }
@@ -145,7 +145,7 @@ impl Staging {
     /// Returns an empty folder for the model's files, without what an earlier attempt has left.
     pub(crate) fn empty_folder(&self) -> io::Result<PathBuf> {
         self.trash.discard(&self.entry())?;
-        let files = self.entry().join(FILES);
+        let files = self.entry().join(FILES_DIR);
         fs::create_dir_all(&files)?;
         Ok(files)
     }
@@ -168,7 +168,7 @@ impl Cache for Store {
             Some(Entry {
                 id: path.file_name()?.to_str()?.to_owned(),
                 size: usage(&path),
-                last_used: path.join(USERS).metadata().ok()?.modified().ok()?,
+                last_used: path.join(USERS_DIR).metadata().ok()?.modified().ok()?,
                 is_held: lock_unused(&path).is_none(),
             })
         };
@@ -210,7 +210,7 @@ impl Cache for Store {
 fn lock_unused(path: &Path) -> Option<File> {
     let lock = File::open(path).ok()?;
     lock.try_lock().ok()?;
-    let mut users = fs::read_dir(path.join(USERS)).into_iter().flatten().flatten();
+    let mut users = fs::read_dir(path.join(USERS_DIR)).into_iter().flatten().flatten();
     (is_at(&lock, path) && !users.any(|user| user.path().exists())).then_some(lock)
 }
 

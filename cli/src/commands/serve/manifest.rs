@@ -12,7 +12,7 @@ use crate::args::Serve;
 use crate::exit::Failure;
 
 const API_VERSION: &str = "serving.kserve.io/v1beta1";
-const KIND: &str = "InferenceService";
+const SERVICE_KIND: &str = "InferenceService";
 /// Leaves room for the component, the revision and the replica in the names of pods.
 const MAX_DEFAULT_NAME_LEN: usize = 36;
 
@@ -97,7 +97,7 @@ impl<'a> Service<'a> {
         if let Some(secret) = &self.secret {
             metadata["annotations"] = json!({"serving.kserve.io/storageSecretName": secret});
         }
-        json!({"apiVersion": API_VERSION, "kind": KIND, "metadata": metadata, "spec": {"predictor": predictor}})
+        json!({"apiVersion": API_VERSION, "kind": SERVICE_KIND, "metadata": metadata, "spec": {"predictor": predictor}})
     }
 
     /// Returns the Secret for the shell's variables, if any were named.
@@ -105,8 +105,7 @@ impl<'a> Service<'a> {
         let mut metadata =
             json!({"name": self.secret.as_ref().filter(|_| !self.variables.is_empty())?});
         if let Some(uid) = service_uid {
-            metadata["ownerReferences"] =
-                json!([{"apiVersion": API_VERSION, "kind": KIND, "name": self.name, "uid": uid}]);
+            metadata["ownerReferences"] = json!([{"apiVersion": API_VERSION, "kind": SERVICE_KIND, "name": self.name, "uid": uid}]);
         }
         Some(
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": self.variables}),

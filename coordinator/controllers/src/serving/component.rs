@@ -358,7 +358,8 @@ impl Deployment<'_> {
             let shares = || shares.iter().filter(|share| share.percent > 0);
             let first = self.revision(shares().next().map(|share| &share.revision));
             let predict_path = first.map(|revision| revision.template.replica.predict_path.clone());
-            let weights = shares().map(|share| (BackendName(share.revision.clone()), share.percent));
+            let weights =
+                shares().map(|share| (BackendName(share.revision.clone()), share.percent));
             Route { predict_path, ..Route::from(Target::Backends(weights.collect())) }
         };
         for share in &shares {

@@ -148,7 +148,8 @@ impl Revision {
     pub(super) fn observe(&mut self, set: &SetStatus, state: &State) {
         let was_failing = self.is_failing;
         self.is_failing = set.ready == 0 && (set.failure.is_some() || set.invalid.is_some());
-        let may_idle = self.template.backend.scaling.min == 0 && !self.is_failing && set.shortage.is_none();
+        let may_idle =
+            self.template.backend.scaling.min == 0 && !self.is_failing && set.shortage.is_none();
         self.progress = match self.progress {
             Progress::Starting if was_failing || !is_complete(set, state) => Progress::Starting,
             _ if set.ready > 0 => Progress::Serving,

@@ -452,7 +452,10 @@ fn a_service_that_lacks_quota_or_room_says_so() {
         assert_eq!(world.condition(ConditionType::Ready), (ConditionStatus::True, String::new()));
         world.member.clock_offset += 10_000;
         world.run();
-        assert_eq!(world.condition(ConditionType::Ready), (ConditionStatus::Unknown, "Pending".into()));
+        assert_eq!(
+            world.condition(ConditionType::Ready),
+            (ConditionStatus::Unknown, "Pending".into())
+        );
         world.room = 1;
         world.run();
         assert_eq!(world.condition(ConditionType::Ready), (ConditionStatus::True, String::new()));

@@ -9,9 +9,9 @@ use crate::refusal::Refusal;
 /// The query of the request that starts a stopped notebook.
 pub(super) const START_QUERY: &str = "muster-start";
 
-const POLICY: &str =
+const SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
-const STYLE: &str = ":root{color-scheme:light dark}\
+const STYLE_SHEET: &str = ":root{color-scheme:light dark}\
     body{font:16px/1.5 system-ui,sans-serif;max-width:44rem;margin:15vh auto;padding:0 1rem}\
     p{white-space:pre-wrap;overflow-wrap:anywhere}p::first-letter{text-transform:uppercase}\
     button{font:inherit;padding:.4rem 1.4rem}";
@@ -25,13 +25,13 @@ fn page(status: StatusCode, title: &str, message: &str, form: &str) -> Response<
     let (title, message) = (escape(title), escape(message));
     let html = format!(
         "<!doctype html><html lang=en><meta name=viewport content=\"width=device-width\">\
-         <title>{title}</title><style>{STYLE}</style><h1>{title}</h1><p>{message}</p>{form}"
+         <title>{title}</title><style>{STYLE_SHEET}</style><h1>{title}</h1><p>{message}</p>{form}"
     );
     let mut response = Response::new(Body::complete(html.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SECURITY_POLICY));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if status == StatusCode::SERVICE_UNAVAILABLE {
         headers.insert(header::REFRESH, HeaderValue::from_static(REFRESH_SECONDS));

@@ -26,7 +26,8 @@ use tracing::debug;
 use super::convert;
 use crate::runtime::Runtime;
 
-const TUNNEL: TaskKind = TaskKind { name: "tunnel", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+const TUNNEL_TASK: TaskKind =
+    TaskKind { name: "tunnel", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 const RECONNECT_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
@@ -266,7 +267,7 @@ impl Tunnels {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.tasks.spawn(TUNNEL, async move {
+        self.0.tasks.spawn(TUNNEL_TASK, async move {
             task.await;
             Ok::<(), Infallible>(())
         });

@@ -6,7 +6,7 @@ use std::io::{Read, Write as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use super::{DONE, Error, MAX_FILES, TOTAL};
+use super::{EXPECTED_BYTES, Error, MAX_FILES, WRITTEN_BYTES};
 use crate::task::Destination;
 
 const BUFFER_BYTES: usize = 1 << 18;
@@ -27,7 +27,7 @@ impl Folder {
     /// Announces the sizes of the files to come, and refuses them at once if they cannot fit.
     pub(super) fn expect(&self, sizes: impl Iterator<Item = u64>) -> Result<(), Error> {
         let total = sizes.fold(0, u64::saturating_add);
-        TOTAL.store(total, Ordering::Relaxed);
+        EXPECTED_BYTES.store(total, Ordering::Relaxed);
         if total > self.to.max_bytes { Err(Error::NoSpace(self.to.max_bytes)) } else { Ok(()) }
     }
 
@@ -61,7 +61,7 @@ impl Folder {
         if self.bytes.get() > self.to.max_bytes {
             return Err(Error::NoSpace(self.to.max_bytes));
         }
-        DONE.store(self.bytes.get(), Ordering::Relaxed);
+        WRITTEN_BYTES.store(self.bytes.get(), Ordering::Relaxed);
         Ok(file.write_all(bytes)?)
     }
 

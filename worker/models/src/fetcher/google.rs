@@ -16,7 +16,7 @@ use super::Error;
 use super::web::{self, Web};
 use crate::settings::GOOGLE_KEY;
 
-const SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_only";
+const READ_ONLY_SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_only";
 const GRANT_TYPE: &str = "urn%3Aietf%3Aparams%3Aoauth%3Agrant-type%3Ajwt-bearer";
 const LIFETIME_SECONDS: u64 = 3600;
 
@@ -52,7 +52,7 @@ fn assertion(key: &ServiceAccountKey) -> Option<String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_secs();
     let claims = json!({
         "iss": key.client_email,
-        "scope": SCOPE,
+        "scope": READ_ONLY_SCOPE,
         "aud": key.token_uri,
         "iat": now,
         "exp": now + LIFETIME_SECONDS,

@@ -7,11 +7,11 @@ use serde::Deserialize;
 use super::download::RemoteFile;
 use super::web::{self, Web};
 use super::{Error, MAX_FILES};
-use crate::settings::HUB;
+use crate::settings::DEFAULT_HUB;
 use crate::task::Remote;
 
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-const PATH: &AsciiSet = &SEGMENT.remove(b'/');
+const ESCAPED_IN_SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_SEGMENT.remove(b'/');
 const MAX_PAGES: usize = 1000;
 
 /// The endings of files that transformers does not read. They often triple a repository's size.
@@ -44,8 +44,8 @@ pub(super) async fn list(
         headers.insert(AUTHORIZATION, value);
     }
     let web = Web::new(headers)?;
-    let hub = remote.settings.get("HF_ENDPOINT").unwrap_or(HUB).trim_end_matches('/');
-    let revision = utf8_percent_encode(revision, SEGMENT).to_string();
+    let hub = remote.settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB).trim_end_matches('/');
+    let revision = utf8_percent_encode(revision, ESCAPED_IN_SEGMENT).to_string();
     let mut url = format!("{hub}/api/models/{repository}/tree/{revision}?recursive=true");
     let mut files = Vec::new();
     for _ in 0..MAX_PAGES {
@@ -53,7 +53,7 @@ pub(super) async fn list(
         let next = web::header(&response, LINK).and_then(|link| next_query(&link));
         let entries: Vec<Entry> = web::json(response).await?;
         for entry in entries.into_iter().filter(|entry| entry.r#type == "file") {
-            let path = utf8_percent_encode(&entry.path, PATH).to_string();
+            let path = utf8_percent_encode(&entry.path, ESCAPED_IN_PATH).to_string();
             files.push(RemoteFile {
                 address: format!("{hub}/{repository}/resolve/{revision}/{path}"),
                 size: entry.size,
