@@ -23,7 +23,9 @@ pub(super) fn distribute(job: &mut Value, step: &Step) -> Result<(), StepError> 
     }
     let mut template = template.clone();
     template["spec"]["containers"][0]["name"] = "pytorch".into();
-    let master = json!({"replicas": 1, "restartPolicy": "Never", "template": template});
+    // A retry is a new job, which has no checkpoints. So the gang itself restarts if a rank is
+    // killed or lost with its node, and only an error of the program fails the step.
+    let master = json!({"replicas": 1, "restartPolicy": "ExitCode", "template": template});
     let mut worker = master.clone();
     worker["replicas"] = (size - 1).into();
     // With this variable, the SDK lets only the first rank write the step's outputs.
@@ -31,7 +33,7 @@ pub(super) fn distribute(job: &mut Value, step: &Step) -> Result<(), StepError> 
     if let Some(env) = worker["template"]["spec"]["containers"][0]["env"].as_array_mut() {
         env.push(role);
     }
-    let mut policy = json!({"backoffLimit": 0});
+    let mut policy = json!({});
     if let Some(seconds) = job["spec"]["activeDeadlineSeconds"].as_i64() {
         policy["activeDeadlineSeconds"] = seconds.into();
     }
