@@ -63,6 +63,8 @@ const FILES: &[(&str, &str)] = files![
     "tfjob/train.py",
     "torchft/groups.yaml",
     "torchft/train.py",
+    "tour/digits.py",
+    "tour/tour.ipynb",
     "train.py",
     "trainjob/all_reduce.py",
     "trainjob/trainjob.yaml",
