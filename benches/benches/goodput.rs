@@ -46,10 +46,10 @@ impl Case {
                 .floor()
                 .max(0.0);
             let ran = life + self.detection;
-            let was_stable = saved > 0.0 || ran * 1000.0 >= policy.stable_after.0 as f64;
+            let was_stable = saved > 0.0 || ran * 1000.0 >= policy.restarts.stable_after.0 as f64;
             streak = if was_stable { 1 } else { streak + 1 };
             productive += saved * self.interval;
-            held += ran + policy.backoff(streak).0 as f64 / 1000.0;
+            held += ran + policy.restarts.backoff(streak).0 as f64 / 1000.0;
         }
         let goodput = 100.0 * productive / held;
         assert!((goodput - self.expected()).abs() < 0.2, "{self:?}: {goodput}");

@@ -57,6 +57,7 @@ mod training;
 mod trial_folder;
 mod usage;
 mod user;
+mod verdict;
 mod view;
 mod wait;
 
@@ -132,5 +133,8 @@ pub use training::{
 };
 pub use usage::{RecentUsage, UsageRate};
 pub use user::UserName;
+pub use verdict::{
+    Failure, ReachedLimit, RestartHistory, RestartLimits, Streaks, repeats_at_startup, supersedes,
+};
 pub use view::{Demand, JobView, NodeView, Nomination, PlacedReplica, RoleView, Saving};
 pub use wait::{Shortage, Wait};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_model::{
     Cause, ConditionType, Exit, ExitStatus, JobId, JobOrigin, Millis, NodeId, NodeName,
-    PreemptionCause, ReplicaId, RestartPolicy, Severity, Slot, Victim,
+    PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy, Severity, Slot, Victim,
 };
 
 use crate::draft::Draft;
@@ -273,42 +273,9 @@ pub(crate) fn limit_reached(
     draft: &Draft<'_>,
     job: JobId,
     failure: &Failure,
-    limit: u32,
+    limit: ReachedLimit,
 ) -> String {
-    let cause = describe_failure(draft, job, failure);
-    let origin = origin(draft, job);
-    let setting = origin.choose("backoffLimit", "--max-restarts");
-    match limit {
-        0 => {
-            let reason =
-                origin.choose("no restarts are allowed (backoffLimit: 0)", "--max-restarts is 0");
-            format!("{cause}; {reason}.")
-        }
-        1 => format!("{cause}; the gang was restarted once, as often as {setting} allows."),
-        _ => {
-            format!("{cause}; the gang was restarted {limit} times, as often as {setting} allows.")
-        }
-    }
-}
-
-pub(crate) fn consecutive_failures(
-    draft: &Draft<'_>,
-    job: JobId,
-    failure: &Failure,
-    streak: u32,
-) -> String {
-    format!(
-        "{}; the program has failed {streak} times in a row. Set {} to allow more.",
-        describe_failure(draft, job, failure),
-        origin(draft, job).choose("runPolicy.backoffLimit", "--max-restarts")
-    )
-}
-
-pub(crate) fn repeated_startup_failure(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
-    format!(
-        "{}; it is not started again, because the previous start failed the same way.",
-        describe_failure(draft, job, failure)
-    )
+    format!("{}; {}.", describe_failure(draft, job, failure), limit.describe(origin(draft, job)))
 }
 
 pub(crate) fn repeated_fault(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {

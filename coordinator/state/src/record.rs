@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use muster_model::Failure;
 use muster_model::all_reduce::Measurement;
 use muster_model::{
     Admission, AfterStop, Attempt, Conditions, Content, DependencyState, EventId, EventReason,
-    ExitStatus, Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole,
+    Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole,
     MemberId, Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer,
     PreemptionCause, Progress, Rank, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex,
     RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
@@ -208,21 +209,6 @@ pub struct RoleTally {
     pub failed: u32,
     /// Replicas that exited after a stop order, with any status.
     pub stopped: u32,
-}
-
-/// Why a generation ended before its job did.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
-    /// The blamed rank: the first that failed, unless it only reacted to the failure of a later
-    /// one.
-    pub rank: Rank,
-    /// The blamed rank's exit status.
-    pub status: ExitStatus,
-    /// How many ranks failed by themselves, the blamed one included.
-    pub count: u32,
-    /// The start of the blamed rank's termination message.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub message: Option<String>,
 }
 
 /// A generation that has ended with a failure.

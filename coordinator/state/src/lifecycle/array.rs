@@ -194,7 +194,7 @@ pub(super) fn on_exit(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     } else if exit.status == ExitStatus::Lost && !is_overdue {
         let message = format!("Index {} was lost; it runs again.", number(draft, id));
         draft.event(job, Severity::Warning, "IndexFailure".into(), message);
-        let phase = retry_phase(draft, job, draft.policy.backoff_base);
+        let phase = retry_phase(draft, job, draft.policy.restarts.backoff_base);
         set_index_run(draft, id, IndexRun { phase, earlier_run_time, ..run });
     } else {
         on_failure(draft, id, exit, is_overdue);
@@ -258,7 +258,7 @@ fn on_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: boo
         IndexPhase::Failed
     } else {
         status.restarts += 1;
-        retry_phase(draft, job, draft.policy.backoff(failures))
+        retry_phase(draft, job, draft.policy.restarts.backoff(failures))
     };
     let failed_indexes = status.failed_indexes;
     draft.set_status(job, Some(status));

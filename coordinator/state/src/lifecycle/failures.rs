@@ -1,6 +1,6 @@
 //! The history of a job's failed generations.
 
-use muster_model::{Cause, Exit, ExitStatus, GangPhase, JobId, Millis, ReplicaId};
+use muster_model::{Cause, Exit, ExitStatus, GangPhase, JobId, ReplicaId, repeats_at_startup};
 
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -8,29 +8,8 @@ use crate::messages;
 use crate::record::{FailedGeneration, JobStatus};
 
 const MAX_HISTORY_ENTRIES: usize = 16;
-/// A failure within this time counts as a startup failure: the program has done little more than
-/// its imports.
-const STARTUP_WINDOW: Millis = Millis(20_000);
 /// Limit for the part of a program's message that events and conditions quote.
 const MAX_HEADLINE_CHARS: usize = 300;
-
-/// Errors that gloo and NCCL raise in ranks that wait for a failed peer. torch has no exception
-/// class for these.
-const PEER_LOSS_ERRORS: [&str; 5] = [
-    "Connection closed by peer",
-    "Connection reset by peer",
-    "Timed out waiting",
-    "remote process exit",
-    "collective operation timeout",
-];
-
-/// Whether a later error is the more likely cause, because the earlier one only reports a lost
-/// peer.
-pub(crate) fn supersedes(later: &str, earlier: &str) -> bool {
-    let is_peer_loss =
-        |error: &str| PEER_LOSS_ERRORS.iter().any(|fragment| error.contains(fragment));
-    is_peer_loss(earlier) && !is_peer_loss(later)
-}
 
 /// Returns the start of a failed program's termination message, as one line. The message of a service's replica may be
 /// the end of its log, of which the last line says most.
@@ -84,10 +63,6 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
 /// Whether the program has failed with the same message soon after each of its last two starts.
 pub(super) fn fails_repeatedly_at_startup(status: &JobStatus) -> bool {
     let [.., before, last] = &status.failures[..] else { return false };
-    status.program_streak >= 2
-        && last.message.is_some()
-        && last.message == before.message
-        && [before, last]
-            .iter()
-            .all(|failure| failure.lasted.is_some_and(|lasted| lasted < STARTUP_WINDOW))
+    let lasted = [before.lasted, last.lasted];
+    repeats_at_startup(before.message.as_deref(), last.message.as_deref(), lasted)
 }

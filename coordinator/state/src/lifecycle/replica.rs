@@ -2,7 +2,7 @@
 
 use muster_model::{AfterStop, ConditionType};
 use muster_model::{
-    Cause, Exit, ExitStatus, GangPhase, JobId, JobPhase, Naming, Rank, ReplicaId, ReplicaPhase,
+    Cause, Exit, ExitStatus, GangPhase, JobId, JobPhase, Naming, ReplicaId, ReplicaPhase,
     RestartPolicy,
 };
 
@@ -153,26 +153,11 @@ fn handle_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     }
 }
 
-/// Records the failure. The first rank that failed is blamed, unless it only reacted to a later
-/// one: its error reports a lost peer, or the later rank was lost or killed externally.
+/// Records the failure, and blames one of the ranks that have failed so far.
 fn blame(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit) {
     let mut gang = draft.expect_gang(id.job).clone();
-    let (mut rank, mut status): (Rank, _) = (id.rank, exit.status.clone());
-    let mut message = failures::headline(exit, draft.expect_job(id.job).gang.is_service());
-    let mut count = 1;
-    if let Some(earlier) = gang.failure.take() {
-        count += earlier.count;
-        let may_be_secondary =
-            earlier.status.cause() == Cause::Program && !earlier.status.is_permanent();
-        let reports_peer_loss = earlier.message.as_ref().is_some_and(|earlier| {
-            failures::supersedes(message.as_deref().unwrap_or_default(), earlier)
-        });
-        if !(may_be_secondary
-            && (reports_peer_loss || exit.status.cause() == Cause::Infrastructure))
-        {
-            (rank, status, message) = (earlier.rank, earlier.status, earlier.message);
-        }
-    }
-    gang.failure = Some(Failure { rank, status, count, message });
+    let message = failures::headline(exit, draft.expect_job(id.job).gang.is_service());
+    let failure = Failure { rank: id.rank, status: exit.status.clone(), count: 1, message };
+    gang.failure = Some(failure.after(gang.failure.take()));
     draft.set_gang(id.job, Some(gang));
 }

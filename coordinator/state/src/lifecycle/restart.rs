@@ -1,7 +1,7 @@
 //! Decides whether a job restarts or fails, once all ranks of a failed generation have stopped.
 
 use muster_model::{
-    Cause, ConditionType, ExitStatus, GangPhase, JobId, JobPhase, Millis, ReplicaId, Verdict,
+    RestartHistory, Streaks, ConditionType, ExitStatus, GangPhase, JobId, JobPhase, Millis, ReplicaId, Verdict,
 };
 
 use super::{failures, finish, generation, set_condition, set_gang_phase, set_job_phase};
@@ -21,11 +21,13 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     let gang = draft.expect_gang(job);
     let failure =
         gang.failure.clone().expect("a restart is considered only after a rank has failed");
-    let stable = gang.opened.is_some_and(|at| draft.now.since(at) >= draft.policy.stable_after)
+    let stable = gang.opened.is_some_and(|at| draft.now.since(at) >= draft.policy.restarts.stable_after)
         || training::has_advanced(draft, job);
     let mut status = draft.expect_status(job).clone();
     let failed_starts = status.program_streak;
-    update_streaks(&mut status, &failure, stable);
+    let streaks = Streaks { any: status.streak, program: status.program_streak };
+    let streaks = streaks.after(failure.status.cause(), stable);
+    (status.streak, status.program_streak) = (streaks.any, streaks.program);
 
     if draft.expect_job(job).gang.is_service() {
         let replica = draft.replica(ReplicaId { job, rank: failure.rank });
@@ -43,7 +45,7 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     status.restarts += 1;
     // A preemptor must not wait for its victim's backoff.
     let is_preempted = draft.expect_gang(job).preemption.is_some();
-    let delay = if is_preempted { Millis(0) } else { draft.policy.backoff(status.streak) };
+    let delay = if is_preempted { Millis(0) } else { draft.policy.restarts.backoff(status.streak) };
     draft.set_status(job, Some(status));
     set_job_phase(draft, job, JobPhase::Restarting);
     let message = messages::restarting(draft, job, &failure, delay);
@@ -54,17 +56,6 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
         let until = draft.now.plus(delay);
         draft.set_timer(job, TimerKind::Backoff, until);
         set_gang_phase(draft, job, GangPhase::Backoff { until });
-    }
-}
-
-fn update_streaks(status: &mut JobStatus, failure: &Failure, stable: bool) {
-    if stable {
-        status.streak = 0;
-        status.program_streak = 0;
-    }
-    status.streak = status.streak.saturating_add(1);
-    if failure.status.cause() == Cause::Program {
-        status.program_streak = status.program_streak.saturating_add(1);
     }
 }
 
@@ -90,16 +81,11 @@ fn fatal_message(
     if training::repeats_fault(draft, job) {
         return Some(messages::repeated_fault(draft, job, failure));
     }
-    match spec.run_policy.backoff_limit {
-        Some(limit) if status.restarts >= limit => {
-            Some(messages::limit_reached(draft, job, failure, limit))
-        }
-        None if failures::fails_repeatedly_at_startup(status) => {
-            Some(messages::repeated_startup_failure(draft, job, failure))
-        }
-        None if status.program_streak > draft.policy.program_restarts => {
-            Some(messages::consecutive_failures(draft, job, failure, status.program_streak))
-        }
-        _ => None,
-    }
+    let history = RestartHistory {
+        restarts: status.restarts,
+        program_streak: status.program_streak,
+        repeats_at_startup: failures::fails_repeatedly_at_startup(status),
+    };
+    let limit = draft.policy.restarts.reached(spec.run_policy.backoff_limit, history)?;
+    Some(messages::limit_reached(draft, job, failure, limit))
 }

@@ -1,6 +1,6 @@
 //! Decides a gang's next transition from its phase and its tally.
 
-use muster_model::{AfterStop, GangPhase, JobId, JobPhase, SuccessRule};
+use muster_model::{AfterStop, GangPhase, JobId, JobPhase};
 
 use super::{array, finish, generation, placement, restart, set_job_phase, stop, survivors};
 use crate::draft::Draft;
@@ -79,14 +79,8 @@ fn after_stop(draft: &mut Draft<'_>, job: JobId, next: AfterStop) {
 fn has_succeeded(draft: &Draft<'_>, job: JobId) -> bool {
     let spec = &draft.expect_job(job).gang;
     let gang: &Gang = draft.expect_gang(job);
-    match spec.success {
-        _ if spec.is_service() => false,
-        SuccessRule::All(role) => gang.tally[role.0].succeeded == spec.role(role).replicas,
-        SuccessRule::Any(role) => gang.tally[role.0].succeeded > 0,
-        SuccessRule::First(role) => {
-            let first = spec.ranks().find(|(_, rank_role, _)| *rank_role == role);
-            let replica = first.and_then(|(rank, ..)| draft.replica(replica_id(job, rank)));
-            replica.is_some_and(|replica| replica.phase.is_success())
-        }
-    }
+    let succeeded = gang.tally[spec.success.role().0].succeeded;
+    spec.has_succeeded(succeeded, |rank| {
+        draft.replica(replica_id(job, rank)).is_some_and(|replica| replica.phase.is_success())
+    })
 }

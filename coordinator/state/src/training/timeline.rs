@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::{
+use muster_model::{supersedes, 
     Cause, Checkpoint, Curves, Fault, Fence, JobId, JobPhase, Millis, Rank, ReplicaId, Timestamp,
     TrainingReport, TrainingStep,
 };
@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::ranks::name;
 use crate::draft::Draft;
 use crate::level::Feature;
-use crate::lifecycle::supersedes;
 use crate::messages;
 
 /// Limit for the stored generations. Older ones still count towards the goodput.
