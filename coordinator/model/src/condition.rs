@@ -80,6 +80,12 @@ pub struct Condition {
 #[serde(transparent)]
 pub struct Conditions(Vec<Condition>);
 
+impl FromIterator<Condition> for Conditions {
+    fn from_iter<I: IntoIterator<Item = Condition>>(conditions: I) -> Self {
+        Self(conditions.into_iter().collect())
+    }
+}
+
 impl Conditions {
     /// The conditions in order.
     pub fn iter(&self) -> impl Iterator<Item = &Condition> {
@@ -123,6 +129,13 @@ impl Conditions {
             self.end_running(now);
         }
         self.0.push(new);
+    }
+
+    /// Replaces the message of a condition without moving it.
+    pub fn set_message(&mut self, kind: ConditionType, message: String) {
+        if let Some(condition) = self.0.iter_mut().find(|condition| condition.kind == kind) {
+            condition.message = message;
+        }
     }
 
     /// Removes the conditions that end a job, so that the others can change again.

@@ -56,10 +56,9 @@ impl Failure {
         let count = earlier.count + self.count;
         let may_be_secondary =
             earlier.status.cause() == Cause::Program && !earlier.status.is_permanent();
-        let reports_peer_loss = earlier
-            .message
-            .as_ref()
-            .is_some_and(|earlier| supersedes(self.message.as_deref().unwrap_or_default(), earlier));
+        let reports_peer_loss = earlier.message.as_ref().is_some_and(|earlier| {
+            supersedes(self.message.as_deref().unwrap_or_default(), earlier)
+        });
         let is_cause =
             may_be_secondary && (reports_peer_loss || self.status.cause() == Cause::Infrastructure);
         Self { count, ..if is_cause { self } else { earlier } }
@@ -176,12 +175,20 @@ impl Default for RestartLimits {
 impl RestartLimits {
     /// Returns the limit that forbids another restart, if any.
     #[must_use]
-    pub fn reached(&self, backoff_limit: Option<u32>, history: RestartHistory) -> Option<ReachedLimit> {
+    pub fn reached(
+        &self,
+        backoff_limit: Option<u32>,
+        history: RestartHistory,
+    ) -> Option<ReachedLimit> {
         let streak = history.program_streak;
         match backoff_limit {
             Some(limit) if history.restarts >= limit => Some(ReachedLimit::BackoffLimit(limit)),
-            None if streak >= 2 && history.repeats_at_startup => Some(ReachedLimit::RepeatedAtStartup),
-            None if streak > self.program_restarts => Some(ReachedLimit::ConsecutiveFailures(streak)),
+            None if streak >= 2 && history.repeats_at_startup => {
+                Some(ReachedLimit::RepeatedAtStartup)
+            }
+            None if streak > self.program_restarts => {
+                Some(ReachedLimit::ConsecutiveFailures(streak))
+            }
             _ => None,
         }
     }

@@ -8,10 +8,10 @@ pub use muster_model::Failure;
 use muster_model::all_reduce::Measurement;
 use muster_model::{
     Admission, AfterStop, Attempt, Conditions, Content, DependencyState, EventId, EventReason,
-    Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole,
-    MemberId, Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer,
-    PreemptionCause, Progress, Rank, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex,
-    RoleSpec, Severity, Slot, Taint, Timestamp, Topology, Uid, UserName,
+    Fence, GangPhase, GangSpec, Generation, Grant, JobId, JobKey, JobPhase, JoinRole, MemberId,
+    Millis, NodeFacts, NodeId, NodeName, NodeRules, Nomination, Obstacle, Peer, PreemptionCause,
+    Progress, Rank, ReplicaId, ReplicaPhase, RequestId, Resources, RoleIndex, RoleSpec, Severity,
+    Slot, Taint, Timestamp, Topology, Uid, UserName,
 };
 use serde::{Deserialize, Serialize};
 

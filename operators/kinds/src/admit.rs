@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use crate::findings::{Findings, Warning};
 use crate::kind::{Job, Kind};
+use crate::kubernetes::Platform;
 use crate::metadata;
 use crate::node::Node;
 use crate::object::{self, AdmittedObject};
@@ -112,7 +113,13 @@ impl Resource {
     pub fn admit(self, manifest: &Value, context: &AdmitContext) -> Result<Admission, Rejection> {
         check_is_object(manifest)?;
         Ok(match self.job() {
-            Some(kind) => Admission::Job(Box::new(admit_job(self, kind, manifest, context)?)),
+            Some(kind) => Admission::Job(Box::new(admit_job(
+                self,
+                kind,
+                manifest,
+                context,
+                Platform::Muster,
+            )?)),
             None => Admission::Object(object::admit(self, manifest, context)?),
         })
     }
@@ -216,13 +223,14 @@ fn check_is_object(manifest: &Value) -> Result<(), Rejection> {
 }
 
 /// Validates a job and expands it into a gang.
-fn admit_job(
+pub(crate) fn admit_job(
     resource: Resource,
     kind: &dyn Kind,
     manifest: &Value,
     context: &AdmitContext,
+    platform: Platform,
 ) -> Result<Admitted, Rejection> {
-    let mut findings = Findings::default();
+    let mut findings = Findings::on(platform);
     let kind_info = kind.kind_info();
     let root = Node::root(manifest);
     let metadata =
@@ -247,17 +255,18 @@ fn admit_job(
         name: name.as_ref().map_or("", |name| name.as_str()),
         namespace: metadata.namespace.as_ref().map_or("", |namespace| namespace.as_str()),
         metadata: root.field("metadata"),
-        group: group::find(kind, &spec, &context.pod_groups, &mut findings),
+        group: findings
+            .on_muster_only(|findings| group::find(kind, &spec, &context.pod_groups, findings)),
         spec,
         policies: &policies,
         runtimes: &context.runtimes,
         pod_defaults: &context.pod_defaults,
     };
-    scheduling::check(&job.metadata, &mut findings);
+    findings.on_muster_only(|findings| scheduling::check(&job.metadata, findings));
     let mut gang = kind.expand(&job, &mut findings);
     let options = JobOptions::of(manifest);
     if let Some(folder) = options.folder {
-        annotate_folder(folder, gang.as_mut(), &mut findings);
+        findings.on_muster_only(|findings| annotate_folder(folder, gang.as_mut(), findings));
     }
     if let Some(gang) = &gang {
         check_launcher(kind, gang, &mut findings);

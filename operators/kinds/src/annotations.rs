@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use muster_model::annotations::{KEYS, Key, PREFIX, Scope};
+use muster_model::annotations::{KEYS, Key, LAUNCHER, PREFIX, Scope};
 
 use crate::document::shorten;
 use crate::findings::Findings;
@@ -23,6 +23,9 @@ const MAX_SHOWN_CHARS: usize = 80;
 pub(crate) fn check(metadata: &Node<'_>, scopes: &[Scope], findings: &mut Findings) {
     for (name, value) in metadata.field("annotations").entries() {
         let warning = match Key::find(name) {
+            Some(key) if findings.is_on_kubernetes() && key.name != LAUNCHER => {
+                on_kubernetes(key, scopes, value.text().unwrap_or_default())
+            }
             Some(key) if !key.scopes.iter().any(|scope| scopes.contains(scope)) => {
                 Some(misplaced(key))
             }
@@ -48,6 +51,14 @@ pub(crate) fn check_pipeline_steps(platform: &Node<'_>, findings: &mut Findings)
             _ => check_pipeline_steps(&value, findings),
         }
     }
+}
+
+/// The warning for a known key on a job that the Kubernetes operator runs, or on one of its templates.
+fn on_kubernetes(key: &Key, scopes: &[Scope], value: &str) -> Option<String> {
+    if !key.scopes.contains(&Scope::KubernetesJob) {
+        return Some("has no effect on Kubernetes; it needs a Muster cluster".to_owned());
+    }
+    if scopes.contains(&Scope::Job) { unusable(key, value) } else { Some(misplaced(key)) }
 }
 
 fn misplaced(key: &Key) -> String {

@@ -7,6 +7,7 @@ use muster_model::{FieldError, FieldPath, Problem};
 use serde_json::Value;
 
 use crate::document::{shorten, type_name};
+use crate::kubernetes::Platform;
 use crate::suggest::nearest;
 
 /// Maximum number of errors, and of warnings, that are listed individually.
@@ -82,6 +83,8 @@ impl fmt::Display for Warning {
 /// Collects errors and warnings while a manifest is read.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
+    /// Decides which findings matter.
+    platform: Platform,
     errors: Vec<FieldError>,
     unlisted: u64,
     warnings: Vec<Warning>,
@@ -92,6 +95,23 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
+    pub(crate) fn on(platform: Platform) -> Self {
+        Self { platform, ..Self::default() }
+    }
+
+    pub(crate) fn platform(&self) -> Platform {
+        self.platform
+    }
+
+    pub(crate) fn is_on_kubernetes(&self) -> bool {
+        self.platform != Platform::Muster
+    }
+
+    /// Calls `read`, and drops its findings on Kubernetes, where other components judge those fields.
+    pub(crate) fn on_muster_only<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        if self.is_on_kubernetes() { read(&mut Self::default()) } else { read(self) }
+    }
+
     /// Returns the errors if there are any, otherwise the warnings.
     pub(crate) fn finish(mut self) -> Result<Vec<Warning>, Vec<FieldError>> {
         if self.errors.is_empty() {

@@ -79,6 +79,11 @@ pub(crate) trait Kind: Sync {
     /// Whether a replica carries the label `training.kubeflow.org/job-role: master`.
     fn is_master(&self, gang: &GangSpec, role: RoleIndex, index: u32) -> bool;
 
+    /// The pod template of each role of an accepted job.
+    fn pod_templates(&self, job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
+        crate::kubernetes::replica_templates(job, gang)
+    }
+
     /// Reads the policies of a job from its `spec`.
     fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
         let policy = &spec.field("runPolicy");

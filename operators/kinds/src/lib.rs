@@ -14,6 +14,7 @@ mod findings;
 mod injection;
 mod jax;
 mod kind;
+mod kubernetes;
 mod launcher;
 mod merge;
 mod metadata;
@@ -58,6 +59,7 @@ pub use document::{
 };
 pub use findings::{Warning, WarningKind};
 pub use kind::api_version_of;
+pub use kubernetes::KubernetesJob;
 pub use launcher::is_launcher;
 pub use object::{AdmittedObject, ObjectView, OwnedObject};
 pub use registry::Resource;

@@ -113,7 +113,7 @@ pub(crate) fn replace_sshd_with_idle(replica_spec: &mut ReplicaSpec<'_>, finding
     let Some(main) = replica_spec.pod.containers.get_mut(replica_spec.pod.main) else { return };
     let first = main.command.iter().chain(&main.args).next();
     let program = first.and_then(|program| program.rsplit('/').next());
-    if program != Some("sshd") {
+    if program != Some("sshd") || findings.is_on_kubernetes() {
         return;
     }
     let containers = replica_spec.node.field("template").field("spec").field("containers");

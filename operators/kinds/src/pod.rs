@@ -55,6 +55,14 @@ impl PodRules {
 
 /// Reads the `template` of a replica spec.
 pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings) -> PodSpec {
+    if findings.is_on_kubernetes() {
+        crate::annotations::check(&template.field("metadata"), POD_TEMPLATE, findings);
+        find_main(&template.field("spec"), rules, findings);
+    }
+    findings.on_muster_only(|findings| read_fields(template, rules, findings))
+}
+
+fn read_fields(template: &Node<'_>, rules: PodRules, findings: &mut Findings) -> PodSpec {
     let metadata = template.field("metadata");
     check_labels(&metadata.field("labels"), findings);
     check_annotations(&metadata, POD_TEMPLATE, findings);

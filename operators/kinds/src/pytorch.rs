@@ -21,6 +21,7 @@ use self::env::EnvPlan;
 use crate::findings::Findings;
 use crate::injection::Injection;
 use crate::kind::{Job, Kind, KindInfo};
+use crate::kubernetes::Platform;
 use crate::launcher;
 use crate::pod::{DefaultPort, PodRules};
 use crate::roles::{self, Plan, ReplicaSpec, RoleRules};
@@ -83,7 +84,14 @@ impl Kind for PyTorchJob {
         let launch = launch::decide(job, &nproc, &replica_specs, findings);
         let total = roles::total(&replica_specs);
         launch::warn_about_missing_processes(job, &nproc, launch, total, findings);
+        let has_store = match findings.platform() {
+            Platform::Muster => true,
+            Platform::Kubernetes { has_sidecar } => {
+                has_sidecar && !matches!(launch, launch::Launch::Launcher { .. })
+            }
+        };
         let plan = EnvPlan {
+            has_store,
             total,
             launch,
             gpus: replica_specs.iter().map(gpus).max().unwrap_or(0),
@@ -94,7 +102,8 @@ impl Kind for PyTorchJob {
                 .iter()
                 .any(|replica_spec| matches!(replica_spec.pod.options().lighthouse(), Ok(Some(_)))),
         };
-        let rendezvous = rendezvous::plan(job, elastic.as_ref(), &replica_specs, findings);
+        let rendezvous =
+            rendezvous::plan(job, elastic.as_ref(), &replica_specs, has_store, findings);
         let env = env::variables(&plan, rendezvous);
         // Only torchrun guarantees that no replica succeeds before the others.
         let ends_together = !matches!(launch, launch::Launch::Agent { .. });

@@ -212,7 +212,8 @@ pub(crate) fn assemble<'m>(
             serves: injection.serves,
         });
     }
-    let scheduling = scheduling::policy(job, &roles, &pod_specs, findings);
+    let scheduling =
+        findings.on_muster_only(|findings| scheduling::policy(job, &roles, &pod_specs, findings));
     let run_policy = job.policies.run.clone();
     let (success, parallelism) = (success?, None);
     Some(GangSpec {

@@ -157,6 +157,10 @@ pub(crate) fn check(
     let Some(entries) = value.as_object() else {
         return findings.wrong_type(path, "an object", value);
     };
+    let pod_schemas = [&self::core::POD_TEMPLATE, &self::core::ENV, &self::core::RESOURCES];
+    if findings.is_on_kubernetes() && pod_schemas.iter().any(|known| known.name == schema.name) {
+        return;
+    }
     for (key, value) in entries {
         let path = path.field(key);
         match schema.fields.iter().find(|field| field.name == key) {

@@ -86,18 +86,9 @@ impl Kind for TrainJob {
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
-        let mut blueprint = runtime(job, findings)?;
-        check_policy(job, &blueprint, findings);
+        let Prepared { blueprint, path_mappings, nodes } = prepare(job, findings)?;
         let trainer = job.spec.field("trainer");
-        trainer::check(&trainer, &blueprint.policy, findings);
-        patches::apply(&job.spec, &mut blueprint.steps, findings);
-        trainer::initialize(&job.spec, &mut blueprint, findings);
-        let path_mappings = trainer::apply(&trainer, &mut blueprint);
-        let nodes = set_nodes(job, &mut blueprint, findings);
-        claims::add(&mut blueprint, job.name);
-        apply_pod_defaults(job, &mut blueprint.steps, findings);
-
-        let mut step_findings = Findings::default();
+        let mut step_findings = Findings::on(findings.platform());
         let mut replica_specs = read(&blueprint, &mut step_findings);
         replica_specs.iter_mut().for_each(|replica_spec| {
             claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name)
@@ -126,6 +117,17 @@ impl Kind for TrainJob {
         gang.run_policy.active_deadline =
             gang.run_policy.active_deadline.into_iter().chain(deadline).min();
         Some(gang)
+    }
+
+    fn pod_templates(&self, job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
+        let Some(Prepared { blueprint, .. }) = prepare(job, &mut Findings::default()) else {
+            return Vec::new();
+        };
+        let step = |name: &str| blueprint.steps.iter().find(|step| step.name == name);
+        let steps = gang.roles.iter().map(|role| step(&role.name.0));
+        steps
+            .map(|step| step.map(|step| whole_template(&blueprint, step)).unwrap_or_default())
+            .collect()
     }
 
     fn is_master(&self, _: &GangSpec, role: RoleIndex, index: u32) -> bool {
@@ -168,6 +170,57 @@ impl Kind for TrainJob {
     fn show(&self, job: &JobView<'_>, _: &mut Map<String, Value>) -> Map<String, Value> {
         status::show(job)
     }
+}
+
+/// The runtime of a job, with the job's fields applied.
+struct Prepared {
+    blueprint: Blueprint,
+    path_mappings: Vec<trainer::PathMapping>,
+    /// The number of training nodes.
+    nodes: i64,
+}
+
+fn prepare(job: &Job<'_>, findings: &mut Findings) -> Option<Prepared> {
+    let mut blueprint = runtime(job, findings)?;
+    check_policy(job, &blueprint, findings);
+    let trainer = job.spec.field("trainer");
+    trainer::check(&trainer, &blueprint.policy, findings);
+    patches::apply(&job.spec, &mut blueprint.steps, findings);
+    trainer::initialize(&job.spec, &mut blueprint, findings);
+    let path_mappings = trainer::apply(&trainer, &mut blueprint);
+    let nodes = set_nodes(job, &mut blueprint, findings);
+    claims::add(&mut blueprint, job.name);
+    apply_pod_defaults(job, &mut blueprint.steps, findings);
+    Some(Prepared { blueprint, path_mappings, nodes })
+}
+
+/// Returns the pod template of a step, with the containers of the steps that it waits for as init containers.
+fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
+    let list = |step: &Step, name: &str| {
+        step.job["template"]["spec"][name].as_array().cloned().unwrap_or_default()
+    };
+    let mut dependencies = Vec::new();
+    collect_dependencies(blueprint, step, &mut dependencies, 0);
+    let mut template = step.job["template"].clone();
+    if dependencies.is_empty() {
+        return template;
+    }
+    let (mut init, mut volumes) = (Vec::new(), list(step, "volumes"));
+    for earlier in dependencies {
+        init.extend(list(earlier, "initContainers"));
+        init.extend(list(earlier, "containers"));
+        for volume in list(earlier, "volumes") {
+            if volumes.iter().all(|known| known["name"] != volume["name"]) {
+                volumes.push(volume);
+            }
+        }
+    }
+    init.extend(list(step, "initContainers"));
+    if let Some(spec) = template.get_mut("spec").and_then(Value::as_object_mut) {
+        spec.insert("initContainers".to_owned(), init.into());
+        spec.insert("volumes".to_owned(), volumes.into());
+    }
+    template
 }
 
 /// Warns if `numProcPerNode` has no effect because the command is not a launcher.

@@ -26,10 +26,11 @@ object is submitted. Mistakes in `muster.dev/launcher` and in the keys of a ligh
 ";
 
 /// The heading of each table, and the scopes whose keys it lists.
-const SECTIONS: [(&str, &[Scope]); 12] = [
+const SECTIONS: [(&str, &[Scope]); 13] = [
     ("On a pod template or a Pod", &[Scope::PodTemplate]),
     ("On a PyTorchJob or one of its pod templates", &[Scope::PyTorchJob]),
     ("On a job or an Experiment", &[Scope::Job]),
+    ("On a job that the Kubernetes operator runs", &[Scope::KubernetesJob]),
     ("On an Experiment", &[Scope::Experiment]),
     ("On an InferenceService", &[Scope::InferenceService]),
     ("On a Namespace", &[Scope::Namespace]),

@@ -13,6 +13,8 @@ pub enum Scope {
     Job,
     /// An annotation of a `PyTorchJob`.
     PyTorchJob,
+    /// An annotation of a job that the Kubernetes operator runs.
+    KubernetesJob,
     /// An annotation of an `Experiment`.
     Experiment,
     /// An annotation of a `Namespace`.
@@ -45,6 +47,7 @@ impl fmt::Display for Scope {
             Self::PodTemplate => "an annotation of a pod template",
             Self::Job => "an annotation of a job",
             Self::PyTorchJob => "an annotation of a PyTorchJob",
+            Self::KubernetesJob => "an annotation of a job that the Kubernetes operator runs",
             Self::Experiment => "an annotation of an Experiment",
             Self::Namespace => "an annotation of a Namespace",
             Self::InferenceService => "an annotation of an InferenceService",
@@ -273,6 +276,18 @@ keys! {
         default: "`false`",
         description: "The job may use any idle resources, and [gives way](scheduling.md) when another job needs them. \
             Also on a pod template or a pipeline run.",
+    }
+    SIDECAR = "muster.dev/sidecar" {
+        scopes: &[Scope::KubernetesJob],
+        value_type: ValueType::Flag,
+        default: "the operator's `--sidecar-by-default`",
+        description: "Add the [sidecar](kubernetes-operator.md) to the pods, for checkpoints and `muster.step`.",
+    }
+    OPERATOR_STATE = "muster.dev/operator-state" {
+        scopes: &[Scope::KubernetesJob],
+        value_type: ValueType::Text,
+        default: "",
+        description: "Set by the operator: the generation of the gang, its phase and its failures.",
     }
     STOP_AT_GOAL = "muster.dev/stop-at-goal" {
         scopes: EXPERIMENT,

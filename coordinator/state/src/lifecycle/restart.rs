@@ -1,7 +1,8 @@
 //! Decides whether a job restarts or fails, once all ranks of a failed generation have stopped.
 
 use muster_model::{
-    RestartHistory, Streaks, ConditionType, ExitStatus, GangPhase, JobId, JobPhase, Millis, ReplicaId, Verdict,
+    ConditionType, ExitStatus, GangPhase, JobId, JobPhase, Millis, ReplicaId, RestartHistory,
+    Streaks, Verdict,
 };
 
 use super::{failures, finish, generation, set_condition, set_gang_phase, set_job_phase};
@@ -21,8 +22,9 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     let gang = draft.expect_gang(job);
     let failure =
         gang.failure.clone().expect("a restart is considered only after a rank has failed");
-    let stable = gang.opened.is_some_and(|at| draft.now.since(at) >= draft.policy.restarts.stable_after)
-        || training::has_advanced(draft, job);
+    let stable =
+        gang.opened.is_some_and(|at| draft.now.since(at) >= draft.policy.restarts.stable_after)
+            || training::has_advanced(draft, job);
     let mut status = draft.expect_status(job).clone();
     let failed_starts = status.program_streak;
     let streaks = Streaks { any: status.streak, program: status.program_streak };

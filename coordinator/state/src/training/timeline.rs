@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::{supersedes, 
+use muster_model::{
     Cause, Checkpoint, Curves, Fault, Fence, JobId, JobPhase, Millis, Rank, ReplicaId, Timestamp,
-    TrainingReport, TrainingStep,
+    TrainingReport, TrainingStep, supersedes,
 };
 use serde::{Deserialize, Serialize};
 

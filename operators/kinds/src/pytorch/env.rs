@@ -13,6 +13,8 @@ pub(super) struct EnvPlan<'p> {
     /// How many replicas the gang has.
     pub(super) total: u32,
     pub(super) launch: Launch,
+    /// Whether Muster keeps a rendezvous store beside rank 0.
+    pub(super) has_store: bool,
     /// How many GPUs the command is given.
     pub(super) gpus: u64,
     pub(super) nproc: &'p Nproc,
@@ -67,7 +69,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         }
     }
     if !is_launcher {
-        if !is_alone {
+        if !is_alone && plan.has_store {
             env.push(("TORCHELASTIC_USE_AGENT_STORE", text(&"True")));
         }
         env.push(("NODE_RANK", hole(Variable::Rank)));

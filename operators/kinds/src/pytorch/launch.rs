@@ -137,7 +137,10 @@ pub(super) fn decide(
 ) -> Launch {
     let world_factor = nproc.world_factor();
     let started = inspect(replica_specs).find(|found| found.launcher.is_some());
-    if started.is_some_and(|found| found.launcher == Some(Launcher::DeepSpeed) && !found.own_port) {
+    if !findings.is_on_kubernetes()
+        && started
+            .is_some_and(|found| found.launcher == Some(Launcher::DeepSpeed) && !found.own_port)
+    {
         findings.note(
             job.spec.path(),
             "deepspeed listens on port 29500 unless it is told another one, so only one such job can run on a node; add --master_port=$(MASTER_PORT)",
@@ -152,6 +155,11 @@ pub(super) fn decide(
     };
     match (choice, launcher) {
         (LauncherChoice::Command, _) => Launch::Launcher { world_factor },
+        (LauncherChoice::Agent, _) if findings.is_on_kubernetes() => {
+            let advice = "Kubernetes has no agent; start the command with torchrun";
+            findings.invalid(node.path(), "agent", advice);
+            Launch::Launcher { world_factor }
+        }
         (LauncherChoice::Agent, Some(launcher)) => {
             findings.invalid(
                 node.path(),
@@ -244,10 +252,14 @@ pub(super) fn warn_about_missing_processes(
         && world_factor > 1
     {
         let world = u64::from(total) * u64::from(world_factor);
+        let advice = match findings.is_on_kubernetes() {
+            true => "use torchrun to start".to_owned(),
+            false => format!("set the annotation {LAUNCHER}: agent to let Muster start"),
+        };
         findings.note(
             job.spec.field("nprocPerNode").path(),
             format!(
-                "the command is not a launcher such as torchrun, so each of the {total} replicas runs one process, while WORLD_SIZE is {world}; set the annotation {LAUNCHER}: agent to let Muster start {} processes per replica",
+                "the command is not a launcher such as torchrun, so each of the {total} replicas runs one process, while WORLD_SIZE is {world}; {advice} {} processes per replica",
                 nproc.text
             ),
         );

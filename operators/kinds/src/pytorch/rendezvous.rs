@@ -32,13 +32,14 @@ pub(super) fn plan(
     job: &Job<'_>,
     elastic: Option<&Elastic<'_>>,
     replica_specs: &[ReplicaSpec<'_>],
+    has_store: bool,
     findings: &mut Findings,
 ) -> Plan {
     let id = elastic.and_then(|elastic| elastic.id).map(str::to_owned);
     let own = |pair: &(&str, &str)| (pair.0.to_owned(), pair.1.to_owned());
     let mut conf: Vec<_> =
         elastic.map_or(&[][..], |elastic| &elastic.conf).iter().map(own).collect();
-    let chosen = inspect(replica_specs).any(|found| found.own_rendezvous);
+    let chosen = !has_store || inspect(replica_specs).any(|found| found.own_rendezvous);
     match elastic {
         None if chosen => Plan::UserDefined,
         Some(elastic) if chosen || elastic.chooses_rendezvous() => Plan::Upstream {
