@@ -12,6 +12,7 @@ mod ledger;
 mod logs;
 mod members;
 mod metrics;
+mod narrow_watch;
 mod nodes;
 mod objects;
 mod pipelines;

@@ -179,7 +179,7 @@ impl ApiContext {
     }
 
     /// Returns the events of some jobs, including a synthetic event for each job that is waiting.
-    fn events(&self, state: &State, jobs: &BTreeSet<JobId>) -> Vec<wire::Object> {
+    pub(super) fn events(&self, state: &State, jobs: &BTreeSet<JobId>) -> Vec<wire::Object> {
         let events = jobs.iter().flat_map(|id| state.events_of(*id));
         let recorded = events.filter_map(|event| job_event(state, (event.job, event.id)));
         let waiting = jobs.iter().filter_map(|id| waiting_event(state, &self.pending_reasons, *id));

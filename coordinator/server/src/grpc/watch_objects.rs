@@ -7,10 +7,12 @@ use muster_apiserver::{ObjectUpdate, ObjectWatch, status_of};
 use muster_kinds::Resource;
 use muster_proto::v1 as wire;
 use muster_proto::v1::watch_event::Type;
+use muster_state::State;
 use serde_json::Value;
 use tonic::Status;
 
 use super::api::ApiContext;
+use super::narrow_watch::NarrowWatch;
 use super::objects::{self, to_wire};
 use super::watch::Events;
 
@@ -44,15 +46,19 @@ pub(super) async fn run(
         events.send(Ok(event)).await.map_err(|_| Status::cancelled("the watcher is gone"))
     };
     let mut sent = SentObjects::new();
-    // List from the state, so that a client that only checks whether an object is gone does not
-    // start the feed.
-    let (owned_context, wanted) = (context.clone(), list.clone());
-    let items = context
-        .render(move |state| {
+    let mut narrow = NarrowWatch::open(&context, resource, &request).await?;
+    let items = if let Some(narrow) = &mut narrow {
+        narrow.list().await?
+    } else {
+        // List from the state, so that a client that only checks whether an object is gone does not
+        // start the feed.
+        let (owned_context, wanted) = (context.clone(), list.clone());
+        let select = move |state: &State| {
             let object_type = objects::ObjectType::One(resource);
             owned_context.select(state, object_type, &wanted, Default::default()).items
-        })
-        .await?;
+        };
+        context.render(select).await?
+    };
     for object in items.into_iter().filter(is_wanted) {
         sent.insert(object_key(&object), object.clone());
         send(Type::Added, Some(object)).await?;
@@ -60,32 +66,24 @@ pub(super) async fn run(
     send(Type::Synced, None).await?;
     let mut watch = ObjectWatch::new(context.feed, resource);
     loop {
+        let next = async {
+            if let Some(narrow) = &mut narrow {
+                return Ok::<_, Status>(differences(&sent, narrow.next().await?));
+            }
+            Ok(match watch.next().await.map_err(|error| status_of(&error))? {
+                ObjectUpdate::Changes(found) => {
+                    found.iter().map(|change| (to_wire(&change.object), change.is_deleted)).collect()
+                }
+                ObjectUpdate::Snapshot(objects) => {
+                    differences(&sent, objects.iter().map(|object| to_wire(object)).collect())
+                }
+            })
+        };
         // Detect a disconnected watcher even while nothing changes.
-        let update = tokio::select! {
-            update = watch.next() => update.map_err(|error| status_of(&error))?,
+        let changes = tokio::select! {
+            changes = next => changes?,
             () = events.closed() => return Err(Status::cancelled("the watcher is gone")),
         };
-        let mut changes: Vec<(wire::Object, bool)> = Vec::new();
-        match update {
-            ObjectUpdate::Changes(found) => {
-                changes.extend(
-                    found.iter().map(|change| (to_wire(&change.object), change.is_deleted)),
-                );
-            }
-            ObjectUpdate::Snapshot(objects) => {
-                let objects: Vec<wire::Object> =
-                    objects.iter().map(|object| to_wire(object)).collect();
-                let keys: BTreeSet<_> = objects.iter().map(object_key).collect();
-                let gone = sent.iter().filter(|(key, _)| !keys.contains(key));
-                changes.extend(gone.map(|(_, object)| (object.clone(), true)));
-                let has_changed = |object: &wire::Object| {
-                    sent.get(&object_key(object))
-                        .is_none_or(|old| !is_same(&old.json, &object.json))
-                };
-                changes
-                    .extend(objects.into_iter().filter(has_changed).map(|object| (object, false)));
-            }
-        }
         for (object, is_gone) in changes.into_iter().filter(|(object, _)| is_wanted(object)) {
             let key = object_key(&object);
             let kind = match (is_gone, sent.contains_key(&key)) {
@@ -102,6 +100,17 @@ pub(super) async fn run(
             send(kind, Some(object)).await?;
         }
     }
+}
+
+/// Returns the objects that differ from those that were sent, each with whether it is gone.
+fn differences(sent: &SentObjects, current: Vec<wire::Object>) -> Vec<(wire::Object, bool)> {
+    let keys: BTreeSet<_> = current.iter().map(object_key).collect();
+    let gone = sent.iter().filter(|(key, _)| !keys.contains(key));
+    let has_changed = |object: &wire::Object| {
+        sent.get(&object_key(object)).is_none_or(|old| !is_same(&old.json, &object.json))
+    };
+    let changed = current.into_iter().filter(has_changed).map(|object| (object, false));
+    gone.map(|(_, object)| (object.clone(), true)).chain(changed).collect()
 }
 
 /// Returns whether an event refers to the object with this uid.
