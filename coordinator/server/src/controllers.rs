@@ -128,6 +128,11 @@ async fn lead(
             () = sleep_until(manager.wakes_at()) => {}
             deposed = driver.deposed() => return Err(deposed),
         }
+        // The commands of one commit end together, and need only one pass.
+        while let Some(done) = commands.try_join_next() {
+            let (concern, outcome) = done.map_err(|_| DriverError::Stopping)?;
+            manager.done(concern, classify_outcome(outcome)?, Clock.now());
+        }
         state = Arc::clone(&states.borrow_and_update());
     }
 }
