@@ -1,0 +1,14 @@
+//! Links the binary at a fixed address, so that it starts without relocating itself. See
+//! `docs/adr/0045-fixed-address.md`.
+
+use std::env;
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    let target = |name: &str| env::var(format!("CARGO_CFG_TARGET_{name}")).unwrap_or_default();
+    // A static build has start files of its own, which depend on this choice.
+    let is_dynamic = !target("FEATURE").split(',').any(|feature| feature == "crt-static");
+    if target("OS") == "linux" && target("ENV") == "gnu" && is_dynamic {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
+}
