@@ -13,6 +13,7 @@ use crate::target::Target;
 
 mod argument_order;
 mod checkpoints;
+mod duration;
 mod gateway;
 mod nodes;
 mod notebook;
@@ -30,9 +31,11 @@ mod variables_reference;
 mod web;
 
 pub(crate) use checkpoints::{CheckpointSelection, CheckpointsCommand, NamedPin};
+pub(crate) use duration::Period;
+use duration::{DurationError, seconds};
 pub(crate) use nodes::{CheckNodes, Drain, NodeChanges, NodeNames, Nodes, NodesCommand};
 pub(crate) use notebook::{CreateNotebook, Notebook, NotebookCommand, OpenNotebook};
-pub(crate) use objects::{Cascade, Delete, Get, Period, Retention};
+pub(crate) use objects::{Cascade, Delete, Get, Retention};
 pub(crate) use pipeline::{
     ComparePipelineRuns, Mlflow, PipelineArtifacts, PipelineCommand, PipelineFile, PipelineLogs,
     PipelineRun, RunPipeline, SchedulePipeline,
@@ -359,16 +362,13 @@ pub(crate) struct Node {
 }
 
 /// Parses the time after which a disconnected agent has stopped all ranks, or `never`.
-fn cut_off(text: &str) -> Result<CutOff, String> {
+fn cut_off(text: &str) -> Result<CutOff, DurationError> {
     if text == "never" {
         return Ok(CutOff::Never);
     }
     let after = seconds(text)?;
     if after < CutOff::MIN_TIMEOUT {
-        let shortest = CutOff::MIN_TIMEOUT.as_secs();
-        return Err(format!(
-            "too short for the election of a leader; use {shortest}s or more, or never"
-        ));
+        return Err(DurationError::CutOffBelow(CutOff::MIN_TIMEOUT));
     }
     Ok(CutOff::After(after))
 }
@@ -722,20 +722,6 @@ pub(crate) enum EnvCommand {
     },
 }
 
-/// Parses a duration in seconds, or with a unit: 90, 90s, 5m, 2h.
-fn seconds(text: &str) -> Result<Duration, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let factor = match &text[digits.len()..] {
-        "" | "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        "d" => 86_400,
-        unit => return Err(format!("unknown unit {unit:?}; use s, m, h or d")),
-    };
-    let number: u64 = digits.parse().map_err(|_| format!("{text:?} is not a duration"))?;
-    number.checked_mul(factor).map(Duration::from_secs).ok_or_else(|| "too long".into())
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -751,14 +737,5 @@ mod tests {
     fn a_disk_budget_needs_a_plausible_unit() {
         assert_eq!(disk_budget("500MB"), Ok(500_000_000));
         assert!(disk_budget("500m").is_err() && disk_budget("200").is_err());
-    }
-
-    #[test]
-    fn durations_have_units() {
-        assert_eq!(seconds("90"), Ok(Duration::from_secs(90)));
-        assert_eq!(seconds("2h"), Ok(Duration::from_secs(7200)));
-        assert!(seconds("2y").is_err());
-        assert!(seconds("").is_err());
-        assert!(seconds("99999999999999999999d").is_err());
     }
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
-use muster_model::annotations::{ValueType, duration};
 
-use super::{Output, seconds};
+use super::Output;
+use super::duration::{Period, age, period};
 
 /// `muster get`
 #[derive(Debug, Args)]
@@ -111,28 +111,4 @@ pub(crate) struct Retention {
     pub(crate) cached_results: Option<Period>,
     #[command(flatten)]
     pub(crate) output: Output,
-}
-
-/// How long something is kept.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Period {
-    Forever,
-    /// A duration as a manifest has it, such as `30d`.
-    Limited(String),
-}
-
-fn period(text: &str) -> Result<Period, String> {
-    match text {
-        "forever" | "off" => Ok(Period::Forever),
-        _ if duration(text).is_some() => Ok(Period::Limited(text.to_owned())),
-        _ => Err(format!("use {}, or `forever`", ValueType::Duration)),
-    }
-}
-
-/// A unit is required, because `30` meant as days would delete nearly everything.
-fn age(text: &str) -> Result<Duration, String> {
-    if text != "0" && text.ends_with(|c: char| c.is_ascii_digit()) {
-        return Err(format!("add a unit (s, m, h or d), as in {text}d"));
-    }
-    seconds(text)
 }

@@ -2,7 +2,26 @@
 
 use serde_json::{Value, json};
 
-const FORMS: &str = "write NAME=LOW..HIGH, with :log or :STEP after it if you like, or NAME=A,B,C";
+const SYNTAX_ADVICE: &str = "write NAME=LOW..HIGH, with :log or :STEP after it if you like, or NAME=A,B,C";
+
+/// Why a text does not describe a parameter.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParseError {
+    #[error("{}", SYNTAX_ADVICE)]
+    Form,
+    #[error("the name is that of the option, without its dashes, such as lr or batch-size")]
+    Name,
+    #[error("a value is empty, or is listed twice")]
+    List,
+    #[error("{text:?} is not a number; {}", SYNTAX_ADVICE)]
+    Number { text: String },
+    #[error("the range must rise, in steps above 0")]
+    EmptyRange,
+    #[error("a logarithmic range must start above 0")]
+    LogarithmicRange,
+    #[error("write 0.0..1.0 for all numbers in between, or 0,1 for these two")]
+    AmbiguousRange,
+}
 
 /// A parameter of a search.
 #[derive(Debug)]
@@ -17,28 +36,25 @@ pub(super) struct Parameter {
 }
 
 impl Parameter {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let (name, values) = text.split_once('=').ok_or(FORMS)?;
+    pub(super) fn parse(text: &str) -> Result<Self, ParseError> {
+        let (name, values) = text.split_once('=').ok_or(ParseError::Form)?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
         if name.is_empty() || name.starts_with('-') || !name.chars().all(is_allowed) {
-            return Err(
-                "the name is that of the option, without its dashes, such as lr or batch-size"
-                    .into(),
-            );
+            return Err(ParseError::Name);
         }
         match values.split_once("..") {
             _ if values.contains(',') => Self::list(name, values),
             Some((low, rest)) => Self::range(name, low, rest),
-            None => Err(FORMS.into()),
+            None => Err(ParseError::Form),
         }
     }
 
-    fn list(name: &str, text: &str) -> Result<Self, String> {
+    fn list(name: &str, text: &str) -> Result<Self, ParseError> {
         let list: Vec<&str> = text.split(',').map(str::trim).collect();
         if (0..list.len())
             .any(|index| list[index].is_empty() || list[..index].contains(&list[index]))
         {
-            return Err("a value is empty, or is listed twice".into());
+            return Err(ParseError::List);
         }
         Ok(Self {
             name: name.to_owned(),
@@ -49,25 +65,25 @@ impl Parameter {
         })
     }
 
-    fn range(name: &str, min: &str, rest: &str) -> Result<Self, String> {
+    fn range(name: &str, min: &str, rest: &str) -> Result<Self, ParseError> {
         let mut parts = rest.split(':');
         let max = parts.next().unwrap_or_default();
         let (logs, steps): (Vec<&str>, Vec<&str>) = parts.partition(|part| *part == "log");
         let (is_logarithmic, step) = (!logs.is_empty(), steps.first().copied());
         let number = |text: &str| {
             let value = text.parse().ok().filter(|value: &f64| value.is_finite());
-            value.ok_or_else(|| format!("{text:?} is not a number; {FORMS}"))
+            value.ok_or_else(|| ParseError::Number { text: text.to_owned() })
         };
         let (low, high, stride) = (number(min)?, number(max)?, step.map(number).transpose()?);
         let is_whole = [min, max].into_iter().chain(step).all(|text| text.parse::<i64>().is_ok());
         if max.starts_with('.') || logs.len() > 1 || steps.len() > 1 {
-            return Err(FORMS.into());
+            return Err(ParseError::Form);
         } else if low >= high || stride.is_some_and(|stride| stride <= 0.0) {
-            return Err("the range must rise, in steps above 0".into());
+            return Err(ParseError::EmptyRange);
         } else if is_logarithmic && low <= 0.0 {
-            return Err("a logarithmic range must start above 0".into());
+            return Err(ParseError::LogarithmicRange);
         } else if is_whole && (min, max) == ("0", "1") {
-            return Err("write 0.0..1.0 for all numbers in between, or 0,1 for these two".into());
+            return Err(ParseError::AmbiguousRange);
         }
         let mut space = json!({"min": min, "max": max});
         let mut description = format!("{name} from {min} to {max}");
