@@ -147,6 +147,8 @@ pub enum Feature {
     ResourceStatus,
     /// The gateway's routes, replica counts and addresses.
     Routes,
+    /// `keepGoing` and `maxCacheAgeSeconds` of pipeline runs.
+    RunOptions,
     /// The running time of a job, against which its time limits count.
     RunTime,
     /// Admissions, nominations and preemptions.
@@ -193,6 +195,7 @@ impl Feature {
             | Self::Archive
             | Self::Arrays
             | Self::Routes
+            | Self::RunOptions
             | Self::RunTime
             | Self::Scheduling
             | Self::SchedulingRequests
@@ -249,6 +252,7 @@ impl fmt::Display for Feature {
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",
             Self::Routes => "the gateway",
+            Self::RunOptions => "keepGoing and maxCacheAgeSeconds of pipeline runs",
             Self::RunTime => "limits of the running time",
             Self::Scheduling => "queues and preemption",
             Self::SchedulingRequests => {

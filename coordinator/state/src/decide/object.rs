@@ -1,6 +1,7 @@
 //! Creates, updates and deletes API objects. The API server has already validated their contents.
 
 use muster_model::{ObjectKey, Reason};
+use serde_json::Value;
 
 use super::delete_job::check_unchanged;
 use crate::accounts;
@@ -26,6 +27,13 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         draft.require(Feature::Scheduling)?;
     }
     let old = draft.object(key).cloned();
+    // An older leader would ignore these options, and could reuse results that are too old.
+    if !draft.supports(Feature::RunOptions)
+        && has_run_options(key, &put.json)
+        && !old.as_ref().is_some_and(|old| has_run_options(key, &old.json))
+    {
+        return Err(Feature::RunOptions.refusal());
+    }
     let owner = draft.storable_owner(put.owner.as_ref());
     let new = match (old, put.based_on) {
         (Some(_), None) => return Err(Reason::ObjectExists { object: key.clone() }),
@@ -60,6 +68,15 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     let is_finalized = new.deleting.is_some() && !new.held;
     draft.set_object(key.clone(), (!is_finalized).then_some(new));
     Ok(Accepted::Done)
+}
+
+/// Whether a manifest is that of a run or a schedule that needs [`Feature::RunOptions`].
+fn has_run_options(key: &ObjectKey, json: &str) -> bool {
+    if !["pipelineruns.muster.dev", "recurringruns.muster.dev"].contains(&key.resource.as_str()) {
+        return false;
+    }
+    let manifest: Value = serde_json::from_str(json).unwrap_or_default();
+    manifest["spec"]["keepGoing"] == true || !manifest["spec"]["maxCacheAgeSeconds"].is_null()
 }
 
 /// Refuses a change that is not based on the object's current version.

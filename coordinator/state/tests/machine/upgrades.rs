@@ -1,7 +1,7 @@
 //! What users are told while members of different versions run side by side.
 
-use muster_model::{ExitStatus, Rank, ReplicaId, StartFailure};
-use muster_state::{AddMember, Body, Level, NodeTopology, Reported};
+use muster_model::{ExitStatus, ObjectKey, Rank, ReplicaId, StartFailure, Uid};
+use muster_state::{AddMember, Body, Level, NodeTopology, PutObject, Reported};
 
 use crate::owners::announce;
 use crate::world::{Shape, World};
@@ -47,6 +47,31 @@ fn a_refusal_names_the_feature_and_the_version() {
     ] {
         let refusal = world.command(body).into_result().unwrap_err().to_string();
         assert!(refusal.contains(&format!("version 0.2 or newer for {feature};")), "{refusal}");
+    }
+}
+
+#[test]
+fn options_of_a_run_that_an_older_leader_would_ignore_are_refused() {
+    for (version, spec, is_accepted) in [
+        ("0.2.0", r#"{"keepGoing":true}"#, false),
+        ("0.2.0", r#"{"maxCacheAgeSeconds":0}"#, false),
+        ("0.2.0", r#"{"keepGoing":false}"#, true),
+        ("0.3.0", r#"{"keepGoing":true,"maxCacheAgeSeconds":0}"#, true),
+    ] {
+        let mut world = World::new();
+        announce(&mut world, version).unwrap();
+        let resource = "pipelineruns.muster.dev".into();
+        let put = PutObject {
+            key: ObjectKey { resource, namespace: "default".into(), name: "run".into() },
+            based_on: None,
+            uid: Uid("run".into()),
+            json: format!(r#"{{"spec":{spec}}}"#),
+            held: false,
+            quota: None,
+            owner: None,
+        };
+        let result = world.command(Body::PutObject(put)).into_result();
+        assert_eq!(result.is_ok(), is_accepted, "{version} {spec}");
     }
 }
 
