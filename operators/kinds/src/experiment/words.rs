@@ -6,8 +6,8 @@
 
 use serde_json::Value;
 
-const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ash", "zsh"];
-const OPERATORS: [&str; 7] = ["&&", "||", "|", ">", ">>", "2>", "2>&1"];
+const SHELL_NAMES: [&str; 5] = ["sh", "bash", "dash", "ash", "zsh"];
+const SHELL_OPERATORS: [&str; 7] = ["&&", "||", "|", ">", ">>", "2>", "2>&1"];
 
 /// Returns `command` and `args` of a container as one list of words, or `None` if they are right as they are.
 pub(super) fn split(container: &Value) -> Option<Vec<String>> {
@@ -15,7 +15,7 @@ pub(super) fn split(container: &Value) -> Option<Vec<String>> {
     let items: Vec<&str> = items.flatten().map(Value::as_str).collect::<Option<_>>()?;
     let has_command = container["command"][0].is_string();
     let program = items.first()?.rsplit('/').next()?;
-    if has_command && SHELLS.contains(&program) && items.iter().any(|item| is_script_option(item)) {
+    if has_command && SHELL_NAMES.contains(&program) && items.iter().any(|item| is_script_option(item)) {
         return None;
     }
     let mut words = Vec::new();
@@ -24,12 +24,88 @@ pub(super) fn split(container: &Value) -> Option<Vec<String>> {
         let is_script = index > 0 && items[index - 1] == "-c";
         let is_split = !is_script && (is_program || is_for_shell(item));
         let split = is_split.then(|| tokens(item)).flatten();
-        words.extend(split.unwrap_or_else(|| vec![(*item).to_owned()]));
+        let quoting = if is_script { Quoting::Literal } else { Quoting::of(item) };
+        let texts = split.unwrap_or_else(|| vec![(*item).to_owned()]);
+        words.extend(texts.into_iter().map(|text| Word { text, quoting }));
     }
-    if has_command && words.iter().any(|word| OPERATORS.contains(&word.as_str())) {
-        return Some(in_shell(words));
+    let needs_shell = |word: &Word| word.pieces().iter().any(|piece| matches!(piece, Piece::Syntax(_)));
+    if has_command && words.iter().any(needs_shell) {
+        return Some(in_shell(&words));
     }
+    let words: Vec<String> = words.into_iter().map(|word| word.text).collect();
     (words != items).then_some(words)
+}
+
+/// What a shell would expand in the words of an item.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quoting {
+    /// Variables and `*`.
+    Bare,
+    /// Only variables.
+    Double,
+    /// Nothing.
+    Literal,
+}
+
+impl Quoting {
+    fn of(item: &str) -> Self {
+        // `$$` is a pod's escape for a dollar sign.
+        if item.contains(['\'', '\\']) || item.contains("$$") {
+            Self::Literal
+        } else if item.contains('"') {
+            Self::Double
+        } else {
+            Self::Bare
+        }
+    }
+}
+
+struct Word {
+    text: String,
+    quoting: Quoting,
+}
+
+/// A part of a word.
+enum Piece<'w> {
+    /// Text that the program gets as it is.
+    Text(&'w str),
+    /// An operator, a variable or `*`, which the shell interprets.
+    Syntax(&'w str),
+}
+
+impl Word {
+    fn pieces(&self) -> Vec<Piece<'_>> {
+        let text = self.text.as_str();
+        if SHELL_OPERATORS.contains(&text) {
+            return vec![Piece::Syntax(text)];
+        }
+        // A word with blanks is a sentence or a script.
+        if self.quoting == Quoting::Literal || text.is_empty() || text.contains(char::is_whitespace) {
+            return vec![Piece::Text(text)];
+        }
+        // No file would match an option.
+        let has_patterns = self.quoting == Quoting::Bare && !text.starts_with('-');
+        let (mut pieces, mut start) = (Vec::new(), 0);
+        for (at, sign) in text.match_indices(['$', '*']) {
+            let syntax = if sign == "*" { has_patterns.then_some(sign) } else { variable(&text[at..]) };
+            let Some(syntax) = syntax else { continue };
+            pieces.extend((start < at).then(|| Piece::Text(&text[start..at])));
+            pieces.push(Piece::Syntax(syntax));
+            start = at + syntax.len();
+        }
+        pieces.extend((start < text.len()).then(|| Piece::Text(&text[start..])));
+        pieces
+    }
+}
+
+/// Returns the `$NAME` or `${NAME}` with which a text begins.
+fn variable(text: &str) -> Option<&str> {
+    let braced = text.strip_prefix("${");
+    let name = braced.or_else(|| text.strip_prefix('$'))?;
+    let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    let rest = name.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
+    let rest = if braced.is_some() { rest.strip_prefix('}')? } else { rest };
+    is_name.then(|| &text[..text.len() - rest.len()])
 }
 
 /// Whether an item is `-c`, alone or with other flags of a shell.
@@ -75,16 +151,27 @@ fn tokens(text: &str) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
-/// Runs words with operators in a shell. The script has only the operators and refers to all other words by position.
-fn in_shell(words: Vec<String>) -> Vec<String> {
+/// Runs words in a shell. The script has only their syntax, and refers to all other text by position.
+fn in_shell(words: &[Word]) -> Vec<String> {
     let (mut script, mut arguments) = (Vec::new(), Vec::new());
     for word in words {
-        if OPERATORS.contains(&word.as_str()) {
-            script.push(word);
-        } else {
-            arguments.push(word);
-            script.push(format!("\"${{{}}}\"", arguments.len()));
+        let mut written = String::new();
+        for piece in word.pieces() {
+            match piece {
+                Piece::Text(text) => {
+                    arguments.push(text.to_owned());
+                    written += &format!("\"${{{}}}\"", arguments.len());
+                }
+                // A variable may hold a value, which arrives whole.
+                Piece::Syntax(syntax) if syntax.starts_with('$') => written += &format!("\"{syntax}\""),
+                Piece::Syntax(syntax) => written += syntax,
+            }
         }
+        script.push(written);
+    }
+    // Without `exec`, a signal for the container would end the shell instead of the program.
+    if words.iter().all(|word| !SHELL_OPERATORS.contains(&word.text.as_str())) {
+        script.insert(0, "exec".into());
     }
     [vec!["sh".into(), "-c".into(), script.join(" "), "sh".into()], arguments].concat()
 }
@@ -98,11 +185,15 @@ mod tests {
     #[test]
     fn what_is_written_for_a_shell_is_split() {
         for (command, expected) in [
-            (json!(["run", "--a=\"${x}\"", "--b='1 2'"]), "run;--a=${x};--b=1 2"),
-            (json!(["run", "--a ${x}", "--b=1 --c=2"]), "run;--a;${x};--b=1;--c=2"),
-            (json!(["python3 a.py --a=${x}"]), "python3;a.py;--a=${x}"),
+            (json!(["run", "--a=\"${p.x}\"", "--b='1 2'"]), "run;--a=${p.x};--b=1 2"),
+            (json!(["run", "--a ${p.x}", "--b=1 --c=2"]), "run;--a;${p.x};--b=1;--c=2"),
+            (json!(["python3 a.py --a=${p.x}"]), "python3;a.py;--a=${p.x}"),
             (json!(["run", "'${trialParameters.x}'"]), "run;${trialParameters.x}"),
             (json!(["cd", "a", "&&", "b"]), r#"sh;-c;"${1}" "${2}" && "${3}";sh;cd;a;b"#),
+            (
+                json!(["run", "--to=$HOME/${p.x}", "${A}", "d/*.csv"]),
+                r#"sh;-c;exec "${1}" "${2}""$HOME""${3}" "${A}" "${4}"*"${5}";sh;run;--to=;/${p.x};d/;.csv"#,
+            ),
         ] {
             assert_eq!(split(&json!({"command": command})).unwrap().join(";"), expected);
         }
@@ -113,7 +204,9 @@ mod tests {
         for command in [
             json!(["sh", "-ec", "echo \"$1\" && x", "sh", "--a=\"b\""]),
             json!(["python", "-c", "'a' + '${trialParameters.x}'"]),
-            json!(["awk", "BEGIN{j=\"${x}\"}"]),
+            json!(["awk", "BEGIN{j=\"${p.x}\"}"]),
+            json!(["run", "$(A)", "$$A", "$5", "^a$", "--only=*.csv", "a * $b", "${A:-b}", ""]),
+            json!(["python", "-c", "print(2*3)"]),
             json!(["/my programs/run", "--name=my run", "--json={\"a\": 1}", "--a it's"]),
         ] {
             assert_eq!(split(&json!({"command": command})), None, "{command}");
