@@ -119,7 +119,9 @@ impl Findings {
         }
         // Report unknown fields as errors too: a missing field may just be mistyped.
         for warning in std::mem::take(&mut self.warnings) {
-            if let WarningKind::UnknownField { suggestion } = warning.kind {
+            if let WarningKind::UnknownField { suggestion } = warning.kind
+                && self.errors.iter().all(|error| error.path != warning.path)
+            {
                 let advice = suggestion.map(|known| format!("did you mean {known:?}?"));
                 self.error(&warning.path, Problem::Unknown, advice.unwrap_or_default());
             }

@@ -1,5 +1,6 @@
 //! Validates an experiment's trial counts and changes to them.
 
+use muster_model::Problem;
 use serde_json::Value;
 
 use crate::findings::Findings;
@@ -36,7 +37,7 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
         && name != "maxTrialCount"
         && !max_trials.is_set()
     {
-        findings.required(max_trials.path(), format!("did you mean maxTrialCount by {name}?"));
+        findings.error(spec.field(name).path(), Problem::Unknown, "did you mean maxTrialCount?");
     }
     let policy = spec.field("resumePolicy");
     if let Some(text) = policy.nonempty().filter(|text| !POLICIES.contains(text)) {
