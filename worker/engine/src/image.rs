@@ -21,6 +21,16 @@ pub struct Image {
     pub warning: Option<String>,
 }
 
+/// Why an image is not available.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PullError {
+    /// The registry's limit of pulls is reached.
+    #[error("{0}")]
+    RateLimited(String),
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
 impl Engine {
     /// Finds an image, pulling it if the policy requires that. `logins` returns credentials in the
     /// format of [`login`].
@@ -30,7 +40,7 @@ impl Engine {
         policy: Option<PullPolicy>,
         logins: &dyn Fn() -> Vec<String>,
         progress: &mut dyn FnMut(String),
-    ) -> Result<Image, Failure> {
+    ) -> Result<Image, PullError> {
         let local = self.local_image(name).await?;
         let effective_policy = policy.unwrap_or_else(|| PullPolicy::default_for(name));
         let must_pull = effective_policy == PullPolicy::Always;
@@ -39,7 +49,7 @@ impl Engine {
             None if policy == Some(PullPolicy::Never) => {
                 return Err(Failure::permanent(format!(
                     "image {name} is not on this node, and its imagePullPolicy is Never"
-                )));
+                )).into());
             }
             local => local,
         };
@@ -54,11 +64,10 @@ impl Engine {
             }
             // The pull policy was not set explicitly, so fall back to the image on the node, which
             // may have been built there.
-            (Err(failure), Some(id)) if policy.is_none() => {
-                let reason = failure.reason;
-                Ok(Image { id, warning: Some(format!("{reason}; the one on the node is used")) })
+            (Err(error), Some(id)) if policy.is_none() => {
+                Ok(Image { id, warning: Some(format!("{error}; the one on the node is used")) })
             }
-            (Err(failure), _) => Err(failure),
+            (Err(error), _) => Err(error),
         }
     }
 
@@ -93,7 +102,7 @@ impl Engine {
         name: &str,
         logins: &dyn Fn() -> Vec<String>,
         progress: &mut dyn FnMut(String),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), PullError> {
         let logins = logins();
         let mut known = logins.iter().filter_map(|text| login::for_image(text, name));
         let mut outcome = self.pull(name, known.next(), progress).await;
@@ -111,7 +120,7 @@ impl Engine {
         name: &str,
         login: Option<DockerCredentials>,
         progress: &mut dyn FnMut(String),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), PullError> {
         progress(format!("fetching image {name}"));
         let options = CreateImageOptionsBuilder::new().from_image(&with_tag(name)).build();
         let mut events = self.api.create_image(Some(options), None, login);
@@ -138,10 +147,14 @@ impl Engine {
     }
 }
 
-fn pull_failure(name: &str, error: &ApiError) -> Failure {
+fn pull_failure(name: &str, error: &ApiError) -> PullError {
     let reason = error_message(error);
     let mut text = format!("image {name} cannot be fetched: {reason}");
     let lower = reason.to_ascii_lowercase();
+    // Engines pass on a registry's answer only as text.
+    if ["toomanyrequests", "too many requests", "statuscode: 429"].iter().any(|word| lower.contains(word)) {
+        return PullError::RateLimited(text);
+    }
     if ["unauthorized", "denied", "authentication"].iter().any(|word| lower.contains(word)) {
         text += "; if it is private, name a Secret of type kubernetes.io/dockerconfigjson in imagePullSecrets, or log in \
                  on the node as the agent's user";
@@ -157,8 +170,8 @@ fn pull_failure(name: &str, error: &ApiError) -> Failure {
         "invalid reference",
     ];
     match permanent_errors.iter().any(|word| lower.contains(word)) {
-        true => Failure::permanent(text),
-        false => Failure::transient(text),
+        true => Failure::permanent(text).into(),
+        false => Failure::transient(text).into(),
     }
 }
 
@@ -196,10 +209,25 @@ mod tests {
         }
     }
 
+    fn error_of(text: &str) -> PullError {
+        pull_failure("a:1", &ApiError::DockerStreamError { error: text.to_owned() })
+    }
+
+    #[test]
+    fn a_limit_of_pulls_is_recognized() {
+        for text in [
+            "toomanyrequests: You have reached your unauthenticated pull rate limit.",
+            "reading manifest 1 in localhost/a: too many requests to registry",
+            "reading manifest 1 in localhost/a: StatusCode: 429, ",
+        ] {
+            assert!(matches!(error_of(text), PullError::RateLimited(_)), "{text}");
+        }
+    }
+
     #[test]
     fn an_image_that_nobody_has_is_not_asked_for_again() {
         let refuse = |text: &str| {
-            pull_failure("a:1", &ApiError::DockerStreamError { error: text.to_owned() }).permanent
+            matches!(error_of(text), PullError::Failed(Failure { permanent: true, .. }))
         };
         assert!(refuse("reading manifest 1 in docker.io/library/a: manifest unknown"));
         assert!(!refuse("dial tcp 10.0.0.1:443: connect: connection timed out"));

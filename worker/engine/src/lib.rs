@@ -17,4 +17,4 @@ pub use container::{ContainerStatus, Output};
 pub use engine::{Engine, is_listening, sockets};
 pub use exec::Program;
 pub use gpu::slice_number;
-pub use image::Image;
+pub use image::{Image, PullError};

@@ -3,14 +3,14 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use muster_engine::{self as engine, Engine, login};
+use muster_engine::{self as engine, Engine, PullError, login};
 use muster_model::PullPolicy;
 use muster_model::annotations::{
     CONTAINERS, InvalidAnnotation, PodOptions, RUNTIME, RuntimeChoice,
 };
 use muster_shim::Failure;
 
-use super::image_puller::{ImagePuller, can_mount};
+use super::image_puller::{ImagePuller, RATE_LIMIT_BACKOFF, can_mount};
 use crate::runtime::{ExecutionEnvironment, ImageError, ImageRequest, Source};
 
 /// The label, and its value, of nodes that cannot run containers from their images.
@@ -144,8 +144,20 @@ impl Containers {
         };
         let found = muster_service::block_on(async {
             let found = async {
-                let engine = Engine::connect(socket).await?;
-                engine.image(request.image, request.pull, &logins, progress).await
+                let mut backoff = RATE_LIMIT_BACKOFF;
+                loop {
+                    let engine = Engine::connect(socket).await?;
+                    match engine.image(request.image, request.pull, &logins, &mut *progress).await {
+                        Ok(image) => return Ok(image),
+                        // A replica waits for the limit to pass, and does not use up restarts.
+                        Err(PullError::RateLimited(reason)) if request.cancel.is_some() => {
+                            progress(format!("waiting: {reason}"));
+                            backoff.wait().await;
+                        }
+                        Err(PullError::RateLimited(reason)) => return Err(Failure::transient(reason)),
+                        Err(PullError::Failed(failure)) => return Err(failure),
+                    }
+                }
             };
             tokio::select! {
                 found = found => found,
