@@ -1,11 +1,15 @@
 //! The client against a server that does what real ones do.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use object_store::ClientOptions;
+use object_store::client::{HttpConnector as _, HttpErrorKind, HttpRequest};
 use parking_lot::Mutex;
 
+use crate::transport::{Bucket, Connector};
 use crate::{Error, Location};
 
 struct Server {
@@ -113,6 +117,43 @@ async fn the_region_of_a_bucket_is_followed_and_objects_are_deleted_one_by_one()
     let requests = server.requests.lock();
     assert_eq!(requests.len(), 3, "only the first request is redirected: {requests:#?}");
     assert!(requests[2].starts_with("delete /bucket/job/old/a "), "{requests:#?}");
+}
+
+#[tokio::test]
+async fn an_upload_may_take_longer_than_a_server_may_be_silent() {
+    const READ_TIMEOUT: Duration = Duration::from_millis(20);
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let bucket = Bucket {
+        credential: None,
+        configured_region: String::new(),
+        actual_region: OnceLock::new(),
+        skipped_keys: Mutex::default(),
+    };
+    let options = ClientOptions::new().with_allow_http(true).with_read_timeout(READ_TIMEOUT);
+    let client = Connector(Arc::new(bucket)).connect(&options).unwrap();
+    let request = |server: &TcpListener, body: &str| {
+        let mut request = HttpRequest::new(body.to_owned().into());
+        *request.method_mut() = "PUT".parse().unwrap();
+        *request.uri_mut() = format!("http://{}/a", server.local_addr().unwrap()).parse().unwrap();
+        request
+    };
+    let [slow, silent] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let error = client.execute(request(&silent, "")).await.unwrap_err();
+    assert_eq!(error.kind(), HttpErrorKind::Timeout);
+
+    let upload = request(&slow, "0123456789");
+    std::thread::spawn(move || {
+        let (mut stream, _) = slow.accept().unwrap();
+        let mut reader = BufReader::new(&stream);
+        let head = (&mut reader).lines().map_while(Result::ok);
+        head.take_while(|line| !line.is_empty()).for_each(drop);
+        for _ in 0..10 {
+            std::thread::park_timeout(READ_TIMEOUT);
+            reader.read_exact(&mut [0]).unwrap();
+        }
+        stream.write_all(response("200 OK", 0, "").as_bytes()).unwrap();
+    });
+    assert!(client.execute(upload).await.unwrap().status().is_success());
 }
 
 #[test]
