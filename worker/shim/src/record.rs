@@ -14,7 +14,7 @@
 //! | `files/` | shim | once the generation is open | the files of the job's kind |
 //! | `hosts` | shim | | mounted at `/etc/hosts` in the containers |
 //! | `reports/` | shim | | what a program needs to report its progress |
-//! | `training/` | shim | at its start | the Python module and its socket |
+//! | `training/` | agent, shim | before the first process | the Python module and its socket |
 //! | `endpoint/` | shim | | the Unix socket of a service's server |
 //! | `volumes/`, `work/`, `mounts/` | shim | | what is mounted in the containers |
 //! | `passwd`, `group`, `roots/`, `overlays/` | keeper | before the shim exists | what only root can mount |

@@ -19,6 +19,7 @@ use muster_agent_core::training::{Call, CopierOrder, Reply, Trainers, sanitize_t
 use muster_model::{LaunchSpec, Millis, ProcessRank, Stack, Variable};
 
 use connection::{Connection, Frames, Opening, Peer};
+pub use module::ModuleCopy;
 pub(crate) use module::{announce, bind};
 
 /// Three for each process.

@@ -1,11 +1,13 @@
-//! The Python module `muster`, which every replica can import. It is written next to the socket, so
-//! it always matches this shim.
+//! The Python module `muster`, which every replica can import. It lies next to the socket, so it
+//! always matches this shim.
 
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::os::unix::net::UnixListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use muster_privileges::Account;
 
 use crate::machine::socket;
 use crate::monitor::Bind;
@@ -20,6 +22,7 @@ macro_rules! sources {
     };
 }
 
+const MODULE_PACKAGE: &str = "muster";
 const MODULE_SOURCES: [(&str, &str); 18] = sources![
     "muster":
     "__init__.py",
@@ -46,23 +49,71 @@ const MODULE_SOURCES: [(&str, &str); 18] = sources![
 const NOTEBOOK_PACKAGE: &str = "muster_notebook";
 const NOTEBOOK_SOURCES: [(&str, &str); 5] = sources!["muster_notebook": "__init__.py", "__main__.py", "_home.py", "_kernels.py", "_server.py"];
 
+fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+fn write_package(package: &Path, sources: &[(&str, &str)]) -> io::Result<()> {
+    fs::create_dir_all(package)?;
+    for (name, text) in sources {
+        fs::write(package.join(name), text)?;
+        set_mode(&package.join(name), 0o444)?;
+    }
+    set_mode(package, 0o755)
+}
+
+/// An agent's copy of the module. Replicas get hard links to its files, which cost far less than
+/// new files, and keep their content when a newer agent replaces the copy.
+#[derive(Debug)]
+pub struct ModuleCopy(PathBuf);
+
+impl ModuleCopy {
+    /// Writes the module to `folder`, in place of what is there.
+    ///
+    /// # Errors
+    /// When the folder cannot be replaced.
+    pub fn create(folder: PathBuf) -> io::Result<Self> {
+        match fs::remove_dir_all(&folder) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => write_package(&folder, &MODULE_SOURCES)?,
+        }
+        Ok(Self(folder))
+    }
+
+    /// Links the module into the directory of a replica that will run as `owner`. If that fails, for
+    /// example on a file system without hard links, the replica's shim writes the files.
+    pub fn link_into(&self, directory: &Path, owner: Option<&Account>) {
+        let folder = directory.join(TRAINING_DIR);
+        let package = folder.join(MODULE_PACKAGE);
+        let link = || {
+            fs::create_dir(&folder)?;
+            fs::create_dir(&package)?;
+            for (name, _) in MODULE_SOURCES {
+                fs::hard_link(self.0.join(name), package.join(name))?;
+            }
+            set_mode(&package, 0o755)?;
+            // The files stay the agent's, so that no account can change what others import.
+            owner.map_or(Ok(()), |owner| {
+                let give = |path: &Path| lchown(path, Some(owner.uid), Some(owner.gid));
+                give(&package).and_then(|()| give(&folder))
+            })
+        };
+        if link().is_err() {
+            let _ = fs::remove_dir_all(&folder);
+        }
+    }
+}
+
 /// Creates the directory with the module and the socket. The replica's directory keeps other host
 /// users out.
 pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixListener> {
-    let set_mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     let folder = directory.join(TRAINING_DIR);
-    let write_package = |name: &str, sources: &[(&str, &str)]| {
-        let package = folder.join(name);
-        fs::create_dir_all(&package)?;
-        for (name, text) in sources {
-            fs::write(package.join(name), text)?;
-            set_mode(&package.join(name), 0o644)?;
-        }
-        set_mode(&package, 0o755)
-    };
-    write_package("muster", &MODULE_SOURCES)?;
+    let package = folder.join(MODULE_PACKAGE);
+    if !package.exists() {
+        write_package(&package, &MODULE_SOURCES)?;
+    }
     if command.iter().any(|word| word == NOTEBOOK_PACKAGE) {
-        write_package(NOTEBOOK_PACKAGE, &NOTEBOOK_SOURCES)?;
+        write_package(&folder.join(NOTEBOOK_PACKAGE), &NOTEBOOK_SOURCES)?;
     }
     set_mode(&folder, 0o755)?;
     let listener = socket::listen(&folder, TRAINING_SOCKET)?;
@@ -97,5 +148,32 @@ pub(crate) fn announce(
         // Setting it would override the image's value, which only the engine knows.
         None if plan.engine.is_some() => {}
         None => environment.push(("PYTHONPATH".into(), folder)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_keeps_its_module_whatever_happens_to_the_agents_copy() {
+        let data = tempfile::tempdir().unwrap();
+        let copy = ModuleCopy::create(data.path().join("module")).unwrap();
+        let (name, text) = MODULE_SOURCES[0];
+        let replica = |directory: &str| {
+            let directory = data.path().join(directory);
+            fs::create_dir(&directory).unwrap();
+            copy.link_into(&directory, None);
+            install(&directory, &[]).unwrap();
+            directory.join(TRAINING_DIR).join(MODULE_PACKAGE).join(name)
+        };
+        let linked = replica("linked");
+        assert_eq!(linked.metadata().unwrap().nlink(), 2);
+        fs::remove_file(copy.0.join(name)).unwrap();
+        for file in [linked, replica("written")] {
+            assert_eq!(fs::read_to_string(file).unwrap(), text);
+        }
     }
 }

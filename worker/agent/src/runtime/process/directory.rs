@@ -9,6 +9,7 @@
 //! <data>/folders/<job uid>/trial/                        the checkpoints of a trial; stay as long as its logs
 //! <data>/parts/                                          cached parts of sent folders
 //! <data>/models/                                         the cache of models
+//! <data>/module/                                         the Python module, to whose files replicas have hard links
 //! <data>/warm/                                           the program and the sockets of fork servers
 //! <data>/accounts/<job uid>                              the account that a job runs as; stays as long as its logs
 //! <data>/homes/<uid>/                                    the home of an account that has no other
@@ -87,6 +88,10 @@ impl DataDirectory {
 
     pub(super) fn trial_folder_of(&self, job: &Uid) -> PathBuf {
         self.folder_of(job).join("trial")
+    }
+
+    pub(super) fn module(&self) -> PathBuf {
+        self.0.join("module")
     }
 
     pub(super) fn accounts(&self) -> PathBuf {

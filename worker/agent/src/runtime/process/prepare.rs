@@ -350,6 +350,10 @@ fn try_create_replica(
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");
     }
+    if let Some(module) = &shared.module {
+        let owner = launch.isolation.as_ref().map(|confined| &confined.confinement.account);
+        module.link_into(&path, owner);
+    }
     if let Some(confined) = &launch.isolation {
         isolation::hand_over(&shared.data, &path, &launch, confined)
             .map_err(|error| failed("the account's files", &error))?;

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use muster_agent_core::Observation;
 use muster_model::{Exit, Fence, GenerationContext, Millis, ReplicaId, TrainingOrder, Uid};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_shim::ModuleCopy;
 use muster_shim::machine::cgroup::Cgroups;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -90,6 +91,8 @@ pub(super) struct Shared {
     pub(super) images: Arc<dyn Images>,
     pub(super) image_locks: ImageLocks,
     pub(super) fork_servers: ForkServers,
+    /// `None` if it could not be written, for example on a full disk.
+    pub(super) module: Option<ModuleCopy>,
     pub(super) tasks: Tasks,
     pub(super) starts: Arc<Semaphore>,
     devices: Mutex<Devices>,
@@ -134,6 +137,7 @@ impl Shared {
         let (events_tx, events) = Events::channel();
         let shared = Self {
             devices: Mutex::new(Devices::new(config.gpus.clone())),
+            module: ModuleCopy::create(data.module()).ok(),
             config,
             data,
             cgroups,
