@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_benches::{
-    Cluster, Samples, describe_machine, is_measurement, resident_bytes, rounds, timed,
+    Cluster, Experiment, Samples, describe_machine, is_measurement, resident_bytes, rounds, timed,
 };
 use muster_client::{Client, Credentials, api};
 use muster_tests::{until, until_within};
@@ -17,8 +17,9 @@ use agent::{COMMAND_PREFIX, JobRecord, Record};
 #[path = "queues/agent.rs"]
 mod agent;
 
+const PARALLEL_TRIALS: usize = 32;
 const JOBS_PER_REQUEST: usize = 500;
-const TIMEOUT: Duration = Duration::from_secs(600);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn job_spec(command: Value) -> Value {
     json!({"template": {"spec": {"restartPolicy": "Never", "containers": [{
@@ -29,27 +30,6 @@ fn job_spec(command: Value) -> Value {
     }]}}})
 }
 
-fn experiment(name: &str, trials: usize) -> Value {
-    let spec = job_spec(json!(["sh", "-c", "echo loss=${trialParameters.rate}"]));
-    json!({
-        "apiVersion": "kubeflow.org/v1beta1",
-        "kind": "Experiment",
-        "metadata": {"name": name},
-        "spec": {
-            "objective": {"type": "minimize", "objectiveMetricName": "loss"},
-            "algorithm": {"algorithmName": "random"},
-            "parallelTrialCount": trials.min(32),
-            "maxTrialCount": trials,
-            "parameters": [{"name": "rate", "parameterType": "double", "feasibleSpace": {"min": "0.01", "max": "0.05"}}],
-            "trialTemplate": {
-                "primaryContainerName": "main",
-                "trialParameters": [{"name": "rate", "reference": "rate"}],
-                "trialSpec": {"apiVersion": "batch/v1", "kind": "Job", "spec": spec},
-            },
-        },
-    })
-}
-
 fn coordinator_megabytes(cluster: &Cluster) -> u64 {
     resident_bytes(cluster.pids()[0]) / 1_000_000
 }
@@ -58,9 +38,11 @@ fn coordinator_megabytes(cluster: &Cluster) -> u64 {
 fn trials(experiments: usize, trials: usize) {
     let mut cluster = Cluster::start(1, "cpu=64");
     let file = cluster.path().join("experiment.json");
+    let job_spec = &job_spec(json!(["sh", "-c", "echo loss=${trialParameters.rate}"]));
     for number in 0..experiments {
-        fs::write(&file, experiment(&format!("search-{number}"), trials).to_string())
-            .expect("room for a file");
+        let name = &format!("search-{number}");
+        let experiment = Experiment { name, trials, parallel: PARALLEL_TRIALS, job_spec };
+        fs::write(&file, experiment.manifest().to_string()).expect("room for a file");
         timed(&mut cluster.muster(&["run", "--quiet", &file.to_string_lossy()]));
     }
     let before = coordinator_megabytes(&cluster);
@@ -106,13 +88,13 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
         let request = api::ApplyRequest { manifest, ..api::ApplyRequest::default() };
         let reply = runtime.block_on(client.apply(request)).expect("the coordinator answers");
         assert!(reply.refused.is_empty(), "{:?}", reply.refused);
-        until_within(TIMEOUT, "the jobs have finished", || {
+        until_within(BATCH_TIMEOUT, "the jobs have finished", || {
             (record.lock().expect("no thread panics").finished == end).then_some(())
         });
     }
     // The coordinator archives jobs every 5 s.
     let mut applied = 0;
-    until_within(TIMEOUT, "the coordinator is idle", || {
+    until_within(BATCH_TIMEOUT, "the coordinator is idle", || {
         std::thread::park_timeout(Duration::from_secs(if is_measurement() { 6 } else { 0 }));
         let now = runtime.block_on(client.status()).ok()?.applied;
         (std::mem::replace(&mut applied, now) == now).then_some(())

@@ -8,14 +8,14 @@ use muster_benches::{
     Cluster, Peer, Samples, compare, describe_machine, is_measurement, rounds, timed,
 };
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/pipelines.py");
+const PIPELINES_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/pipelines.py");
 
 fn main() {
     println!("{}", describe_machine());
     let cluster = Cluster::start(1, "cpu=64");
     let python = |what: &str| {
         let mut command = Command::new("python3");
-        command.args([SCRIPT, what]).current_dir(cluster.path());
+        command.args([PIPELINES_SCRIPT, what]).current_dir(cluster.path());
         command
     };
     let kfp = Peer::find("kfp (pip install kfp kfp-kubernetes)", || {

@@ -1,50 +1,28 @@
 //! Measures experiments with trivial trials: 1,000 trials compared with a Python pool and Optuna,
-//! and how soon 100 simultaneous experiments reach their parallel trial count.
+//! and how soon 100 simultaneous experiments reach their parallel trial count. The argument `single`
+//! selects only the former.
 
 use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
 use muster_benches::{
-    Cluster, Peer, Samples, compare, describe_machine, is_measurement, rounds, timed,
+    Cluster, Experiment, Peer, Samples, compare, describe_machine, is_measurement, rounds, timed,
 };
 use muster_tests::until;
 use serde_json::{Value, json};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/trials.py");
+const PEER_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/trials.py");
 /// The number of trials that run at a time.
 const PARALLEL_TRIALS: usize = 32;
 
 fn experiment(name: &str, trials: usize, parallel: usize, script: &str) -> Value {
-    json!({
-        "apiVersion": "kubeflow.org/v1beta1",
-        "kind": "Experiment",
-        "metadata": {"name": name},
-        "spec": {
-            "objective": {"type": "minimize", "objectiveMetricName": "loss"},
-            "algorithm": {"algorithmName": "random"},
-            "parallelTrialCount": parallel.min(trials),
-            "maxTrialCount": trials,
-            "parameters": [{
-                "name": "rate",
-                "parameterType": "double",
-                "feasibleSpace": {"min": "0.01", "max": "0.05"},
-            }],
-            "trialTemplate": {
-                "primaryContainerName": "main",
-                "trialParameters": [{"name": "rate", "reference": "rate"}],
-                "trialSpec": {
-                    "apiVersion": "batch/v1",
-                    "kind": "Job",
-                    "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{
-                        "name": "main",
-                        "image": "busybox",
-                        "command": ["sh", "-c", script],
-                    }]}}},
-                },
-            },
-        },
-    })
+    let job_spec = &json!({"template": {"spec": {"restartPolicy": "Never", "containers": [{
+        "name": "main",
+        "image": "busybox",
+        "command": ["sh", "-c", script],
+    }]}}});
+    Experiment { name, trials, parallel, job_spec }.manifest()
 }
 
 /// Returns the time for an experiment with `trials` trials.
@@ -61,7 +39,7 @@ fn run(cluster: &Cluster, name: &str, trials: usize) -> std::time::Duration {
 
 fn peer(which: &str, trials: usize) -> Command {
     let mut command = Command::new("python3");
-    command.args([SCRIPT, which, &trials.to_string(), &PARALLEL_TRIALS.to_string()]);
+    command.args([PEER_SCRIPT, which, &trials.to_string(), &PARALLEL_TRIALS.to_string()]);
     command
 }
 
@@ -115,6 +93,9 @@ fn main() {
     compare(&what, &ours, "a pool of Python's", &pool);
     compare(&what, &ours, "an Optuna study", &study);
     drop(cluster);
+    if std::env::args().any(|argument| argument == "single") {
+        return;
+    }
     // Placement is not being measured, so use one node with capacity for all trials.
     let (experiments, parallel) = if is_measurement() { (100, 30) } else { (3, 3) };
     let cluster = Cluster::start(1, "cpu=100000");

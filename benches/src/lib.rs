@@ -6,12 +6,14 @@
 
 mod cluster;
 mod etcd;
+mod experiment;
 mod machine;
 mod peer;
 mod samples;
 
 pub use cluster::{Cluster, timed};
 pub use etcd::{Etcd, Keys};
+pub use experiment::Experiment;
 pub use machine::{cpu_time, cpu_times, describe_machine, resident_bytes, version};
 pub use peer::Peer;
 pub use samples::{Samples, compare, is_measurement, rounds};

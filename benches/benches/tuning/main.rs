@@ -14,8 +14,8 @@ use muster_tuning::{Description, Outcome, Search, Trial};
 use peer::Optuna;
 
 /// `multivariate-tpe` is the same as `tpe`.
-const ALGORITHMS: [&str; 5] = ["random", "sobol", "tpe", "cmaes", "bayesianoptimization"];
-const PARTS: [&str; 4] = ["classic", "mixed", "failing", "time"];
+const ALGORITHM_NAMES: [&str; 5] = ["random", "sobol", "tpe", "cmaes", "bayesianoptimization"];
+const PART_NAMES: [&str; 4] = ["classic", "mixed", "failing", "time"];
 
 /// How many searches are run, and the trials of each.
 #[derive(Clone, Copy)]
@@ -155,7 +155,7 @@ fn main() {
         let selected: Vec<&'static str> = names.iter().copied().filter(is_chosen).collect();
         if selected.is_empty() { names.to_vec() } else { selected }
     };
-    let (algorithms, parts) = (select(&ALGORITHMS), select(&PARTS));
+    let (algorithms, parts) = (select(&ALGORITHM_NAMES), select(&PART_NAMES));
     let mut optuna = Optuna::start();
     let classic = functions::all();
     for function in classic.iter().filter(|_| parts.contains(&"classic")) {

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::functions::{Assignments, Function};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/suggest.py");
+const PEER_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/suggest.py");
 
 pub(crate) struct Optuna {
     process: Child,
@@ -30,7 +30,7 @@ impl Optuna {
             return None;
         }
         let mut command = Command::new("python3");
-        command.args(["-W", "ignore", SCRIPT]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.args(["-W", "ignore", PEER_SCRIPT]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().expect("python starts");
         let input = process.stdin.take().expect("a pipe");
         let output = BufReader::new(process.stdout.take().expect("a pipe"));

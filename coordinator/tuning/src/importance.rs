@@ -16,7 +16,7 @@ const MIN_EXPLAINED: f64 = 0.3;
 /// A range of positive numbers whose ends are further apart than this factor may be logarithmic.
 const LOGARITHMIC_RATIO: f64 = 20.0;
 /// How many values of other trials are substituted into each trial.
-const SUBSTITUTIONS: usize = 8;
+const SUBSTITUTIONS_PER_TRIAL: usize = 8;
 
 /// Returns, for each parameter, the share of the variance of the trials' losses that it accounts for, alone or together with others.
 /// The shares add up to what the model can predict. Returns nothing if the trials do not tell.
@@ -74,11 +74,11 @@ fn coordinates(texts: &[&str]) -> Option<Vec<f64>> {
 
 /// Returns how much the predictions change when only one axis takes the values of other trials (Jansen 1999).
 fn effect(process: &GaussianProcess, points: &[Point], axis: usize) -> f64 {
-    let stride = points.len() / (SUBSTITUTIONS + 1);
+    let stride = points.len() / (SUBSTITUTIONS_PER_TRIAL + 1);
     let mut sum = 0.0;
     for (index, point) in points.iter().enumerate() {
         let (mean, mut changed) = (process.mean(point), point.clone());
-        for step in 1..=SUBSTITUTIONS {
+        for step in 1..=SUBSTITUTIONS_PER_TRIAL {
             changed[axis] = points[(index + step * stride.max(1)) % points.len()][axis];
             let difference = process.mean(&changed) - mean;
             sum += difference * difference;

@@ -18,7 +18,7 @@ use crate::sobol::Sequence;
 use crate::space::Space;
 use crate::tpe::Tpe;
 
-const ALGORITHMS: &str = "random, grid, sobol, tpe, multivariate-tpe, bayesianoptimization, cmaes, hyperband, asha, \
+const ALGORITHM_NAMES: &str = "random, grid, sobol, tpe, multivariate-tpe, bayesianoptimization, cmaes, hyperband, asha, \
     pbt, darts, enas";
 
 /// A validated search.
@@ -76,7 +76,7 @@ impl Search {
             "darts" => Method::Darts(Darts::new(description, &mut settings, &mut problems)),
             "enas" => Method::Enas(Enas::new(description, &mut settings, &mut problems)),
             _ => {
-                let text = format!("unknown algorithm name {name}; use one of {ALGORITHMS}");
+                let text = format!("unknown algorithm name {name}; use one of {ALGORITHM_NAMES}");
                 return Err(vec![Problem::new(Place::Algorithm, text)]);
             }
         };

@@ -49,7 +49,8 @@ impl Engine {
             None if policy == Some(PullPolicy::Never) => {
                 return Err(Failure::permanent(format!(
                     "image {name} is not on this node, and its imagePullPolicy is Never"
-                )).into());
+                ))
+                .into());
             }
             local => local,
         };
@@ -152,7 +153,10 @@ fn pull_failure(name: &str, error: &ApiError) -> PullError {
     let mut text = format!("image {name} cannot be fetched: {reason}");
     let lower = reason.to_ascii_lowercase();
     // Engines pass on a registry's answer only as text.
-    if ["toomanyrequests", "too many requests", "statuscode: 429"].iter().any(|word| lower.contains(word)) {
+    if ["toomanyrequests", "too many requests", "statuscode: 429"]
+        .iter()
+        .any(|word| lower.contains(word))
+    {
         return PullError::RateLimited(text);
     }
     if ["unauthorized", "denied", "authentication"].iter().any(|word| lower.contains(word)) {

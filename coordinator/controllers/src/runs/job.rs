@@ -14,7 +14,7 @@ use crate::controller::View;
 use crate::jobs::creation;
 
 /// The labels that hold the names of a step's run and task.
-const LABELS: [&str; 2] = ["pipelines.muster.dev/run", "pipelines.muster.dev/task"];
+const STEP_LABELS: [&str; 2] = ["pipelines.muster.dev/run", "pipelines.muster.dev/task"];
 /// The annotation that holds a step's path in its run.
 const PATH_ANNOTATION: &str = "pipelines.muster.dev/path";
 /// The name of the ConfigMap and the Secret whose entries, such as `MLFLOW_TRACKING_URI`, become
@@ -40,7 +40,7 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
         claims::check_exist(view, step)?;
     }
     let labels: BTreeMap<&str, String> =
-        LABELS.into_iter().zip([view.key.name.clone(), label(&step.task)]).collect();
+        STEP_LABELS.into_iter().zip([view.key.name.clone(), label(&step.task)]).collect();
     let mut manifest = json!({
         "apiVersion": "batch/v1",
         "kind": "Job",

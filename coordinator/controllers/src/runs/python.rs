@@ -7,7 +7,7 @@ use muster_pipelines::Program;
 use serde_json::{Value, json};
 
 /// Replaces the second script. It starts faster, and joins arguments that were split.
-const RUNNER: &str = include_str!("run_function.py");
+const RUNNER_SCRIPT: &str = include_str!("run_function.py");
 /// The modules that the runner and the executor import before they call the function.
 const WARM_MODULES: &str = "kfp.dsl.executor_main, tempfile, shutil, locale";
 /// The second script, with single blanks.
@@ -64,7 +64,7 @@ pub(super) fn adapt(program: &mut Program) -> Value {
         }
     }
     program.command.truncate(rest_starts_at);
-    program.command.extend(["python3".into(), "-c".into(), RUNNER.into(), source]);
+    program.command.extend(["python3".into(), "-c".into(), RUNNER_SCRIPT.into(), source]);
     program.args = program.args.iter().flat_map(|argument| split(argument)).collect();
     annotations
 }
@@ -175,7 +175,7 @@ mod tests {
         let script = &program.command[2];
         assert!(script.starts_with("[ -n \"$MUSTER_ENVIRONMENT\" ] || { if ! [ -x"), "{script}");
         assert!(script.ends_with("'scikit-learn'  || exit; }; exec \"$0\" \"$@\""), "{script}");
-        assert_eq!(program.command[3..], ["python3", "-c", RUNNER, "def f(): pass"]);
+        assert_eq!(program.command[3..], ["python3", "-c", RUNNER_SCRIPT, "def f(): pass"]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use muster_pipelines::Program;
 
 /// Runs the shell that is most like BusyBox's. In the image itself, that is its `sh`.
-const LAUNCHER: &str = "command -v busybox >/dev/null && exec busybox sh \"$@\"; \
+const LAUNCHER_SCRIPT: &str = "command -v busybox >/dev/null && exec busybox sh \"$@\"; \
     command -v bash >/dev/null && exec bash --posix \"$@\"; \
     echo \"muster: the node has neither busybox nor bash, so its own sh runs this step\" >&2; \
     exec sh \"$@\"";
@@ -15,7 +15,7 @@ pub(super) fn adapt(program: &mut Program) {
     let name = last_part.split([':', '@']).next().unwrap_or_default();
     let is_shell = |word: &String| ["sh", "/bin/sh", "ash", "/bin/ash"].contains(&word.as_str());
     if ["busybox", "alpine"].contains(&name) && program.command.first().is_some_and(is_shell) {
-        let launcher = ["sh", "-c", LAUNCHER, "sh"].map(str::to_owned);
+        let launcher = ["sh", "-c", LAUNCHER_SCRIPT, "sh"].map(str::to_owned);
         program.command.splice(..1, launcher);
     }
 }

@@ -7,9 +7,9 @@ use muster_model::PodSpec;
 use muster_model::annotations::WARM;
 
 /// The files to which the SDK's shell script writes the function.
-const SCRIPTS: [&str; 2] = ["/ephemeral_script.py", "/ephemeral_objective.py"];
+const FUNCTION_FILES: [&str; 2] = ["/ephemeral_script.py", "/ephemeral_objective.py"];
 /// Packages that are slow to import and known to work after a fork.
-const PACKAGES: [&str; 7] =
+const PRELOADED_PACKAGES: [&str; 7] =
     ["kubeflow", "numpy", "pandas", "scipy", "sklearn", "torch", "torchvision"];
 
 pub(super) fn enable_by_default(pod: &mut PodSpec) {
@@ -22,7 +22,7 @@ fn modules(script: &str) -> Option<String> {
     // Variables that the function sets may be meant to affect its imports, and pip may install
     // other versions.
     let needs_fresh = ["environ", "putenv", "pip install"].iter().any(|word| script.contains(word));
-    if needs_fresh || !SCRIPTS.iter().any(|name| script.contains(name)) {
+    if needs_fresh || !FUNCTION_FILES.iter().any(|name| script.contains(name)) {
         return None;
     }
     let imports = script
@@ -31,7 +31,7 @@ fn modules(script: &str) -> Option<String> {
         .filter_map(|line| line.strip_prefix("import ").or(line.strip_prefix("from ")));
     let names = imports.filter_map(|rest| rest.split([' ', ',', ';']).next());
     let mut names: BTreeSet<&str> = names
-        .filter(|name| name.split('.').next().is_some_and(|top| PACKAGES.contains(&top)))
+        .filter(|name| name.split('.').next().is_some_and(|top| PRELOADED_PACKAGES.contains(&top)))
         .collect();
     if names.iter().any(|name| name.starts_with("torch")) {
         // Optimizers import this module on first use.

@@ -71,9 +71,10 @@ pub(super) async fn run(
                 return Ok::<_, Status>(differences(&sent, narrow.next().await?));
             }
             Ok(match watch.next().await.map_err(|error| status_of(&error))? {
-                ObjectUpdate::Changes(found) => {
-                    found.iter().map(|change| (to_wire(&change.object), change.is_deleted)).collect()
-                }
+                ObjectUpdate::Changes(found) => found
+                    .iter()
+                    .map(|change| (to_wire(&change.object), change.is_deleted))
+                    .collect(),
                 ObjectUpdate::Snapshot(objects) => {
                     differences(&sent, objects.iter().map(|object| to_wire(object)).collect())
                 }

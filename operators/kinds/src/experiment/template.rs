@@ -13,7 +13,7 @@ use crate::document::parse_documents;
 const PLACEHOLDER_OPEN: &str = "${trialParameters.";
 const PLACEHOLDER_CLOSE: char = '}';
 /// What stands for the delimiters while YAML is parsed, because a placeholder is not valid in every position.
-const MARKERS: [&str; 2] = ["\u{e000}", "\u{e001}"];
+const PLACEHOLDER_MARKERS: [&str; 2] = ["\u{e000}", "\u{e001}"];
 /// The trial metadata that a parameter can refer to, for messages.
 pub(crate) const METADATA_REFERENCES: &str = "${trialSpec.Name}, ${trialSpec.Namespace}, ${trialSpec.Kind}, ${trialSpec.APIVersion}, \
                                ${trialSpec.Annotations[KEY]} or ${trialSpec.Labels[KEY]}";
@@ -118,7 +118,7 @@ impl TemplateText<'_> {
         let unrendered = match self {
             Self::Inline(template) => (*template).clone(),
             Self::Yaml(text) => {
-                let [open, close] = MARKERS;
+                let [open, close] = PLACEHOLDER_MARKERS;
                 let marked = substitute_text(text, &mut |name| Some([open, name, close].concat()));
                 let json = parse(&marked).unwrap_or_default().to_string();
                 let json = json.replace(open, PLACEHOLDER_OPEN).replace(close, "}");

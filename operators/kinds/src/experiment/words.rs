@@ -15,7 +15,10 @@ pub(super) fn split(container: &Value) -> Option<Vec<String>> {
     let items: Vec<&str> = items.flatten().map(Value::as_str).collect::<Option<_>>()?;
     let has_command = container["command"][0].is_string();
     let program = items.first()?.rsplit('/').next()?;
-    if has_command && SHELL_NAMES.contains(&program) && items.iter().any(|item| is_script_option(item)) {
+    if has_command
+        && SHELL_NAMES.contains(&program)
+        && items.iter().any(|item| is_script_option(item))
+    {
         return None;
     }
     let mut words = Vec::new();
@@ -28,7 +31,8 @@ pub(super) fn split(container: &Value) -> Option<Vec<String>> {
         let texts = split.unwrap_or_else(|| vec![(*item).to_owned()]);
         words.extend(texts.into_iter().map(|text| Word { text, quoting }));
     }
-    let needs_shell = |word: &Word| word.pieces().iter().any(|piece| matches!(piece, Piece::Syntax(_)));
+    let needs_shell =
+        |word: &Word| word.pieces().iter().any(|piece| matches!(piece, Piece::Syntax(_)));
     if has_command && words.iter().any(needs_shell) {
         return Some(in_shell(&words));
     }
@@ -80,14 +84,16 @@ impl Word {
             return vec![Piece::Syntax(text)];
         }
         // A word with blanks is a sentence or a script.
-        if self.quoting == Quoting::Literal || text.is_empty() || text.contains(char::is_whitespace) {
+        if self.quoting == Quoting::Literal || text.is_empty() || text.contains(char::is_whitespace)
+        {
             return vec![Piece::Text(text)];
         }
         // No file would match an option.
         let has_patterns = self.quoting == Quoting::Bare && !text.starts_with('-');
         let (mut pieces, mut start) = (Vec::new(), 0);
         for (at, sign) in text.match_indices(['$', '*']) {
-            let syntax = if sign == "*" { has_patterns.then_some(sign) } else { variable(&text[at..]) };
+            let syntax =
+                if sign == "*" { has_patterns.then_some(sign) } else { variable(&text[at..]) };
             let Some(syntax) = syntax else { continue };
             pieces.extend((start < at).then(|| Piece::Text(&text[start..at])));
             pieces.push(Piece::Syntax(syntax));
@@ -163,7 +169,9 @@ fn in_shell(words: &[Word]) -> Vec<String> {
                     written += &format!("\"${{{}}}\"", arguments.len());
                 }
                 // A variable may hold a value, which arrives whole.
-                Piece::Syntax(syntax) if syntax.starts_with('$') => written += &format!("\"{syntax}\""),
+                Piece::Syntax(syntax) if syntax.starts_with('$') => {
+                    written += &format!("\"{syntax}\"")
+                }
                 Piece::Syntax(syntax) => written += syntax,
             }
         }

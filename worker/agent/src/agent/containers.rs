@@ -154,7 +154,9 @@ impl Containers {
                             progress(format!("waiting: {reason}"));
                             backoff.wait().await;
                         }
-                        Err(PullError::RateLimited(reason)) => return Err(Failure::transient(reason)),
+                        Err(PullError::RateLimited(reason)) => {
+                            return Err(Failure::transient(reason));
+                        }
                         Err(PullError::Failed(failure)) => return Err(failure),
                     }
                 }

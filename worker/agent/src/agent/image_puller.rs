@@ -29,7 +29,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const UNREACHABLE_RETRY_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The delays between pulls while a registry's limit of pulls is reached.
-pub(super) const RATE_LIMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(20), Duration::from_secs(300));
+pub(super) const RATE_LIMIT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_secs(20), Duration::from_secs(300));
 
 /// Returns the directory of the image store, which is next to that of the environments.
 #[must_use]

@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-const SYNTAX_ADVICE: &str = "write NAME=LOW..HIGH, with :log or :STEP after it if you like, or NAME=A,B,C";
+const SYNTAX_ADVICE: &str =
+    "write NAME=LOW..HIGH, with :log or :STEP after it if you like, or NAME=A,B,C";
 
 /// Why a text does not describe a parameter.
 #[derive(Debug, thiserror::Error)]

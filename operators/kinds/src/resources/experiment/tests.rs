@@ -319,7 +319,10 @@ fn a_slip_gets_one_message_that_helps() {
         );
     }
     let found = errors(&[("spec.maxTrialCount", Value::Null), ("spec.maxTrials", json!(20))]);
-    assert!(matches!(&found[..], [only] if only.contains("did you mean maxTrialCount")), "{found:?}");
+    assert!(
+        matches!(&found[..], [only] if only.contains("did you mean maxTrialCount")),
+        "{found:?}"
+    );
 }
 
 #[test]
