@@ -74,6 +74,18 @@ fn a_notebook_keeps_its_home_and_says_why_it_is_not_ready() {
     let starts = instance.muster(&["exec", "pod/own-0", "--", "cat", "/home/jovyan/starts"]).ok();
     assert_eq!(starts.stdout, "hello /notebook/default/own\n".repeat(2));
 
+    // Its programs call the services of its namespace without a token. Neither of these exists.
+    let gateway = crate::gateway::gateway_url(instance);
+    for (url, status) in [
+        (format!("{gateway}/serving/default/iris"), "404"),
+        ("$MUSTER_GATEWAY/serving/other/iris".to_owned(), "403"),
+    ] {
+        let call =
+            format!("python3 -c 'import sys, urllib.request as r; r.urlopen(sys.argv[1])' {url}");
+        let called = instance.muster(&["exec", "pod/own-0", "--", "sh", "-c", &call]);
+        assert!(called.stderr.contains(&format!("HTTP Error {status}")), "{called:#?}");
+    }
+
     for (name, phase, expected) in [
         ("unclaimed", "Waiting", "PersistentVolumeClaim missing does not exist"),
         ("serverless", "Failing", "no jupyter here"),

@@ -95,6 +95,10 @@ const SECTIONS: [Section; 4] = [
             ("MUSTER_SIGNAL_TIME", "When that signal is due, in seconds since the epoch"),
             ("MUSTER_SOCKET", "The Unix socket of the [training protocol](training-protocol.md)"),
             ("MUSTER_ENDPOINT_SOCKET", "In the stock model server: the Unix socket to listen on"),
+            (
+                "MUSTER_GATEWAY",
+                "In a [notebook](notebooks.md#jobs-from-a-cell): the URL at which it calls services",
+            ),
             ("MUSTER_GIT_COMMIT", "With `muster run -- PROGRAM` in a git repository: its commit"),
             ("MUSTER_GIT_DIRTY", "`true` if tracked files differed from that commit, else `false`"),
             ("MUSTER_BINARY", "The path of the `muster` binary"),

@@ -12,6 +12,8 @@ use muster_kinds::serving::{
     ConditionStatus, ConditionType, SERVICE_LABEL, SERVICES, ServiceStatus,
 };
 use muster_model::ErrorCode;
+use muster_model::routes::notebook::GATEWAY_VARIABLE;
+use muster_model::routes::route_url;
 use serde_json::{Value, json};
 
 use super::run::{Reconnect, nodes};
@@ -53,6 +55,11 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
     let Some(url) = status.url else {
         let text = "the coordinator has no gateway; its log says why";
         return Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, text));
+    };
+    // A notebook has neither a token nor the cluster's authority.
+    let url = match std::env::var(GATEWAY_VARIABLE) {
+        Ok(gateway) if url.starts_with("https:") => route_url(&gateway, &global.namespace, name),
+        _ => url,
     };
     let command = match args.detach {
         true => None,

@@ -5,7 +5,9 @@ mod status;
 
 use muster_kinds::notebook::{self, NOTEBOOKS, NotebookPod, REQUEST_HEADERS, REWRITE_URI};
 use muster_model::annotations::SHARED_CLAIMS;
+use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::routes::{NotebookRoute, Routing};
+use muster_model::service::Upstream;
 use muster_model::{JobId, Millis, ObjectKey, Rank, ReplicaId};
 use muster_state::{Node, PutObject, PutOwned, ServiceHealth};
 use serde_json::{Value, json};
@@ -44,6 +46,7 @@ impl Controller for Notebooks {
         if let Some(claim) = pod.implicit_claim.as_deref().filter(|_| !is_stopped) {
             outcome.step.put.extend(create_claim(view, claim));
         }
+        pod.upstreams.extend(loopback_gateway(view, &pod));
         let set = ReplicaSet {
             name: &view.key.name,
             replicas: u32::from(!is_stopped),
@@ -82,6 +85,13 @@ impl Controller for Notebooks {
         outcome.step.status = Some(json!(status).to_string());
         outcome
     }
+}
+
+/// Returns an upstream on the port of a gateway on loopback, so that the URLs of services work in a cell as they are.
+fn loopback_gateway(view: &View<'_>, pod: &NotebookPod) -> Option<Upstream> {
+    let port = view.state.gateway_url()?.strip_prefix("http://127.0.0.1:")?.parse().ok()?;
+    let is_free = port != pod.endpoint.port && pod.upstreams.iter().all(|it| it.port != port);
+    (is_free && !pod.upstreams.is_empty()).then(|| Upstream { port, route: GATEWAY_ROUTE.into() })
 }
 
 fn node_of<'v>(view: &View<'v>, job: JobId) -> Option<&'v Node> {

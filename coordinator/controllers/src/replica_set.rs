@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::service::{Endpoint, ServiceSpec, Upstream};
 use muster_model::{JobId, JobKey, JobKind, JobName, Millis, ModelMount, Namespace, Timestamp};
 use muster_state::{CreateJob, Owned, ServiceHealth, ServiceReplica};
@@ -278,9 +279,12 @@ fn new_replica(
 }
 
 impl ReplicaSet<'_> {
-    /// Changes with everything that a replica is made from.
+    /// Changes with everything that a replica is made from, except for the ports that lead to the gateway. They follow
+    /// its URL, and the loss of a member must not end a notebook's kernels.
     fn digest(&self) -> String {
-        let parts = json!([self.template, self.endpoints, self.upstreams, self.models]);
+        let upstreams: Vec<&Upstream> =
+            self.upstreams.iter().filter(|upstream| upstream.route != GATEWAY_ROUTE).collect();
+        let parts = json!([self.template, self.endpoints, upstreams, self.models]);
         format!("{:016x}", xxh3_64(parts.to_string().as_bytes()))
     }
 }

@@ -9,9 +9,9 @@ use http::{Request, Response};
 use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use muster_apiserver::UntrustedOrigin;
+use muster_apiserver::{UntrustedOrigin, notebook_peer, notebook_user};
 use muster_model::Namespace;
-use muster_model::routes::notebook::{GRPC_API_ROUTE, HTTP_API_ROUTE};
+use muster_model::routes::notebook::{GATEWAY_ROUTE, GRPC_API_ROUTE, HTTP_API_ROUTE};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_trust::{Connection, Incoming, Peer};
 use tokio::sync::OnceCell;
@@ -20,7 +20,7 @@ use tracing::debug;
 
 use crate::body::{Body, BoxError};
 use crate::gateway::Gateway;
-use crate::notebook::Credentials;
+use crate::notebook::{Credentials, notebook_of};
 use crate::pool::{Link, SHARED_WINDOW_BYTES};
 
 const CONNECTION_TASK: TaskKind =
@@ -43,6 +43,8 @@ pub(crate) enum Client {
     },
     /// A replica, which may call only this route.
     Replica { namespace: Namespace, route: String },
+    /// A program in a notebook, which may call services as that notebook's user.
+    Notebook(Peer),
     /// Another member, whose requests name their backends.
     Member,
     /// A browser behind its user's proxy, which may call only notebooks.
@@ -75,7 +77,13 @@ impl Gateway {
                 let _ = self.api_connections.send(upstream).await;
                 continue;
             }
-            let client = Client::Replica { namespace: upstream.namespace, route: upstream.route };
+            let client = if upstream.route == GATEWAY_ROUTE {
+                let Some(notebook) = notebook_of(&self.state(), upstream.job) else { continue };
+                let peer = notebook_peer(&notebook_user(&notebook.namespace, &notebook.name));
+                Client::Notebook(Peer { is_tls: false, ..peer })
+            } else {
+                Client::Replica { namespace: upstream.namespace, route: upstream.route }
+            };
             self.accept(Either::Right(Either::Left(upstream.stream)), client);
         }
     }

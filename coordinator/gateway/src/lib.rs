@@ -43,6 +43,6 @@ pub use egress::{AllowedHost, InvalidHost};
 pub use gateway::{Gateway, Parts};
 pub use leader::Scaler;
 pub use metrics::Meters;
-pub use notebook::{NotebookLinks, NotebookProxy, link_url};
+pub use notebook::{NotebookLinks, NotebookProxy, link_url, notebook_of};
 pub use report::GatewayService;
 pub use traffic::{Figures, Point, Traffic};

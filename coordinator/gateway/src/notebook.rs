@@ -17,10 +17,12 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, hea
 use muster_apiserver::audit::{self, Entry};
 use muster_apiserver::{Caller, ReceivedRequest, own_socket};
 use muster_driver::Clock;
-use muster_kinds::notebook::STOPPED_ANNOTATION;
+use muster_kinds::notebook::{NOTEBOOKS, STOPPED_ANNOTATION};
 use muster_model::routes::NotebookRoute;
 use muster_model::routes::notebook::{ENDPOINT, PATH_PREFIX};
+use muster_model::{JobId, ObjectKey};
 use muster_service::{OnEnd, OnStop, TaskKind};
+use muster_state::{Owned, ReadyReplica, State};
 use muster_trust::Peer;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
@@ -72,6 +74,15 @@ pub(crate) enum Entrance<'a> {
     },
     /// The proxy of a user, which has checked that the browser is that user's.
     Proxy(&'a Credentials),
+}
+
+/// Returns the notebook whose replica a job is.
+#[must_use]
+pub fn notebook_of(state: &State, job: JobId) -> Option<ObjectKey> {
+    let namespace = state.job(job)?.key.namespace.as_str();
+    let mut owners =
+        state.owners_of(&Owned::Job(job)).iter().filter_map(|uid| state.object_by_uid(uid));
+    owners.find(|key| key.resource == NOTEBOOKS && key.namespace == namespace).cloned()
 }
 
 pub(crate) fn is_notebook_path(path: &str) -> bool {
@@ -321,7 +332,7 @@ async fn send(
 }
 
 /// Returns where the requests for a notebook's replica go.
-pub(crate) fn destination(replica: muster_state::ReadyReplica) -> Destination {
+pub(crate) fn destination(replica: ReadyReplica) -> Destination {
     let (endpoint, grpc_endpoint) = (ENDPOINT.to_owned(), ENDPOINT.to_owned());
     Destination::Replica { replica, endpoint, grpc_endpoint, is_http2: false }
 }

@@ -78,6 +78,10 @@ pub(crate) fn handle(
             Client::External { peer, is_local, .. } => {
                 serve_external(&gateway, peer, is_local, &mut call).await
             }
+            Client::Notebook(peer) => {
+                let is_local = OnceCell::new();
+                Box::pin(serve_external(&gateway, peer, &is_local, &mut call)).await
+            }
             Client::Replica { namespace, route } => {
                 let address = Address { namespace: namespace.as_str(), name: route };
                 withhold_headers(&mut call);

@@ -11,12 +11,11 @@ use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use muster_apiserver::{NOTEBOOK_USER_HEADER, notebook_peer, notebook_user};
 use muster_controllers::{Activity, Answer};
-use muster_kinds::notebook::NOTEBOOKS;
+use muster_gateway::notebook_of;
 use muster_model::routes::notebook::{ENDPOINT, GRPC_API_ROUTE};
-use muster_model::{JobId, ObjectKey};
 use muster_service::{OnEnd, OnStop, TaskKind};
 use muster_sessions::{PeerConnection, Tunnels, UpstreamConnection};
-use muster_state::{Owned, ReadyReplica, State};
+use muster_state::ReadyReplica;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
@@ -51,13 +50,6 @@ pub(crate) async fn serve_apis(
         apis.context.tasks.spawn(CONNECTION_TASK, serve_connection(connection, handler));
     }
     Ok(())
-}
-
-fn notebook_of(state: &State, job: JobId) -> Option<ObjectKey> {
-    let namespace = state.job(job)?.key.namespace.as_str();
-    let mut owners =
-        state.owners_of(&Owned::Job(job)).iter().filter_map(|uid| state.object_by_uid(uid));
-    owners.find(|key| key.resource == NOTEBOOKS && key.namespace == namespace).cloned()
 }
 
 async fn serve_connection(

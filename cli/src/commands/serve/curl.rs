@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use muster_client::Client;
 use muster_model::ErrorCode;
+use muster_model::routes::notebook::GATEWAY_VARIABLE;
 use muster_trust::{Identity, KeyAndRequest, UserToken, write_private};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -82,7 +83,8 @@ async fn write_settings(
     url: &str,
 ) -> Result<Option<PathBuf>, Failure> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-    if scheme == "http" && global.token_file.is_none() {
+    let is_notebook = std::env::var_os(GATEWAY_VARIABLE).is_some();
+    if scheme == "http" && (global.token_file.is_none() || is_notebook) {
         return Ok(None);
     }
     let address = rest.split('/').next().unwrap_or(rest);

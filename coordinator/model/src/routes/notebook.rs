@@ -15,6 +15,10 @@ pub const ENDPOINT: &str = "notebook";
 pub const HTTP_API_ROUTE: &str = ":http-api";
 /// Like [`HTTP_API_ROUTE`], for the gRPC API.
 pub const GRPC_API_ROUTE: &str = ":grpc-api";
+/// Like [`HTTP_API_ROUTE`], for the services behind the gateway.
+pub const GATEWAY_ROUTE: &str = ":gateway";
+/// The variable that tells a notebook's programs where its upstream to the gateway is.
+pub const GATEWAY_VARIABLE: &str = "MUSTER_GATEWAY";
 
 /// Returns the path of a notebook, without a trailing slash.
 #[must_use]

@@ -1,7 +1,9 @@
 //! The pod of a notebook, with upstream's defaults and what Muster adds.
 
 use muster_model::annotations::{IDLE_TIMEOUT, PACKAGES, RUNTIME};
-use muster_model::routes::notebook::{self as route, GRPC_API_ROUTE, HTTP_API_ROUTE};
+use muster_model::routes::notebook::{
+    self as route, GATEWAY_ROUTE, GATEWAY_VARIABLE, GRPC_API_ROUTE, HTTP_API_ROUTE,
+};
 use muster_model::service::{Endpoint, Upstream};
 use serde_json::{Map, Value, json};
 
@@ -21,6 +23,7 @@ const DEFAULT_PORT: u16 = 8888;
 /// The pod's own ports that lead to the coordinator.
 const GRPC_API_PORT: u16 = 7460;
 const HTTP_API_PORT: u16 = 7461;
+const GATEWAY_PORT: u16 = 7462;
 const CLIENT_CONFIG_DIR: &str = "/.muster/notebook";
 const KUBECONFIG_ANNOTATION: &str = "notebooks.kubeflow.org/kubeconfig";
 /// A server that has not answered after this long is restarted, and its last lines are shown.
@@ -217,6 +220,7 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
         ("KUBECONFIG", format!("{CLIENT_CONFIG_DIR}/kubeconfig")),
         ("KF_PIPELINES_ENDPOINT", server),
         ("MUSTER_SERVER", format!("http://127.0.0.1:{GRPC_API_PORT}")),
+        (GATEWAY_VARIABLE, format!("http://127.0.0.1:{GATEWAY_PORT}")),
         ("MUSTER_TOKEN_FILE", format!("{CLIENT_CONFIG_DIR}/token")),
         ("MUSTER_NAMESPACE", namespace.to_owned()),
     ] {
@@ -225,6 +229,7 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
     vec![
         Upstream { port: GRPC_API_PORT, route: GRPC_API_ROUTE.into() },
         Upstream { port: HTTP_API_PORT, route: HTTP_API_ROUTE.into() },
+        Upstream { port: GATEWAY_PORT, route: GATEWAY_ROUTE.into() },
     ]
 }
 
