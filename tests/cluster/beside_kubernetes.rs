@@ -2,15 +2,18 @@
 
 use std::process::Command;
 
-use muster_tests::{Instance, KubeApiserver, Outcome, Role, skip};
+use muster_tests::{Instance, KubeApiserver, Outcome, Role, is_long_run, skip};
 
 use crate::kubernetes::{programs, script};
 
 #[test]
 fn kubectl_and_the_python_client_are_answered_as_by_a_kube_apiserver() {
+    if !is_long_run("a comparison with a real kube-apiserver") {
+        return;
+    }
     let mut kubernetes = match KubeApiserver::start() {
         Ok(started) => started,
-        Err(reason) => return skip!(LongRun, "{reason}"),
+        Err(reason) => return skip!(Package, "{reason}"),
     };
     let Some(programs) = programs() else { return };
     // The kube-apiserver runs no jobs or pods, so Muster gets no agent either.

@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use muster_tests::{Instance, Job, Members, Outcome, Role, free_port, skip, until};
+use muster_tests::{Instance, Job, Members, Outcome, Role, cache, free_port, skip, until};
 use serde_json::Value;
 
 use crate::experiments::serve_experiments;
@@ -15,12 +15,6 @@ const EXIT_UNAVAILABLE: i32 = 75;
 
 pub(crate) fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(name)
-}
-
-/// Returns the directory that caches the tests' environments and images.
-pub(crate) fn cache() -> PathBuf {
-    let configured = std::env::var_os("MUSTER_TEST_CACHE").map(PathBuf::from);
-    configured.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-envs"))
 }
 
 /// Returns the `bin` directory of the Kubernetes clients. Records a skip and returns `None` if they

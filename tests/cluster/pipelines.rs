@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Instance, Job, Outcome, free_port, is_long_run, skip, until};
+use muster_tests::{Instance, Job, Outcome, conda_programs, free_port, is_long_run, skip, until};
 use serde_json::{Value, json};
 
-use crate::kubernetes::{cache, clients, script};
+use crate::kubernetes::{clients, script};
 use crate::pipeline_commands::{example, states};
 
 /// Upstream pipelines that cannot succeed here, each with the reason.
@@ -180,13 +180,9 @@ impl Minio {
     /// Starts MinIO from conda-forge or from this machine. Records a skip and returns `None` if
     /// neither is available.
     pub(crate) fn start(folder: &Path, address: &str) -> Option<Self> {
-        let own = cache().join("minio");
-        if !own.join("bin/minio").exists() {
-            let create = ["create", "-qy", "-c", "conda-forge", "minio-server", "-p"];
-            let _ = Command::new("micromamba").args(create).arg(&own).output();
-        }
+        let installed = conda_programs("minio", &["minio-server"]).map(|bin| bin.join("minio"));
         std::fs::create_dir(folder.join("runs")).expect("the file system is writable");
-        let started = [own.join("bin/minio"), "minio".into()].into_iter().find_map(|program| {
+        let started = installed.into_iter().chain(["minio".into()]).find_map(|program| {
             let mut server = Command::new(program);
             server.args(["server", "--address", address]).arg(folder).env("HOME", folder);
             server.envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")]);

@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Instance, Outcome, Role, is_long_run, skip};
+use muster_tests::{Instance, Outcome, Role, cache, is_long_run, skip};
 use serde_json::{Value, json};
 
 use crate::images::Registry;
-use crate::kubernetes::{Clients, cache};
+use crate::kubernetes::Clients;
 
 /// An instance whose agent runs every container from its image. The pulled images are deleted with
 /// it.

@@ -1,4 +1,4 @@
-//! The binary under test.
+//! The binaries under test.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -11,37 +11,60 @@ use serde_json::Value;
 pub fn muster_binary() -> &'static PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let mut build = Command::new(cargo);
-        build.args([
-            "build",
-            "--quiet",
-            "--package",
-            "muster",
-            "--message-format",
-            "json-render-diagnostics",
-        ]);
-        if !cfg!(debug_assertions) {
-            build.arg("--release");
+        let [muster] = build(["muster"]);
+        muster
+    })
+}
+
+/// The programs in the image of the Kubernetes operator.
+#[derive(Debug)]
+pub struct OperatorBinaries {
+    /// The path of `muster-operator`.
+    pub operator: PathBuf,
+    /// The path of `muster-sidecar`.
+    pub sidecar: PathBuf,
+}
+
+/// Like [`muster_binary`], for the Kubernetes operator.
+pub fn operator_binaries() -> &'static OperatorBinaries {
+    static BINARIES: OnceLock<OperatorBinaries> = OnceLock::new();
+    BINARIES.get_or_init(|| {
+        let [operator, sidecar] = build(["muster-operator", "muster-sidecar"]);
+        OperatorBinaries { operator, sidecar }
+    })
+}
+
+/// Builds binaries that are named like their packages, and returns their paths.
+fn build<const N: usize>(names: [&str; N]) -> [PathBuf; N] {
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut build = Command::new(cargo);
+    build.args(["build", "--quiet", "--message-format", "json-render-diagnostics"]);
+    if cfg!(debug_assertions) {
+        // The selected packages decide the features of dependencies. With the selection of
+        // `cargo xtask verify`, nothing is compiled twice.
+        build.arg("--workspace").args(names.map(|name| format!("--bin={name}")));
+    } else {
+        build.arg("--release").args(names.map(|name| format!("--package={name}")));
+    }
+    // The variables that cargo sets for a test would reach build scripts, and ring's reruns
+    // when they change. That would rebuild almost everything for each crate with tests, and
+    // again for each manual build.
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            build.env_remove(&*name);
         }
-        // The variables that cargo sets for a test would reach build scripts, and ring's reruns
-        // when they change. That would rebuild almost everything for each crate with tests, and
-        // again for each manual build.
-        for (name, _) in std::env::vars_os() {
-            let name = name.to_string_lossy();
-            if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
-                build.env_remove(&*name);
-            }
-        }
-        let built = build
-            .current_dir(env!("CARGO_MANIFEST_DIR"))
-            .stderr(Stdio::inherit())
-            .output()
-            .expect("cargo runs");
-        assert!(built.status.success(), "muster does not build");
-        let text = String::from_utf8(built.stdout).expect("cargo prints UTF-8");
+    }
+    let built = build
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("cargo runs");
+    assert!(built.status.success(), "{names:?} do not build");
+    let text = String::from_utf8(built.stdout).expect("cargo prints UTF-8");
+    names.map(|name| {
         let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let executables = messages.filter(|message| message["target"]["name"] == "muster");
+        let executables = messages.filter(|message| message["target"]["name"] == name);
         let mut paths =
             executables.filter_map(|message| Some(message["executable"].as_str()?.into()));
         paths.next_back().expect("cargo names the binary that it built")

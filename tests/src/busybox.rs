@@ -38,7 +38,13 @@ pub(crate) fn file_system(folder: &Path) -> Result<PathBuf, String> {
 /// # Errors
 /// Fails if busybox is not installed.
 pub fn image_archive(folder: &Path, config: serde_json::Value) -> Result<PathBuf, String> {
-    let layer = file_system(folder)?;
+    file_system(folder)?;
+    Ok(named_image_archive(folder, "test:1", config))
+}
+
+/// Like [`image_archive`], for the `layer.tar` that is in `folder`.
+pub(crate) fn named_image_archive(folder: &Path, name: &str, config: serde_json::Value) -> PathBuf {
+    let layer = folder.join("layer.tar");
     let digest = Command::new("sha256sum").arg(&layer).output().expect("sha256sum runs");
     let digest = text(digest.stdout);
     let digest = digest.split_whitespace().next().unwrap_or_default();
@@ -48,17 +54,17 @@ pub fn image_archive(folder: &Path, config: serde_json::Value) -> Result<PathBuf
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
     });
     let manifest =
-        json!([{"Config": "config.json", "RepoTags": ["test:1"], "Layers": ["layer.tar"]}]);
+        json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
     fs::write(folder.join("config.json"), image_config.to_string())
         .expect("the file system is writable");
     fs::write(folder.join("manifest.json"), manifest.to_string())
         .expect("the file system is writable");
     let archive = folder.join("image.tar");
     pack(&archive, folder, &["manifest.json", "config.json", "layer.tar"]);
-    Ok(archive)
+    archive
 }
 
-fn pack(archive: &Path, folder: &Path, names: &[&str]) {
+pub(crate) fn pack(archive: &Path, folder: &Path, names: &[&str]) {
     let mut tar = Command::new("tar");
     tar.arg("-C").arg(folder).arg("-cf").arg(archive).args(names);
     assert!(tar.status().is_ok_and(|status| status.success()), "tar packs {names:?}");

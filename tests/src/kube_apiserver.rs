@@ -2,18 +2,18 @@
 //! run.
 
 use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::binary::Outcome;
+use crate::kubernetes::kubernetes_programs;
 use crate::port::free_port;
 use crate::wait::until;
-
-/// The environment variable that holds the path of the kube-apiserver binary.
-const BINARY_ENV_VAR: &str = "MUSTER_KUBE_APISERVER";
 
 /// A running kube-apiserver, on loopback.
 #[derive(Debug)]
@@ -33,40 +33,72 @@ fn openssl(directory: &Path, arguments: &[&str]) -> Result<String, String> {
     Ok(Outcome::of(output).ok().stdout.trim().to_owned())
 }
 
+/// How a kube-apiserver authenticates its clients.
+pub(crate) struct Credentials {
+    /// The administrator's bearer token.
+    pub(crate) token: String,
+    /// The server's flags that name its keys and certificates.
+    pub(crate) flags: Vec<String>,
+}
+
+/// Writes an administrator's token and the key for service accounts into `directory`.
+pub(crate) fn create_credentials(directory: &Path) -> Result<Credentials, String> {
+    let token = openssl(directory, &["rand", "-hex", "16"])?;
+    openssl(directory, &["genrsa", "-out", "accounts.key", "2048"])?;
+    let users = format!("{token},admin,1,system:masters\n");
+    let mut file = File::options();
+    let file = file.write(true).create_new(true).mode(0o600).open(directory.join("users.csv"));
+    file.and_then(|mut file| file.write_all(users.as_bytes()))
+        .expect("the file system is writable");
+    let directory = directory.display();
+    let flags = vec![
+        format!("--cert-dir={directory}/certificates"),
+        format!("--token-auth-file={directory}/users.csv"),
+        format!("--service-account-key-file={directory}/accounts.key"),
+        format!("--service-account-signing-key-file={directory}/accounts.key"),
+        "--service-account-issuer=https://kubernetes.default.svc".to_owned(),
+        "--authorization-mode=RBAC".to_owned(),
+    ];
+    Ok(Credentials { token, flags })
+}
+
+/// Returns a kubeconfig with one context, which is named `test`.
+pub(crate) fn kubeconfig(cluster: &Value, user: &Value) -> String {
+    let config = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "test",
+        "clusters": [{"name": "test", "cluster": cluster}],
+        "users": [{"name": "test", "user": user}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+    });
+    config.to_string()
+}
+
 impl KubeApiserver {
     /// Starts etcd and kube-apiserver. [`KubeApiserver::config`] waits until they are ready.
     ///
     /// # Errors
-    /// Fails if a required program is missing.
+    /// Fails if a required program is missing and cannot be installed.
     ///
     /// # Panics
     /// Panics if the keys or configuration files cannot be created.
     pub fn start() -> Result<Self, String> {
-        let binary = std::env::var_os(BINARY_ENV_VAR)
-            .ok_or(format!("{BINARY_ENV_VAR} names no kube-apiserver"))?;
+        let programs = kubernetes_programs()?;
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let token = openssl(directory.path(), &["rand", "-hex", "16"])?;
-        openssl(directory.path(), &["genrsa", "-out", "accounts.key", "2048"])?;
-        let users = format!("{token},admin,1,system:masters\n");
-        std::fs::write(directory.path().join("users.csv"), users)
-            .expect("the file system is writable");
+        let Credentials { token, flags } = create_credentials(directory.path())?;
         let address = format!("127.0.0.1:{}", free_port());
         let mut server = Self { directory, address, token, daemons: Vec::new() };
 
         let [clients, peers] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
-        let mut etcd = Command::new("etcd");
+        let mut etcd = Command::new(programs.join("etcd"));
         etcd.args(["--data-dir", "etcd", "--initial-cluster", &format!("default={peers}")])
             .args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients])
             .args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         server.spawn(etcd, "etcd.log")?;
         let port = server.address.trim_start_matches("127.0.0.1:").to_owned();
-        let mut kube = Command::new(&binary);
+        let mut kube = Command::new(programs.join("kube-apiserver"));
         kube.args(["--etcd-servers", &clients, "--bind-address=127.0.0.1", "--secure-port", &port])
-            .args(["--cert-dir=certificates", "--token-auth-file=users.csv"])
-            .args(["--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/16"])
-            .args(["--service-account-issuer=https://kubernetes.default.svc"])
-            .args(["--service-account-key-file=accounts.key"])
-            .args(["--service-account-signing-key-file=accounts.key"])
+            .args(flags)
+            .arg("--service-cluster-ip-range=10.96.0.0/16")
             // This plugin requires service accounts for pods, and no controller creates them here.
             .args(["--disable-admission-plugins=ServiceAccount"]);
         server.spawn(kube, "kube-apiserver.log")?;
@@ -98,13 +130,9 @@ impl KubeApiserver {
     pub fn config(&mut self, kubectl: &Path) -> PathBuf {
         let path = self.directory.path().join("kubeconfig");
         let server = format!("https://{}", self.address);
-        let config = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "it",
-            "clusters": [{"name": "it", "cluster": {"server": server, "insecure-skip-tls-verify": true}}],
-            "users": [{"name": "it", "user": {"token": self.token}}],
-            "contexts": [{"name": "it", "context": {"cluster": "it", "user": "it"}}],
-        });
-        std::fs::write(&path, config.to_string()).expect("the file system is writable");
+        let cluster = json!({"server": server, "insecure-skip-tls-verify": true});
+        let config = kubeconfig(&cluster, &json!({"token": self.token}));
+        std::fs::write(&path, config).expect("the file system is writable");
         until("the kube-apiserver is ready", || {
             for daemon in &mut self.daemons {
                 let ended = daemon.try_wait().expect("the child can be awaited");

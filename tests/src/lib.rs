@@ -6,9 +6,11 @@
 mod binary;
 mod browser;
 mod busybox;
+mod conda;
 mod daemon;
 mod gpus;
 mod kube_apiserver;
+mod kubernetes;
 mod machines;
 mod manifest;
 mod members;
@@ -19,12 +21,17 @@ mod port;
 mod skip;
 mod wait;
 
-pub use binary::{Outcome, muster, muster_binary};
+pub use binary::{OperatorBinaries, Outcome, muster, muster_binary, operator_binaries};
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;
+pub use conda::{cache, conda_programs};
 pub use daemon::{Daemon, Instance, Role, environments};
 pub use gpus::Gpus;
 pub use kube_apiserver::KubeApiserver;
+pub use kubernetes::{
+    Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, Response, chart,
+    kubernetes_programs,
+};
 pub use machines::Machines;
 pub use manifest::{Job, script_path};
 pub use members::Members;

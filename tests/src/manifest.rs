@@ -116,6 +116,12 @@ impl Job {
         self
     }
 
+    /// Returns the manifest.
+    #[must_use]
+    pub fn manifest(self) -> Value {
+        self.value
+    }
+
     /// Writes the manifest into `data` and returns its path. Adds the marker variable that
     /// identifies the test's processes.
     #[must_use]

@@ -1,0 +1,43 @@
+//! Installs programs from conda-forge into the tests' cache.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Returns the directory that caches the tests' environments and images.
+#[must_use]
+pub fn cache() -> PathBuf {
+    let configured = std::env::var_os("MUSTER_TEST_CACHE").map(PathBuf::from);
+    configured.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-envs"))
+}
+
+/// Installs `packages` under `name` unless they are cached, and returns their `bin` directory.
+///
+/// # Errors
+/// Fails if micromamba is missing or cannot install them.
+///
+/// # Panics
+/// Panics if the cache is not writable.
+pub fn conda_programs(name: &str, packages: &[&str]) -> Result<PathBuf, String> {
+    fs::create_dir_all(cache()).expect("the cache is writable");
+    let cache = cache().canonicalize().expect("the cache exists");
+    let lock = File::create(cache.join(format!("{name}.lock"))).expect("the cache is writable");
+    lock.lock().expect("the file system supports locks");
+    let (prefix, wanted) = (cache.join(name), packages.join(" "));
+    // Written last, so that an interrupted installation is repeated.
+    let record = prefix.join("packages.txt");
+    if fs::read_to_string(&record).is_ok_and(|installed| installed == wanted) {
+        return Ok(prefix.join("bin"));
+    }
+    let _ = fs::remove_dir_all(&prefix);
+    let mut create = Command::new("micromamba");
+    create.args(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"]).arg(&prefix);
+    let created = create.args(packages).output();
+    let created = created.map_err(|error| format!("micromamba, which installs {name}: {error}"))?;
+    if !created.status.success() {
+        let reason = String::from_utf8_lossy(&created.stderr);
+        return Err(format!("micromamba cannot install {wanted}: {}", reason.trim()));
+    }
+    fs::write(record, wanted).expect("the cache is writable");
+    Ok(prefix.join("bin"))
+}
