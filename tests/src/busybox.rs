@@ -53,8 +53,7 @@ pub(crate) fn named_image_archive(folder: &Path, name: &str, config: serde_json:
         "architecture": architecture, "os": "linux", "config": config,
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
     });
-    let manifest =
-        json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
+    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
     fs::write(folder.join("config.json"), image_config.to_string())
         .expect("the file system is writable");
     fs::write(folder.join("manifest.json"), manifest.to_string())

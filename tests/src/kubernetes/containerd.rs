@@ -76,9 +76,7 @@ fn container_defaults() -> Value {
         let options: Vec<&str> = options.split(',').collect();
         json!({"type": kind, "source": kind, "destination": destination, "options": options})
     };
-    let bind = |source: &Path, destination: &Path| {
-        json!({"type": "bind", "source": source, "destination": destination, "options": ["rbind", "ro"]})
-    };
+    let bind = |source: &Path, destination: &Path| json!({"type": "bind", "source": source, "destination": destination, "options": ["rbind", "ro"]});
     let mut mounts = vec![
         mount("proc", "/proc", "nosuid,nodev,noexec"),
         mount("sysfs", "/sys", "nosuid,nodev,noexec,ro"),

@@ -129,7 +129,8 @@ impl Kubernetes {
         self.post(&policies, &json!({"metadata": metadata, "spec": spec})).ok();
         let binding = json!({"metadata": metadata, "spec": {"policyName": "never-pull"}});
         self.post(&format!("{POLICIES}/mutatingadmissionpolicybindings"), &binding).ok();
-        let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+        let pod =
+            json!({"metadata": metadata, "spec": {"containers": [{"name": "a", "image": "a"}]}});
         until("the pull policy is overridden", || {
             let admitted = self.post("/api/v1/namespaces/default/pods?dryRun=All", &pod).json();
             (admitted["spec"]["containers"][0]["imagePullPolicy"] == "Never").then_some(())
