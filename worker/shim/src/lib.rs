@@ -52,4 +52,5 @@ pub use network::{Network, NetworkError, PushedMetric};
 pub use probe::{PROBE_TIMEOUT_MESSAGE, PROBE_USER_AGENT, last_line};
 pub use remote_shell::{AGENT_SOCKET, BINARY_VARIABLE};
 pub use shim::{log_error, run};
-pub use training::ModuleCopy;
+pub use signals::{Received, Signals};
+pub use training::{ModuleCopy, Training};

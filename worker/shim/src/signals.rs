@@ -10,7 +10,7 @@ use rustix::process;
 
 /// A signal that the shim acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Received {
+pub enum Received {
     /// A child has ended.
     Child,
     /// The shim must terminate, for example because the host shuts down.
@@ -18,11 +18,11 @@ pub(super) enum Received {
 }
 
 #[derive(Debug)]
-pub(super) struct Signals(SignalFd);
+pub struct Signals(SignalFd);
 
 impl Signals {
     /// Blocks the signals. To be called before any thread is started.
-    pub(super) fn listen() -> io::Result<Self> {
+    pub fn listen() -> io::Result<Self> {
         let mut mask = SigSet::empty();
         for signal in
             [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT]
@@ -34,12 +34,12 @@ impl Signals {
         Ok(Self(SignalFd::with_flags(&mask, flags)?))
     }
 
-    pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
+    pub fn descriptor(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 
     /// The signals that have arrived.
-    pub(super) fn read(&self) -> Vec<Received> {
+    pub fn read(&self) -> Vec<Received> {
         let mut received = Vec::new();
         while let Ok(Some(info)) = self.0.read_signal() {
             let number = i32::try_from(info.ssi_signo).unwrap_or_default();

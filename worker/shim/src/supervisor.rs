@@ -157,7 +157,7 @@ pub(super) struct SupervisorParts {
 impl Supervisor {
     pub(super) fn new(parts: SupervisorParts) -> Self {
         Self {
-            training: Training::new(&parts.launch.spec, &parts.launch.node.address),
+            training: Training::of_launch(&parts.launch.spec, &parts.launch.node.address),
             terminate_at: None,
             signal_lead: None,
             handles_signal_until: None,

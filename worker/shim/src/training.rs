@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::training::{Call, CopierOrder, Reply, Trainers, sanitize_text};
-use muster_model::{LaunchSpec, Millis, ProcessRank, Stack, Variable};
+use muster_model::{Generation, LaunchSpec, Millis, ProcessRank, Rank, Stack, Variable};
 
 use connection::{Connection, Frames, Opening, Peer};
 pub use module::ModuleCopy;
@@ -29,9 +29,10 @@ const STACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client that requested the stacks may take to read them.
 const STACK_WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The training socket of one replica, with its connections.
 #[derive(Debug)]
-pub(crate) struct Training {
-    pub(crate) trainers: Trainers,
+pub struct Training {
+    pub trainers: Trainers,
     listener: Option<UnixListener>,
     connections: Vec<Connection>,
     collecting: Option<StackCollection>,
@@ -45,7 +46,7 @@ pub(crate) struct Training {
     /// move to another generation.
     can_adopt: bool,
     /// The values that the first process has given with its steps, until they are taken.
-    pub(crate) step_values: Vec<BTreeMap<String, String>>,
+    pub step_values: Vec<BTreeMap<String, String>>,
 }
 
 /// A stack collection in progress.
@@ -56,43 +57,58 @@ struct StackCollection {
 }
 
 impl Training {
-    pub(crate) fn new(spec: &LaunchSpec, address: &str) -> Self {
+    /// For a replica that has no copier, and whose processes end with their generation.
+    #[must_use]
+    pub fn new(replica: Rank, generation: Generation) -> Self {
         Self {
-            trainers: Trainers::new(spec.id.rank, spec.fence.generation),
+            trainers: Trainers::new(replica, generation),
             listener: None,
             connections: Vec::new(),
             collecting: None,
-            address: address.to_owned(),
+            address: String::new(),
             copier_order: None,
             step_values: Vec::new(),
             started: Instant::now(),
             now: Millis(0),
+            can_adopt: false,
+        }
+    }
+
+    pub(crate) fn of_launch(spec: &LaunchSpec, address: &str) -> Self {
+        Self {
+            address: address.to_owned(),
             can_adopt: spec.role.env.iter().any(|variable| {
                 variable.name == "MASTER_PORT" && variable.value.mentions(Variable::StorePort)
             }),
+            ..Self::new(spec.id.rank, spec.fence.generation)
         }
     }
 
     /// Creates the socket and the Python module in the replica's directory.
-    pub(crate) fn listen(&mut self, directory: &Path, command: &[String]) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// The directory cannot be written, or already has a socket.
+    pub fn listen(&mut self, directory: &Path, command: &[String]) -> io::Result<()> {
         self.listener = Some(module::install(directory, command)?);
         Ok(())
     }
 
     /// Returns the descriptors for the main loop to poll.
-    pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+    pub fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let connections = self.connections.iter().map(|connection| connection.stream.as_fd());
         self.listener.iter().map(AsFd::as_fd).chain(connections)
     }
 
-    pub(crate) fn deadline(&self) -> Option<Instant> {
+    /// Returns when [`Self::poll`] must be called even if no descriptor is readable.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
         let next = self.trainers.deadline(self.now);
         let next = next.and_then(|at| self.started.checked_add(Duration::from_millis(at.0)));
         next.into_iter().chain(self.collecting.as_ref().map(|collection| collection.until)).min()
     }
 
     /// Handles incoming messages and sends the replies that are due.
-    pub(crate) fn poll(&mut self) {
+    pub fn poll(&mut self) {
         self.now = self.started.elapsed().into();
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
             if self.connections.len() < MAX_CONNECTIONS {
