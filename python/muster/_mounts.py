@@ -14,6 +14,7 @@ class _Mount(NamedTuple):
     root: PurePath
     """The mounted folder, within its file system."""
     point: PurePath
+    file_system: str
     source: str
 
 
@@ -21,8 +22,7 @@ def is_deleted_with_replica(folder: Path) -> bool:
     """Whether a folder is in the replica's own /tmp or /dev/shm, an emptyDir or an image."""
     socket_dir = Path(os.environ["MUSTER_SOCKET"]).parent
     try:
-        lines = Path("/proc/self/mountinfo").read_text(errors="replace").splitlines()
-        mounts = [_parse(line) for line in lines]
+        mounts = _read_mounts()
         mount, location = _locate(folder, mounts)
         replica_dir = _locate(socket_dir, mounts)[1].parent
     except (OSError, ValueError, IndexError):
@@ -31,9 +31,26 @@ def is_deleted_with_replica(folder: Path) -> bool:
     return is_in_image or mount.source == "muster" or location.is_relative_to(replica_dir)
 
 
+def is_deleted_with_pod(folder: Path) -> bool:
+    """Whether a folder in a Kubernetes pod is in the image, an emptyDir or memory."""
+    try:
+        mount, _ = _locate(folder, _read_mounts())
+    except (OSError, ValueError, IndexError):
+        return False
+    is_empty_dir = "kubernetes.io~empty-dir" in mount.root.parts
+    is_own_memory = mount.file_system == "tmpfs" and mount.root == PurePath("/")
+    return mount.point == PurePath("/") or is_empty_dir or is_own_memory
+
+
+def _read_mounts() -> list[_Mount]:
+    lines = Path("/proc/self/mountinfo").read_text(errors="replace").splitlines()
+    return [_parse(line) for line in lines]
+
+
 def _parse(line: str) -> _Mount:
     fields = [field.replace("\\040", " ") for field in line.split(" ")]
-    return _Mount(PurePath(fields[3]), PurePath(fields[4]), fields[fields.index("-") + 2])
+    file_system, source = fields[fields.index("-") + 1 :][:2]
+    return _Mount(PurePath(fields[3]), PurePath(fields[4]), file_system, source)
 
 
 def _locate(path: Path, mounts: list[_Mount]) -> tuple[_Mount, PurePath]:

@@ -15,13 +15,17 @@ from ._copier import Copier, needs_replication
 from ._diagnosis import report, report_exceptions, serve_stacks
 from ._early_signal import survive_early_signal
 from ._folders import CheckpointId, Folders
-from ._mounts import is_deleted_with_replica
+from ._mounts import is_deleted_with_pod, is_deleted_with_replica
 from ._ranks import Ranks
+from ._record import Record
 from ._saver import Saver
 from ._shards import Checkpoint, sync, verify
 
 _PROTOCOL_VERSION = 1
 _MOUNT_TIMEOUT_SECONDS = 60
+# Only set on Kubernetes, where a sidecar takes the place of the shim.
+_RECORD_SOCKET = "MUSTER_RECORD_SOCKET"
+_ALLOW_EPHEMERAL = "MUSTER_ALLOW_EPHEMERAL_CHECKPOINTS"
 
 
 class Session:
@@ -50,6 +54,9 @@ class Session:
         self._folders = Folders(self._folders.root / job)
         self._connection = connection = Connection(path)
         timeout = settings["timeout"] / 1000
+        is_in_pod = _RECORD_SOCKET in os.environ
+        if is_in_pod:
+            self._prepare_in_pod(timeout)
         self._upload = settings["upload"] and f"{settings['upload']}/{job}"
         replicate = not self._upload and needs_replication(self._folders.root)
         settings = {**settings, "replicate": replicate}
@@ -81,7 +88,7 @@ class Session:
         if reply["reply"] == "verify":
             self._wait_for_folder(self._folders.has_checkpoints, timeout)
         self._create_root(timeout)
-        if not self._upload and is_deleted_with_replica(self._folders.root):
+        if not (self._upload or is_in_pod) and is_deleted_with_replica(self._folders.root):
             self._warn(
                 f"{self._folders.root.parent} is deleted with this replica, so the job cannot "
                 "resume from it; give muster.init() a folder in the working directory or on a "
@@ -150,6 +157,22 @@ class Session:
             raise SystemExit(1)
         os.environ.update(reply["environment"])
         self._warn(f"this process goes on in generation {os.environ['MUSTER_GENERATION']}")
+
+    def _prepare_in_pod(self, timeout: float) -> None:
+        """Must run before `hello`, whose reply waits until the sidecar has the commit record."""
+        root = self._folders.root
+        advice = "give muster.init() a folder on a volume that all pods of the job share"
+        if self._settings["upload"]:
+            raise Error(f"`upload` is not available on Kubernetes; {advice}")
+        # The record would be lost with the files, so a restart would silently begin at step 0.
+        if is_deleted_with_pod(root) and os.environ.get(_ALLOW_EPHEMERAL) not in ("1", "true"):
+            raise Error(
+                f"{root.parent} is deleted with this pod, so the job could not resume from it; "
+                f"{advice}, such as a PersistentVolumeClaim, or set {_ALLOW_EPHEMERAL}=1"
+            )
+        if os.environ["MUSTER_RANK"] == "0" and self._ranks.local_rank == 0:
+            self._create_root(timeout)
+            Record(root, self._generation).serve(Connection(os.environ[_RECORD_SOCKET]))
 
     def _start_copier(self, connection: Connection, timeout: float) -> None:
         """Must run before `hello`, whose reply waits until the copier has fetched the files."""

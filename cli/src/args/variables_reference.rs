@@ -47,6 +47,10 @@ const SECTIONS: [Section; 4] = [
                 "In a job: the default of `upload` in `muster.init`; see [checkpoint storage](checkpoint-storage.md)",
             ),
             (
+                "MUSTER_ALLOW_EPHEMERAL_CHECKPOINTS",
+                "On Kubernetes: with `1` or `true`, `muster.init` accepts a folder that is deleted with the pod",
+            ),
+            (
                 "OTEL_EXPORTER_OTLP_ENDPOINT",
                 "Turns on the export of [traces](operations.md); the other standard `OTEL_` variables apply too",
             ),
@@ -118,6 +122,14 @@ const SECTIONS: [Section; 4] = [
         heading: "Internal",
         variables: &[
             ("MUSTER_AGENT_SOCKET", "The socket through which `muster rsh` reaches the agent"),
+            (
+                "MUSTER_RECORD_SOCKET",
+                "On Kubernetes: the socket through which rank 0 stores the commit record for its sidecar",
+            ),
+            (
+                "MUSTER_SIDECAR_KEY",
+                "The key with which the sidecars of a gang authenticate each other",
+            ),
             (
                 "MUSTER_REPLICA_TOKEN",
                 "Marks the processes of a replica, so that none is left behind. Do not unset it",

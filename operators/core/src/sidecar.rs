@@ -99,7 +99,8 @@ fn container(spec: &Value, main: &Value, replica: &Replica<'_>) -> Value {
     }
     for Need { resource, request, limit } in NEEDS {
         let is_limited = !main["resources"]["limits"][resource].is_null();
-        sidecar["resources"]["requests"][resource] = json!(if is_limited { limit } else { request });
+        sidecar["resources"]["requests"][resource] =
+            json!(if is_limited { limit } else { request });
         if is_limited {
             sidecar["resources"]["limits"][resource] = limit.into();
         }

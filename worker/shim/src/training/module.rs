@@ -23,7 +23,7 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 18] = sources![
+const MODULE_SOURCES: [(&str, &str); 19] = sources![
     "muster":
     "__init__.py",
     "_background.py",
@@ -37,6 +37,7 @@ const MODULE_SOURCES: [(&str, &str); 18] = sources![
     "_new_checkpoint.py",
     "_process_groups.py",
     "_ranks.py",
+    "_record.py",
     "_saver.py",
     "_session.py",
     "_shards.py",
