@@ -19,6 +19,7 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files![
+    "checkpoints/kubernetes.yaml",
     "checkpoints/restartable.py",
     "checkpoints/sharded.py",
     "checkpoints/train.py",

@@ -16,7 +16,7 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 fn it_passes_ruff_and_mypy() {
     let instance = Instance::up();
     let typed = "python tests/scripts/saving.py tests/scripts/surviving.py tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
-                 tests/scripts/random_saves.py \
+                 tests/scripts/random_saves.py operators/sidecar/tests/gang/rank.py \
                  worker/agent/src/runtime/process/warm cli/src/commands/run/list_packages.py \
                  cli/src/commands/pipeline/compile.py coordinator/controllers/src/runs/run_function.py";
     let all = format!(
