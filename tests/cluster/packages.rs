@@ -33,7 +33,9 @@ fn assert_trains(programs: &Path) {
 }
 
 /// Checks that the binary starts in the image, which must contain every library that it links.
-fn assert_runs_in_container(image: &Path) {
+fn assert_runs_in_container(dist: &Path, program: &str) {
+    let version = env!("CARGO_PKG_VERSION");
+    let image = dist.join(format!("{program}-{version}-{}-image.tar", std::env::consts::ARCH));
     let Some(podman) = Podman::start() else { return };
     let call = |arguments: &[&str]| {
         Outcome::of(podman.command().args(arguments).output().expect("podman runs")).ok().stdout
@@ -44,7 +46,7 @@ fn assert_runs_in_container(image: &Path) {
     let limits = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"];
     let begin = [&["run", "--rm", "--network=none"][..], &limits, &[name, "--version"]].concat();
     let shown = call(&begin);
-    assert_eq!(shown.trim(), concat!("muster ", env!("CARGO_PKG_VERSION")));
+    assert_eq!(shown.trim(), format!("{program} {version}"));
 }
 
 #[test]
@@ -70,7 +72,8 @@ fn a_wheel_and_a_deb_are_all_that_training_needs() {
     run(environment.join("bin/python"), &["-c", "from muster import checkpoint"]);
     assert_trains(&environment.join("bin"));
 
-    assert_runs_in_container(&with_ending(&dist, "-image.tar"));
+    assert_runs_in_container(&dist, "muster");
+    assert_runs_in_container(&dist, "muster-operator");
 
     let root = scratch.path().join("root");
     let package = with_ending(&dist, ".deb");

@@ -63,6 +63,8 @@ def main():
             shutil.rmtree(folder, ignore_errors=True)
             run([sys.executable, "-m", "venv", str(folder)])
             pip = [str(folder / "bin" / "python"), "-m", "pip", "install", "--quiet", "--no-cache-dir"]
+            # The tests import a small part of these packages, and Python compiles that part on first use.
+            pip.append("--no-compile")
             run([*pip, *packages])
             if alone:
                 run([*pip, "--no-deps", *alone])

@@ -1,6 +1,7 @@
 //! Development tasks. `cargo xtask verify` is what CI runs; it never writes to the tree. `cargo xtask fix` may.
 
 mod dist;
+mod features;
 mod layers;
 mod sim;
 mod skips;
@@ -12,10 +13,11 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask <task>
-  verify [--all]   run all checks for a change: fmt, lint, clippy, tests, seeded bugs, benches once;
-           --all adds the slow checks: upgrades from the released version, large states, many seeds, the kube client
-  lint     check layers, copies of clippy.toml, file sizes, names and leftover debug code
-  dist [--debug]   build a wheel, a .deb, an .rpm, an image and an archive in target/dist
+  verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, clippy, build, tests;
+           --all runs long-tests in place of tests, then seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
+  lint     check layers, features, copies of clippy.toml, file sizes, names and leftover debug code
+  dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
+  operator-image [--debug]   build only the image of the Kubernetes operator
   fix      format and apply clippy's suggestions
   sim      run the simulator: --seed N [--until MS] [--aloud], or --seeds A..B
   sim-mutations [NAME]   check that the simulator catches each deliberately seeded bug";
@@ -31,6 +33,7 @@ fn main() -> ExitCode {
         "verify" => verify::verify(&root(), &arguments),
         "lint" => lint(),
         "dist" => dist::dist(&root(), &arguments),
+        "operator-image" => dist::operator_image(&root(), &arguments),
         "fix" => verify::fix(&root()),
         "sim" => sim::sim(&root(), &arguments),
         "sim-mutations" => sim::mutations(&root(), &arguments),
@@ -52,6 +55,7 @@ fn main() -> ExitCode {
 fn lint() -> Findings {
     let root = root();
     let mut findings = layers::check(&root);
+    findings.extend(features::check(&root));
     findings.extend(tree::check(&root));
     findings
 }

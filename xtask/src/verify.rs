@@ -1,4 +1,4 @@
-//! Runs all verification steps in order, and reports how long each took.
+//! Runs the parts of the verification in order, and reports how long each took.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -19,132 +19,150 @@ const TORCH_VERSIONS: &str = "2.1.2,2.2.2,2.6.0,2.15.0";
 /// The seeds that the optimised simulator runs.
 const SEED_RANGE: &str = "0..3000";
 
-/// One invocation of cargo.
-struct Step {
-    name: &'static str,
-    arguments: &'static [&'static str],
+/// Which runs include a part, besides those that name it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Runs {
+    Every,
+    /// Only runs without `--all`, because a slow part covers it.
+    Quick,
+    /// Only runs with `--all`.
+    All,
 }
 
-/// The checks that every change must pass. The crate of the `kube` tests is excluded, because its
-/// dependencies would cause almost everything to be compiled again.
-const STEPS: [Step; 4] = [
-    Step { name: "formatting", arguments: &["fmt", "--all", "--check"] },
-    Step {
-        name: "clippy",
-        arguments: &[
-            "clippy",
-            "--workspace",
-            "--exclude=muster-kube-client-tests",
-            "--all-targets",
-            "--",
-            "-Dwarnings",
-        ],
-    },
-    Step { name: "binary", arguments: &["build", "--package=muster"] },
-    Step {
-        name: "tests",
-        arguments: &["test", "--no-fail-fast", "--workspace", "--exclude=muster-kube-client-tests"],
-    },
+enum Action {
+    /// Runs cargo with these arguments, which are separated by spaces.
+    Cargo(&'static str),
+    /// Like `Cargo`, for tests that record skips and accept filters.
+    Tests(&'static str),
+    /// Like `Tests`, with the settings that enable the long tests.
+    LongTests(&'static str),
+    Function(fn(&Path) -> Findings),
+}
+
+struct Part {
+    name: &'static str,
+    runs: Runs,
+    action: Action,
+}
+
+const fn part(name: &'static str, runs: Runs, action: Action) -> Part {
+    Part { name, runs, action }
+}
+
+/// Every build selects the whole workspace, as the tests do when they build a binary. A smaller
+/// selection would enable fewer features of shared dependencies, and compile everything again.
+/// The excluded package has only development dependencies, which add no features.
+const PARTS: [Part; 12] = [
+    part("lint", Runs::Every, Action::Function(|_| super::lint())),
+    part("formatting", Runs::Every, Action::Cargo("fmt --all --check")),
+    part("clippy", Runs::Every, Action::Cargo("clippy --workspace --all-targets -- -Dwarnings")),
+    // In one build, the tests fill the cores that the binaries' chain of crates leaves idle.
+    part(
+        "build",
+        Runs::Every,
+        Action::Cargo("build --workspace --exclude=muster-kube-client-tests --bins --examples --tests"),
+    ),
+    part(
+        "tests",
+        Runs::Quick,
+        Action::Tests("test --no-fail-fast --workspace --exclude=muster-kube-client-tests --tests"),
+    ),
+    part("long-tests", Runs::All, Action::LongTests("test --no-fail-fast --workspace --tests")),
+    part("seeded-bugs", Runs::All, Action::Function(|root| sim::mutations(root, &[]))),
+    part(
+        "seeds",
+        Runs::All,
+        Action::Function(|root| sim::sim(root, &["--seeds".into(), SEED_RANGE.into()])),
+    ),
+    part(
+        "documentation",
+        Runs::All,
+        Action::Cargo("doc --workspace --no-deps --document-private-items"),
+    ),
+    part("doc-tests", Runs::All, Action::Cargo("test --workspace --doc")),
+    part("benches", Runs::All, Action::LongTests("test --workspace --exclude=muster-sim --bench=*")),
+    part("burn-in", Runs::All, Action::Function(burn_in)),
 ];
 
-/// The checks that `--all` adds: documentation, a smoke run of the benchmarks, and the real
-/// `kube` crate.
-const SLOW_STEPS: [Step; 4] = [
-    Step {
-        name: "documentation",
-        arguments: &[
-            "doc",
-            "--workspace",
-            "--exclude=muster-kube-client-tests",
-            "--no-deps",
-            "--document-private-items",
-        ],
-    },
-    Step {
-        name: "benches",
-        arguments: &[
-            "test",
-            "--workspace",
-            "--exclude=muster-kube-client-tests",
-            "--exclude=muster-sim",
-            "--bench=*",
-        ],
-    },
-    Step {
-        name: "clippy of the kube client's tests",
-        arguments: &[
-            "clippy",
-            "--package=muster-kube-client-tests",
-            "--all-targets",
-            "--",
-            "-Dwarnings",
-        ],
-    },
-    Step { name: "kube client", arguments: &["test", "--package=muster-kube-client-tests"] },
-];
+const FIX_COMMANDS: [&str; 2] =
+    ["clippy --workspace --all-targets --fix --allow-dirty", "fmt --all"];
 
-const FIX_STEPS: [Step; 2] = [
-    Step {
-        name: "clippy",
-        arguments: &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty"],
-    },
-    Step { name: "formatting", arguments: &["fmt", "--all"] },
-];
-
-/// Runs the steps until one fails. `--all` includes the slow and resource-heavy ones.
+/// Runs the selected parts until one fails. Arguments after `--` go to the tests.
 pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
-    let all = match arguments {
-        [] => false,
-        [all] if all == "--all" => true,
-        _ => return vec!["verify accepts only --all".into()],
+    let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
+    let (names, filters) = arguments.split_at(end);
+    let parts = match select(names) {
+        Ok(parts) => parts,
+        Err(findings) => return findings,
     };
-    let mut findings = super::lint();
-    let skips_file = std::env::temp_dir().join(format!("muster-skips-{}", std::process::id()));
-    let mut environment = vec![("MUSTER_TEST_SKIPS", skips_file.clone().into_os_string())];
-    // Use more threads than cores, because most tests spend their time waiting for processes.
-    if std::env::var_os("RUST_TEST_THREADS").is_none() {
-        let threads = std::thread::available_parallelism().map_or(4, |cores| cores.get() * 2);
-        environment.push(("RUST_TEST_THREADS", threads.to_string().into()));
-    }
-    if all && findings.is_empty() {
-        match released_binary(root) {
-            Ok(binary) => environment.push(("MUSTER_RELEASED", binary.into_os_string())),
-            Err(error) => findings.push(error),
+    let skips = std::env::temp_dir().join(format!("muster-skips-{}", std::process::id()));
+    let tests = |line: &str| {
+        let mut command = cargo(root, line);
+        command.args(filters).env("MUSTER_TEST_SKIPS", &skips);
+        // Use more threads than cores, because most tests spend their time waiting for processes.
+        if std::env::var_os("RUST_TEST_THREADS").is_none() {
+            let threads = std::thread::available_parallelism().map_or(4, |cores| cores.get() * 2);
+            command.env("RUST_TEST_THREADS", threads.to_string());
         }
-        environment.push(("MUSTER_WAITING_JOBS", WAITING_JOBS.into()));
-        environment.push(("MUSTER_TEST_TORCH", TORCH_VERSIONS.into()));
-        environment.push(("MUSTER_TEST_LONG", "1".into()));
-        let corpus = root.join("../shared/corpus");
-        if corpus.is_dir() {
-            environment.push(("MUSTER_CORPUS", corpus.into_os_string()));
-        }
-        match kube_apiserver(root) {
-            Ok(Some(binary)) => environment.push(("MUSTER_KUBE_APISERVER", binary.into())),
-            Ok(None) => {}
-            Err(error) => findings.push(error),
-        }
-    }
-    for step in &STEPS {
-        if findings.is_empty() {
-            findings = timed(step.name, || cargo(root, step, &environment));
+        command
+    };
+    let mut findings = Vec::new();
+    for part in parts {
+        findings = timed(part.name, || match part.action {
+            Action::Cargo(line) => run(&mut cargo(root, line)),
+            Action::Tests(line) => run(&mut tests(line)),
+            Action::LongTests(line) => match long_settings(root) {
+                Ok(settings) => run(tests(line).envs(settings)),
+                Err(error) => vec![error],
+            },
+            Action::Function(check) => check(root),
+        });
+        if !findings.is_empty() {
+            break;
         }
     }
-    if all && findings.is_empty() {
-        findings = timed("seeded bugs", || sim::mutations(root, &[]));
-    }
-    if all && findings.is_empty() {
-        findings = timed("seeds", || sim::sim(root, &["--seeds".into(), SEED_RANGE.into()]));
-        for step in &SLOW_STEPS {
-            if findings.is_empty() {
-                findings = timed(step.name, || cargo(root, step, &environment));
-            }
-        }
-    }
-    if all && findings.is_empty() {
-        findings = timed("burn-in", || burn_in(root));
-    }
-    findings.extend(report_skips(&skips_file));
+    findings.extend(report_skips(&skips));
     findings
+}
+
+/// Returns the parts that the command line names.
+fn select(names: &[String]) -> Result<Vec<&'static Part>, Findings> {
+    let parts: &'static [Part] = &PARTS;
+    let except = |runs: Runs| parts.iter().filter(|part| part.runs != runs).collect();
+    match names {
+        [] => return Ok(except(Runs::All)),
+        [all] if all == "--all" => return Ok(except(Runs::Quick)),
+        _ => {}
+    }
+    let known: Vec<&str> = parts.iter().map(|part| part.name).collect();
+    let unknown: Findings = names
+        .iter()
+        .filter(|name| !known.contains(&name.as_str()))
+        .map(|name| format!("{name} is not a part; give --all or some of {}", known.join(", ")))
+        .collect();
+    if !unknown.is_empty() {
+        return Err(unknown);
+    }
+    let is_named = |wanted: &str| names.iter().any(|name| name == wanted);
+    // Some tests run an example, which `cargo test --tests` does not build.
+    let needs_build = is_named("tests") || is_named("long-tests");
+    let is_selected = |part: &&Part| is_named(part.name) || (part.name == "build" && needs_build);
+    Ok(parts.iter().filter(is_selected).collect())
+}
+
+/// Returns the variables that enable the long tests.
+fn long_settings(root: &Path) -> Result<Vec<(&'static str, OsString)>, String> {
+    let mut settings = vec![
+        ("MUSTER_RELEASED", released_binary(root)?.into_os_string()),
+        ("MUSTER_WAITING_JOBS", WAITING_JOBS.into()),
+        ("MUSTER_TEST_TORCH", TORCH_VERSIONS.into()),
+        ("MUSTER_TEST_LONG", "1".into()),
+    ];
+    let corpus = root.join("../shared/corpus");
+    if corpus.is_dir() {
+        settings.push(("MUSTER_CORPUS", corpus.into_os_string()));
+    }
+    Ok(settings)
 }
 
 /// Lists the skipped tests. In CI, a skip caused by a missing package is a finding.
@@ -166,41 +184,29 @@ fn burn_in(root: &Path) -> Findings {
 }
 
 pub(crate) fn fix(root: &Path) -> Findings {
-    FIX_STEPS.iter().flat_map(|step| cargo(root, step, &[])).collect()
+    FIX_COMMANDS.iter().flat_map(|line| run(&mut cargo(root, line))).collect()
 }
 
-fn timed(name: &str, run: impl FnOnce() -> Findings) -> Findings {
+fn timed(name: &str, check: impl FnOnce() -> Findings) -> Findings {
     println!("xtask verify: {name}");
     let started = Instant::now();
-    let findings = run();
+    let findings = check();
     println!("xtask verify: {name} took {:.0} s", started.elapsed().as_secs_f64());
     findings
 }
 
-fn cargo(root: &Path, step: &Step, environment: &[(&str, OsString)]) -> Findings {
+fn cargo(root: &Path, line: &str) -> Command {
     let mut command = super::command("cargo");
-    command.args(step.arguments).current_dir(root);
-    for (name, value) in environment {
-        command.env(name, value);
-    }
-    let succeeded = command.status().is_ok_and(|status| status.success());
-    let failed = (!succeeded).then(|| format!("{}: cargo {}", step.name, step.arguments.join(" ")));
-    failed.into_iter().collect()
+    command.args(line.split(' ')).current_dir(root);
+    command
 }
 
-/// Returns a kube-apiserver to compare the API with, building it if its build script is available.
-fn kube_apiserver(root: &Path) -> Result<Option<PathBuf>, String> {
-    let recipe = root.join("../shared/tools/kube_apiserver/build.sh");
-    let binary = root.join("target/kube-apiserver");
-    if binary.is_file() || !recipe.is_file() {
-        return Ok(binary.is_file().then_some(binary));
+fn run(cargo: &mut Command) -> Findings {
+    if cargo.status().is_ok_and(|status| status.success()) {
+        return Vec::new();
     }
-    println!("xtask verify: building a kube-apiserver");
-    let built = Command::new(recipe).arg("36.3").arg(&binary).status();
-    match built.is_ok_and(|status| status.success()) {
-        true => Ok(Some(binary)),
-        false => Err("the kube-apiserver cannot be built".into()),
-    }
+    let arguments: Vec<_> = cargo.get_args().map(|argument| argument.to_string_lossy()).collect();
+    vec![format!("cargo {} has failed", arguments.join(" "))]
 }
 
 /// Returns the binary of the released commit, building it in a separate worktree if needed.
@@ -222,4 +228,24 @@ fn released_binary(root: &Path) -> Result<PathBuf, String> {
         }
     }
     Ok(binary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(arguments: &[&str]) -> Result<Vec<&'static str>, Findings> {
+        let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+        Ok(select(&arguments)?.iter().map(|part| part.name).collect())
+    }
+
+    #[test]
+    fn parts_are_selected_by_name_and_run_in_their_order() {
+        assert_eq!(names(&[]).unwrap(), ["lint", "formatting", "clippy", "build", "tests"]);
+        let all = names(&["--all"]).unwrap();
+        assert!(all.contains(&"long-tests") && !all.contains(&"tests"));
+        assert_eq!(names(&["seeds", "clippy"]).unwrap(), ["clippy", "seeds"]);
+        assert_eq!(names(&["long-tests"]).unwrap(), ["build", "long-tests"]);
+        assert_eq!(names(&["seed", "lint", "--al"]).unwrap_err().len(), 2);
+    }
 }

@@ -1,4 +1,4 @@
-//! Builds a container image with the binary, its shared libraries and CA certificates, for `podman
+//! Builds a container image with programs, their shared libraries and CA certificates, for `podman
 //! load` and `docker load`.
 
 use std::fs;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::{VERSION, go_architecture, run};
+use super::{VERSION, go_architecture, recreate_dir, run};
 
 /// The paths of the CA bundle on common distributions.
 const CA_BUNDLE_PATHS: [&str; 2] =
@@ -15,51 +15,65 @@ const CA_BUNDLE_PATHS: [&str; 2] =
 const PASSWD_FILE: &str =
     "root:x:0:0:root:/root:/usr/bin/muster\nnobody:x:65534:65534::/:/usr/bin/muster\n";
 
-/// Writes the image archive to `dist`.
-pub(super) fn build(dist: &Path, binary: &Path) -> Result<(), String> {
-    let name = format!("muster-{VERSION}-{}-image", std::env::consts::ARCH);
-    let (folder, root) = (dist.join(&name), dist.join("root"));
-    populate_root(&root, binary)?;
-    fs::create_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let layer = folder.join("layer.tar");
-    archive(&root, &layer, &["."])?;
-    let config = json!({
-        "architecture": go_architecture(std::env::consts::ARCH),
-        "os": "linux",
-        "config": {
-            "Entrypoint": ["/usr/bin/muster"],
-            "Env": ["PATH=/usr/local/bin:/usr/bin:/bin"],
-            "Labels": {"org.opencontainers.image.version": VERSION},
-        },
-        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", digest(&layer)?)]},
-    });
-    let manifest = json!([{
-        "Config": "config.json",
-        "RepoTags": [format!("muster:{VERSION}")],
-        "Layers": ["layer.tar"],
-    }]);
-    for (file, value) in [("config.json", config), ("manifest.json", manifest)] {
-        let path = folder.join(file);
-        fs::write(&path, value.to_string())
-            .map_err(|error| format!("{}: {error}", path.display()))?;
+/// The contents of an image.
+pub(super) struct Image<'a> {
+    /// The name of the image, and of the program that it runs.
+    pub(super) name: &'a str,
+    /// The programs, which are installed in `/usr/bin`.
+    pub(super) programs: &'a [PathBuf],
+    pub(super) user: &'a str,
+}
+
+impl Image<'_> {
+    /// Writes the image archive to `dist`, and returns its path.
+    pub(super) fn build(&self, dist: &Path) -> Result<PathBuf, String> {
+        let name = format!("{}-{VERSION}-{}-image", self.name, std::env::consts::ARCH);
+        let folder = dist.join(&name);
+        recreate_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+        let (root, layer) = (folder.join("root"), folder.join("layer.tar"));
+        populate_root(&root, self.programs)?;
+        archive(&root, &layer, &["."])?;
+        let config = json!({
+            "architecture": go_architecture(std::env::consts::ARCH),
+            "os": "linux",
+            "config": {
+                "Entrypoint": [format!("/usr/bin/{}", self.name)],
+                "Env": ["PATH=/usr/local/bin:/usr/bin:/bin"],
+                "User": self.user,
+                "Labels": {"org.opencontainers.image.version": VERSION},
+            },
+            "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", digest(&layer)?)]},
+        });
+        let manifest = json!([{
+            "Config": "config.json",
+            "RepoTags": [format!("{}:{VERSION}", self.name)],
+            "Layers": ["layer.tar"],
+        }]);
+        for (file, value) in [("config.json", config), ("manifest.json", manifest)] {
+            let path = folder.join(file);
+            fs::write(&path, value.to_string())
+                .map_err(|error| format!("{}: {error}", path.display()))?;
+        }
+        let path = dist.join(format!("{name}.tar"));
+        archive(&folder, &path, &["manifest.json", "config.json", "layer.tar"])?;
+        fs::remove_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+        Ok(path)
     }
-    let files = ["manifest.json", "config.json", "layer.tar"];
-    archive(&folder, &dist.join(format!("{name}.tar")), &files)?;
-    let removed = fs::remove_dir_all(&folder).and_then(|()| fs::remove_dir_all(&root));
-    removed.map_err(|error| format!("{}: {error}", folder.display()))
 }
 
 /// Populates the image's root file system.
-fn populate_root(root: &Path, binary: &Path) -> Result<(), String> {
+fn populate_root(root: &Path, programs: &[PathBuf]) -> Result<(), String> {
     let copy = |from: &Path, to: &Path| {
         let to = root.join(to.strip_prefix("/").unwrap_or(to));
         let created = to.parent().map_or(Ok(()), fs::create_dir_all);
         let copied = created.and_then(|()| fs::copy(from, &to));
         copied.map(drop).map_err(|error| format!("{}: {error}", from.display()))
     };
-    copy(binary, Path::new("/usr/bin/muster"))?;
-    for library in libraries(binary)? {
-        copy(&library, &library)?;
+    for program in programs {
+        copy(program, &Path::new("/usr/bin").join(program.file_name().unwrap_or_default()))?;
+        for library in libraries(program)? {
+            copy(&library, &library)?;
+        }
     }
     match CA_BUNDLE_PATHS.iter().map(Path::new).find(|path| path.exists()) {
         Some(certificates) => copy(certificates, Path::new(CA_BUNDLE_PATHS[0]))?,
@@ -82,7 +96,9 @@ fn libraries(binary: &Path) -> Result<Vec<PathBuf>, String> {
 
 fn archive(folder: &Path, file: &Path, entries: &[&str]) -> Result<(), String> {
     let mut tar = Command::new("tar");
-    tar.args(["--create", "--sort=name", "--owner=0", "--group=0", "--file"]).arg(file);
+    // Whatever the builder's umask, the image's user must be able to read the files.
+    tar.args(["--create", "--sort=name", "--owner=0", "--group=0", "--mode=a+rX", "--file"]);
+    tar.arg(file);
     run(tar.arg("--directory").arg(folder).args(entries))
 }
 
