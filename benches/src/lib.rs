@@ -7,6 +7,7 @@
 mod cluster;
 mod etcd;
 mod experiment;
+mod https;
 mod machine;
 mod peer;
 mod samples;
@@ -14,6 +15,7 @@ mod samples;
 pub use cluster::{Cluster, timed};
 pub use etcd::{Etcd, Keys};
 pub use experiment::Experiment;
+pub use https::{Api, Connection};
 pub use machine::{cpu_time, cpu_times, describe_machine, resident_bytes, version};
 pub use peer::Peer;
 pub use samples::{Samples, compare, is_measurement, rounds};

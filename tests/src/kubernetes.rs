@@ -29,6 +29,7 @@ pub use sandbox::Process;
 
 use crate::binary::Outcome;
 use crate::conda::conda_programs;
+use crate::kube_apiserver::{Credentials, create_credentials};
 use crate::{has_programs, skip};
 use sandbox::Sandbox;
 
@@ -57,6 +58,7 @@ pub struct Kubernetes {
     components: Vec<Process>,
     kubelet: Option<Process>,
     programs: PathBuf,
+    token: String,
     directory: TempDir,
 }
 
@@ -92,9 +94,11 @@ impl Kubernetes {
         let directory =
             tempfile::Builder::new().prefix("muster-kubernetes-").permissions(private).tempdir();
         let directory = directory.expect("a temporary directory");
+        let Credentials { token, flags } =
+            create_credentials(directory.path()).expect("openssl is installed");
         let mut cluster =
-            Self { sandbox, components: Vec::new(), kubelet: None, programs, directory };
-        cluster.start_components();
+            Self { sandbox, components: Vec::new(), kubelet: None, programs, token, directory };
+        cluster.start_components(&flags);
         Some(cluster)
     }
 
@@ -108,6 +112,12 @@ impl Kubernetes {
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
         self.path().join("kubeconfig")
+    }
+
+    /// Returns the administrator's bearer token.
+    #[must_use]
+    pub fn token(&self) -> &str {
+        &self.token
     }
 
     /// Returns the file with the API server's certificate and its CA.

@@ -60,7 +60,9 @@ const PARTS: [Part; 12] = [
     part(
         "build",
         Runs::Every,
-        Action::Cargo("build --workspace --exclude=muster-kube-client-tests --bins --examples --tests"),
+        Action::Cargo(
+            "build --workspace --exclude=muster-kube-client-tests --bins --examples --tests",
+        ),
     ),
     part(
         "tests",
@@ -80,7 +82,11 @@ const PARTS: [Part; 12] = [
         Action::Cargo("doc --workspace --no-deps --document-private-items"),
     ),
     part("doc-tests", Runs::All, Action::Cargo("test --workspace --doc")),
-    part("benches", Runs::All, Action::LongTests("test --workspace --exclude=muster-sim --bench=*")),
+    part(
+        "benches",
+        Runs::All,
+        Action::LongTests("test --workspace --exclude=muster-sim --bench=*"),
+    ),
     part("burn-in", Runs::All, Action::Function(burn_in)),
 ];
 

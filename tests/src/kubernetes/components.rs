@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::sandbox::Process;
 use super::{Kubernetes, api};
-use crate::kube_apiserver::{create_credentials, kubeconfig};
+use crate::kube_apiserver::kubeconfig;
 use crate::wait::until;
 
 /// The address of the node, which is also the gateway and the name server of its pods.
@@ -20,7 +20,7 @@ const CONTROLLER_FLAGS: [&str; 4] =
     ["--leader-elect=false", "--secure-port=0", "--kube-api-qps=1000", "--kube-api-burst=2000"];
 
 impl Kubernetes {
-    pub(super) fn start_components(&mut self) {
+    pub(super) fn start_components(&mut self, credential_flags: &[String]) {
         for line in [
             "link set lo up".to_owned(),
             format!("link add {BRIDGE} type bridge"),
@@ -31,7 +31,7 @@ impl Kubernetes {
             let line: Vec<&str> = ["ip"].into_iter().chain(line.split(' ')).collect();
             self.sandbox.run(&line).expect("the network can be configured");
         }
-        self.start_api_server();
+        self.start_api_server(credential_flags);
         self.start_containerd();
         self.wait_for_component("the API server has a certificate", |cluster| {
             cluster.certificates().with_extension("key").exists()
@@ -56,9 +56,8 @@ impl Kubernetes {
         });
     }
 
-    fn start_api_server(&mut self) {
-        let credentials = create_credentials(self.path()).expect("openssl is installed");
-        self.write_kubeconfig("kubeconfig", &credentials.token);
+    fn start_api_server(&mut self, credential_flags: &[String]) {
+        self.write_kubeconfig("kubeconfig", &self.token);
         self.launch("etcd", &["--data-dir=/run/etcd"]);
         let advertised = format!("--advertise-address={NODE_ADDRESS}");
         let services = format!("--service-cluster-ip-range={SERVICE_RANGE}");
@@ -73,7 +72,7 @@ impl Kubernetes {
             &advertised,
             &services,
         ];
-        flags.extend(credentials.flags.iter().map(String::as_str));
+        flags.extend(credential_flags.iter().map(String::as_str));
         self.launch("kube-apiserver", &flags);
     }
 

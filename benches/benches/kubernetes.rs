@@ -6,15 +6,11 @@
 
 use std::time::{Duration, Instant};
 
-use muster_benches::{Cluster, Samples, compare, describe_machine, is_measurement, rounds};
+use muster_benches::{Api, Cluster, Samples, compare, describe_machine, is_measurement, rounds};
 use muster_tests::{Job, KubeApiserver};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-
-use https::Api;
-
-mod https;
 
 const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 const JOBS_PATH: &str = "/apis/kubeflow.org/v1/namespaces/default/pytorchjobs";

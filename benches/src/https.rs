@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_benches::Cluster;
-use muster_tests::KubeApiserver;
+use muster_tests::{KubeApiserver, Kubernetes};
 use muster_trust::SERVER_NAME;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -15,9 +14,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::cluster::Cluster;
+
 /// A cluster's HTTP API, and the token of its owner.
 #[derive(Clone)]
-pub(super) struct Api {
+pub struct Api {
     connector: TlsConnector,
     name: ServerName<'static>,
     address: Arc<str>,
@@ -25,19 +26,29 @@ pub(super) struct Api {
 }
 
 /// A connection for sequential requests.
-pub(super) struct Connection {
+pub struct Connection {
     stream: BufReader<TlsStream<TcpStream>>,
     token: Arc<str>,
+    /// What a watch has sent, but not yet completed to a line or not yet been asked for.
+    events: Vec<u8>,
 }
 
 impl Api {
-    pub(super) fn of(cluster: &Cluster) -> Self {
+    /// Returns the API of a Muster cluster.
+    #[must_use]
+    pub fn of(cluster: &Cluster) -> Self {
         let authority = cluster.path().join("coordinator/https/ca.crt");
         Self::new(&authority, SERVER_NAME, cluster.http(), &cluster.secret())
     }
 
+    /// Returns the API of a Kubernetes cluster. Only threads in its network can connect.
+    #[must_use]
+    pub fn of_kubernetes(cluster: &Kubernetes, token: &str) -> Self {
+        Self::new(&cluster.certificates(), "kubernetes", Kubernetes::SERVER, token)
+    }
+
     /// Returns the API of a kube-apiserver, once it is ready.
-    pub(super) async fn beside(server: &KubeApiserver) -> Self {
+    pub async fn beside(server: &KubeApiserver) -> Self {
         let path = server.certificates();
         while !path.exists() {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -76,12 +87,13 @@ impl Api {
             && answer.ends_with(b" 200")
     }
 
-    pub(super) async fn connect(&self) -> Connection {
+    /// Opens a connection.
+    pub async fn connect(&self) -> Connection {
         let stream = TcpStream::connect(&*self.address).await.expect("it listens");
         stream.set_nodelay(true).expect("it is TCP");
         let stream = self.connector.connect(self.name.clone(), stream).await;
         let stream = BufReader::new(stream.expect("it speaks TLS"));
-        Connection { stream, token: Arc::clone(&self.token) }
+        Connection { stream, token: Arc::clone(&self.token), events: Vec::new() }
     }
 }
 
@@ -89,8 +101,9 @@ impl Connection {
     /// Sends a request and reads the response headers. Returns the body's length, or `None` if it
     /// is chunked.
     async fn send(&mut self, method: &str, path: &str, body: &str) -> Option<usize> {
+        let format = if method == "PATCH" { "merge-patch+json" } else { "json" };
         let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: muster\r\nAuthorization: Bearer {}\r\nContent-Type: application/json\r\n\
+            "{method} {path} HTTP/1.1\r\nHost: muster\r\nAuthorization: Bearer {}\r\nContent-Type: application/{format}\r\n\
              Content-Length: {}\r\n\r\n{body}",
             self.token,
             body.len()
@@ -120,7 +133,7 @@ impl Connection {
     }
 
     /// Sends a request and reads the whole response.
-    pub(super) async fn request(&mut self, method: &str, path: &str, body: &str) -> Vec<u8> {
+    pub async fn request(&mut self, method: &str, path: &str, body: &str) -> Vec<u8> {
         let length = self.send(method, path, body).await;
         let mut answer = Vec::new();
         loop {
@@ -142,17 +155,31 @@ impl Connection {
     }
 
     /// Begins a watch, whose events are lines.
-    pub(super) async fn watch(mut self, path: &str) -> Self {
+    pub async fn watch(mut self, path: &str) -> Self {
         self.send("GET", path, "").await;
         self
     }
 
+    async fn read_chunk(&mut self) {
+        let length = usize::from_str_radix(self.line().await.trim(), 16).expect("a length");
+        assert_ne!(length, 0, "the watch has ended");
+        let start = self.events.len();
+        self.events.resize(start + length, 0);
+        self.stream.read_exact(&mut self.events[start..]).await.expect("it answers");
+        self.line().await;
+    }
+
     /// Waits for the next event that contains `marker`, and returns the text after it.
-    pub(super) async fn event(&mut self, marker: &str) -> String {
+    pub async fn event(&mut self, marker: &str) -> String {
         loop {
-            let line = self.line().await;
-            if let Some(at) = line.find(marker) {
-                return line[at + marker.len()..].to_owned();
+            let Some(end) = self.events.iter().position(|byte| *byte == b'\n') else {
+                self.read_chunk().await;
+                continue;
+            };
+            let rest = self.events.split_off(end + 1);
+            let line = std::mem::replace(&mut self.events, rest);
+            if let Some((_, after)) = String::from_utf8_lossy(&line).split_once(marker) {
+                return after.to_owned();
             }
         }
     }
