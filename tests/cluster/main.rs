@@ -33,6 +33,7 @@ mod node_checks;
 mod nodes;
 mod notebooks;
 mod operations;
+mod operator;
 mod packages;
 mod pipeline_commands;
 mod pipelines;

@@ -1,0 +1,166 @@
+//! The chart, the kustomize folder, the admission policies, and installations with few rights.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use muster_tests::{
+    Kubernetes, OPERATOR_NAMESPACE, Outcome, chart, is_long_run, kubernetes_programs, skip, until,
+};
+use serde_json::{Value, json};
+
+use super::{JOBS, PODS, condition, in_operator_pod, shell_job, wait_for_condition};
+
+const KUSTOMIZE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kustomize");
+const REGENERATE: &str =
+    "UPDATE_DOCS=1 cargo test -p muster-tests --test cluster operator::installation";
+
+#[test]
+fn the_kustomize_folder_is_the_chart_with_its_defaults() {
+    let programs = match kubernetes_programs() {
+        Ok(programs) => programs,
+        Err(reason) => return skip!(Package, "{reason}"),
+    };
+    let run = |program: &str, arguments: &[&str]| {
+        Outcome::of(Command::new(programs.join(program)).args(arguments).output().expect("it runs"))
+    };
+    let template = ["template", "muster-operator", chart(), "--namespace", OPERATOR_NAMESPACE];
+    let rendered = run("helm", &template).ok().stdout;
+    assert!(rendered.contains(concat!("muster-operator:", env!("CARGO_PKG_VERSION"), "\"")));
+    // Versions of Helm differ in the empty lines between documents.
+    let lines = rendered.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
+    let lines: Vec<&str> = lines.collect();
+    let expected = format!("# Generated from the Helm chart: {REGENERATE}\n{}\n", lines.join("\n"));
+    let path = Path::new(KUSTOMIZE).join("operator.yaml");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(&path, &expected).expect("the folder is writable");
+    }
+    assert!(fs::read_to_string(path).is_ok_and(|text| text == expected), "run: {REGENERATE}");
+
+    // An overlay names the image once, for the operator and the sidecar.
+    let overlay = tempfile::tempdir().expect("a temporary directory");
+    std::os::unix::fs::symlink(KUSTOMIZE, overlay.path().join("base")).expect("a new name");
+    let images = json!([{"name": "muster-operator", "newName": "example.com/ours"}]);
+    let settings = json!({"resources": ["base"], "images": images}).to_string();
+    fs::write(overlay.path().join("kustomization.yaml"), settings).expect("it is writable");
+    let built = run("kubectl", &["kustomize", &overlay.path().to_string_lossy()]).ok().stdout;
+    assert_eq!(built.matches(": example.com/ours:").count(), 2, "{built}");
+
+    let mistyped = run("helm", &[&template[..], &["--set", "watchNamespaces=a"]].concat());
+    assert!(mistyped.code != 0 && mistyped.stderr.contains("watchNamespaces"), "{mistyped:?}");
+}
+
+/// Checks that each kind with a definition has a policy, which names every wrong field at once.
+pub(super) fn assert_bad_input_is_refused(cluster: &Kubernetes) {
+    let definitions = cluster.list("/apis/apiextensions.k8s.io/v1/customresourcedefinitions");
+    let kinds = definitions.iter().map(|definition| &definition["spec"]);
+    let text = |value: &Value| value.as_str().expect("a string").to_owned();
+    let jobs: Vec<&Value> =
+        kinds.filter(|kind| text(&kind["names"]["kind"]).ends_with("Job")).collect();
+    assert_eq!(jobs.len(), 8);
+    for kind in jobs {
+        let version = &kind["versions"][0];
+        let api_version = format!("{}/{}", text(&kind["group"]), text(&version["name"]));
+        let path =
+            format!("/apis/{api_version}/namespaces/default/{}", text(&kind["names"]["plural"]));
+        let assert_refused = |name: &str, spec: Value, fields: &[&str]| {
+            let job = json!({
+                "apiVersion": api_version, "kind": kind["names"]["kind"],
+                "metadata": {"name": name}, "spec": spec,
+            });
+            // The API server loads a new policy within a second.
+            let refuses = || {
+                Some(cluster.post(&format!("{path}?dryRun=All"), &job))
+                    .filter(|answer| answer.code != 201)
+            };
+            let answer = until(&format!("{job} is refused"), refuses);
+            let message = text(&answer.json()["message"]);
+            assert!(fields.iter().all(|field| message.contains(field)), "{fields:?}: {message}");
+        };
+        let long_name = "a".repeat(60);
+        let fields =
+            version["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"].as_object();
+        let Some(specs) =
+            fields.expect("a spec").keys().find(|name| name.ends_with("ReplicaSpecs"))
+        else {
+            let fields =
+                ["metadata.name: Too long", "spec.runtimeRef.name", "spec.trainer.numNodes"];
+            assert_refused(&long_name, json!({"trainer": {"numNodes": -1}}), &fields);
+            continue;
+        };
+        assert_refused("empty", json!({specs: {}}), &[&format!("spec.{specs}: Required")]);
+        let spec = json!({specs: {"Boss": {}, "Worker": {"replicas": -1}}, "runPolicy": {"backoffLimit": -1}});
+        let fields = [
+            "metadata.name: Too long",
+            "ReplicaSpecs.Boss: Unsupported",
+            "ReplicaSpecs.Worker.replicas: Invalid",
+            "ReplicaSpecs.Worker.template.spec.containers: Required",
+            "spec.runPolicy.backoffLimit",
+        ];
+        assert_refused(&long_name, spec, &fields);
+    }
+
+    let command = "/spec/pytorchReplicaSpecs/Master/template/spec/containers/0/command";
+    let refused = cluster.apply(&shell_job("typed", "").with(command, "python".into()).manifest());
+    assert!(refused.stderr.contains("containers[0].command"), "{refused:?}");
+    // The operator finds what no policy does.
+    let job = shell_job("banana", "").with("/spec/nprocPerNode", "banana".into());
+    cluster.post(JOBS, &job.manifest()).ok();
+    let job = wait_for_condition(cluster, &format!("{JOBS}/banana"), "Failed");
+    let failed = condition(&job, "Failed").expect("it has failed");
+    assert!(text(&failed["message"]).contains("spec.nprocPerNode"), "{failed}");
+}
+
+#[test]
+fn kustomize_and_a_chart_for_one_namespace_need_few_rights() {
+    if !is_long_run("installations of the Kubernetes operator") {
+        return;
+    }
+    let Some(cluster) = Kubernetes::start() else { return };
+    cluster.load_operator_image();
+    cluster.apply_generated(&["crds"]);
+    let may = |request: &str| {
+        let account = format!("--as=system:serviceaccount:{OPERATOR_NAMESPACE}:muster-operator");
+        let words: Vec<&str> = request.split(' ').collect();
+        cluster.kubectl(&[&["auth", "can-i", &account], &words[..]].concat()).code == 0
+    };
+
+    cluster.kubectl(&["apply", "--kustomize", KUSTOMIZE]).ok();
+    cluster.post(JOBS, &shell_job("first", "true").manifest()).ok();
+    wait_for_condition(&cluster, &format!("{JOBS}/first"), "Succeeded");
+    in_operator_pod(&cluster, &["check"]).ok();
+    for request in ["get secrets", "create pods --subresource=exec", "create roles", "patch nodes"]
+    {
+        assert!(!may(request), "{request}");
+    }
+    // Removing the operator leaves the jobs.
+    let objects = format!("{KUSTOMIZE}/operator.yaml");
+    cluster.kubectl(&["delete", "--cascade=foreground", "--filename", &objects]).ok();
+    assert!(cluster.exists(&format!("{JOBS}/first")));
+
+    // One kind lacks its definition and another its permissions, and the third keeps working.
+    cluster.kubectl(&["delete", "customresourcedefinition", "tfjobs.kubeflow.org"]).ok();
+    cluster.create_namespace("other");
+    cluster.install_chart(&[
+        "watchNamespace=default",
+        "kinds={pytorchjob,tfjob}",
+        "extraArgs={--enable-scheme=jaxjob}",
+        "rbac.readClusterObjects=false",
+    ]);
+    assert!(may("create pods -n default") && !may("list pods -n other") && !may("list nodes"));
+    let elsewhere = JOBS.replace("default", "other");
+    cluster.post(&elsewhere, &shell_job("ignored", "true").manifest()).ok();
+    cluster.post(JOBS, &shell_job("second", "true").manifest()).ok();
+    wait_for_condition(&cluster, &format!("{JOBS}/second"), "Succeeded");
+    assert!(cluster.get(&format!("{elsewhere}/ignored")).ok()["status"].is_null());
+    let kinds = "--enable-scheme=pytorchjob,tfjob,jaxjob";
+    let checked = in_operator_pod(&cluster, &["check", "--namespace=default", kinds]);
+    let logs = ["logs", "-n", OPERATOR_NAMESPACE, "deployment/muster-operator"];
+    for said in [checked.stdout, cluster.kubectl(&logs).ok().stdout] {
+        assert!(said.contains("tfjobs") && said.contains("jaxjobs"), "{said}");
+    }
+
+    // Kubernetes' garbage collector removes the pods of a deleted job.
+    cluster.delete(&format!("{JOBS}/second")).ok();
+    cluster.wait_for(&format!("{PODS}/second-master-0"), |pod| pod.code == 404);
+}
