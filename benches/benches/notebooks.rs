@@ -1,5 +1,5 @@
 //! Measures the start of a notebook and the latency of the gateway beside JupyterHub and its proxy, and what idle
-//! notebooks cost the coordinator.
+//! notebooks cost the coordinator. Arguments select parts: `hub` or `idle`.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -9,32 +9,49 @@ use muster_benches::{
     Cluster, Peer, Samples, compare, cpu_time, describe_machine, is_measurement, rounds, timed,
     version,
 };
+use muster_tests::until;
 use serde_json::json;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/notebooks.py");
+const HUB_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/notebooks.py");
 
 fn main() {
     println!("{}", describe_machine());
-    idle_cost();
-    let hub = Peer::find(
-        "JupyterHub (pip install jupyterhub jupyterlab; npm install -g configurable-http-proxy)",
-        || version("jupyterhub", "--version"),
-    );
-    if hub.is_present() {
-        beside_hub();
+    let parts: Vec<String> =
+        std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
+    let is_selected = |part: &str| parts.is_empty() || parts.iter().any(|word| word == part);
+    if is_selected("idle") {
+        idle_cost(&Notebooks(Cluster::start(1, "cpu=64")).0);
+    }
+    let hub =
+        "JupyterHub (pip install jupyterhub jupyterlab; npm install -g configurable-http-proxy)";
+    if is_selected("hub") && Peer::find(hub, || version("jupyterhub", "--version")).is_present() {
+        beside_hub(&Notebooks(Cluster::start(1, "cpu=64")).0);
     }
 }
 
-fn beside_hub() {
-    let cluster = Cluster::start(1, "cpu=64");
+/// A cluster whose notebooks are deleted at the end, because their replicas would outlive the agent.
+struct Notebooks(Cluster);
+
+impl Drop for Notebooks {
+    fn drop(&mut self) {
+        let _ = self.0.muster(&["delete", "notebooks", "--all"]).output();
+        until("no replica is left", || {
+            let pods = self.0.muster(&["get", "pods", "-o", "name"]).output().ok()?;
+            pods.stdout.is_empty().then_some(())
+        });
+    }
+}
+
+fn beside_hub(cluster: &Cluster) {
     let muster = cluster.muster(&[]);
     let token = cluster.path().join("benchmark.token");
     std::fs::write(&token, cluster.secret()).expect("the directory is writable");
     let mut script = Command::new("python3");
     script
-        .arg(SCRIPT)
+        .arg(HUB_SCRIPT)
         .arg(rounds(5).to_string())
         .arg(token)
+        .arg(cluster.path())
         .arg(muster.get_program())
         .args(muster.get_args());
     script.envs(muster.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -52,19 +69,19 @@ fn beside_hub() {
         &samples("hub_start"),
     );
     for (name, share) in [("p50", 0.5), ("p99", 0.99)] {
-        let [ours, theirs] =
-            ["latency", "hub_latency"].map(|name| samples(name).quantile(share) * 1e3);
+        let [ours, direct, theirs, hub_direct] = ["latency", "direct", "hub_latency", "hub_direct"]
+            .map(|name| samples(name).quantile(share) * 1e3);
         println!(
-            "GET /api, {name}: {ours:.2} ms, through JupyterHub's proxy {theirs:.2} ms, ratio {:.2}",
+            "| GET /api, {name} | {ours:.2} ms ({direct:.2} without the gateway) | \
+             JupyterHub: {theirs:.2} ms ({hub_direct:.2} without its proxy) | {:.2} |",
             theirs / ours
         );
     }
 }
 
 /// Small servers stand in for JupyterLab. Their idle timeout makes the coordinator check them every minute.
-fn idle_cost() {
-    let (count, seconds) = if is_measurement() { (100, 120) } else { (2, 1) };
-    let cluster = Cluster::start(1, "cpu=64");
+fn idle_cost(cluster: &Cluster) {
+    let (count, seconds) = if is_measurement() { (100, 60) } else { (2, 1) };
     let script = "mkdir -p api; echo [] | tee api/kernels >api/terminals; echo >index.html; exec busybox httpd -f -p 8888";
     let notebook = |number: usize| {
         let annotations = json!({"muster.dev/idle-timeout": "1d", "notebooks.kubeflow.org/http-rewrite-uri": "/"});

@@ -1,6 +1,6 @@
 """Measures notebooks beside JupyterHub and its proxy, and prints the samples as JSON.
 
-notebooks.py ROUNDS TOKEN_FILE MUSTER [ARGUMENT...]
+notebooks.py ROUNDS TOKEN_FILE CLUSTER_FOLDER MUSTER [ARGUMENT...]
 """
 
 import http.client
@@ -12,13 +12,15 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import urlsplit
 
-ROUNDS, TOKEN_FILE, MUSTER = int(sys.argv[1]), Path(sys.argv[2]), sys.argv[3:]
+ROUNDS, MUSTER = int(sys.argv[1]), sys.argv[4:]
+TOKEN_FILE, CLUSTER_FOLDER = map(Path, sys.argv[2:4])
 IMAGE = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter"
-REQUESTS = 1000
+REQUESTS = 2000
 
 
 class Server:
@@ -26,12 +28,13 @@ class Server:
         self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=120)
         self.path = path
         self.headers = headers
+        self.body = b""
 
     def call(self, method: str = "GET", path: str | None = None) -> int:
         try:
             self.connection.request(method, path or self.path, headers=self.headers)
             response = self.connection.getresponse()
-            response.read()
+            self.body = response.read()
         except (OSError, http.client.HTTPException):
             self.connection.close()
             return 0
@@ -65,6 +68,24 @@ def create_notebook(name: str) -> Server:
     return server
 
 
+def without_gateway(server: Server, name: str) -> Server:
+    """Connects to the socket of a notebook's server."""
+    for path in CLUSTER_FOLDER.glob("n1/replicas/*/endpoint/socket"):
+        direct = Server(0, server.path, {})
+        direct.connection.sock = socket.socket(socket.AF_UNIX)
+        direct.connection.sock.connect(f"/proc/self/fd/{os.open(path, os.O_PATH)}")
+        if direct.call() == 200:
+            return direct
+    raise LookupError(f"notebook {name} has no socket")
+
+
+def without_proxy(server: Server, name: str) -> Server:
+    """Connects to the port of a user's server of JupyterHub."""
+    assert server.call(path="/hub/api/proxy") == 200
+    target = urlsplit(json.loads(server.body)[f"/user/{name}/"]["target"])
+    return Server(target.port or 80, server.path, server.headers)
+
+
 def start_hub(folder: Path, port: int, token: str) -> subprocess.Popen[bytes]:
     config = {
         "JupyterHub": {
@@ -86,9 +107,7 @@ def start_hub(folder: Path, port: int, token: str) -> subprocess.Popen[bytes]:
 
 
 def measure(port: int, token: str) -> dict[str, list[float]]:
-    samples: dict[str, list[float]] = {
-        name: [] for name in ("start", "hub_start", "latency", "hub_latency")
-    }
+    samples: dict[str, list[float]] = defaultdict(list)
     # The first round builds the environment and fills the caches.
     for number in range(ROUNDS + 1):
         name = f"user{number}"
@@ -102,10 +121,16 @@ def measure(port: int, token: str) -> dict[str, list[float]]:
         theirs.call("POST", f"/hub/api/users/{name}/server")
         wait(lambda: theirs.call() == 200)  # noqa: B023
         samples["hub_start"].append(time.perf_counter() - started)
-    for _ in range(REQUESTS):
-        samples["latency"].append(ours.latency())
-        samples["hub_latency"].append(theirs.latency())
-    return {name: values[1:] for name, values in samples.items()}
+    servers = {
+        "latency": ours,
+        "direct": without_gateway(ours, name),
+        "hub_latency": theirs,
+        "hub_direct": without_proxy(theirs, name),
+    }
+    for _ in range(REQUESTS + 1):
+        for key, server in servers.items():
+            samples[key].append(server.latency())
+    return {key: values[1:] for key, values in samples.items()}
 
 
 def main() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -23,9 +24,15 @@ def serve(runtime: Path) -> NoReturn:
     """Runs the server in a forked process."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     code = 0
+    # jsonschema would spend seconds on grammars for the format "iri", which Jupyter does not use.
+    sys.modules["rfc3987_syntax"] = None  # type: ignore[assignment]
     try:
+        gc.disable()
         from . import _server
 
+        # What the imports have created stays, so collections need not walk through it.
+        gc.freeze()
+        gc.enable()
         _server.run(runtime, sys.argv[1:])
     except SystemExit as error:
         code = error.code if isinstance(error.code, int) else 1

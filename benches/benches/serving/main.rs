@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::server::Target;
 
 const IRIS_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/iris.py");
-const BODY: &str = r#"{"inputs":[{"name":"x","shape":[2,4],"datatype":"FP32","data":[6.8,2.8,4.8,1.4,6.0,3.4,4.5,1.6]}]}"#;
+const REQUEST_BODY: &str = r#"{"inputs":[{"name":"x","shape":[2,4],"datatype":"FP32","data":[6.8,2.8,4.8,1.4,6.0,3.4,4.5,1.6]}]}"#;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[expect(clippy::disallowed_methods, reason = "load is paced by the clock")]
@@ -63,8 +63,9 @@ impl Serving {
         Self { cluster, gateway, token }
     }
 
-    fn apply(&self, predictors: impl Iterator<Item = (String, Value)>) {
-        let manifest = |(name, predictor): (String, Value)| {
+    fn apply(&self, names: impl Iterator<Item = String>, predictor: &Value) {
+        let manifest = |name: String| {
+            // It only shortens the wait for zero replicas.
             let annotations = json!({"autoscaling.knative.dev/window": "1s"});
             let manifest = json!({
                 "apiVersion": "serving.kserve.io/v1beta1",
@@ -75,15 +76,15 @@ impl Serving {
             format!("---\n{manifest}\n")
         };
         let file = self.cluster.path().join("services.yaml");
-        fs::write(&file, predictors.map(manifest).collect::<String>()).expect("room for a file");
+        fs::write(&file, names.map(manifest).collect::<String>()).expect("room for a file");
         timed(self.cluster.muster(&["apply", "-f"]).arg(file));
     }
 
     /// Starts a service, and returns a request to it.
-    fn serve(&self, name: &str, predictor: Value) -> Target {
-        self.apply(std::iter::once((name.to_owned(), predictor)));
+    fn serve(&self, name: &str, predictor: &Value) -> Target {
+        self.apply(std::iter::once(name.to_owned()), predictor);
         let path = format!("/serving/default/{name}/v2/models/{name}/infer");
-        let target = Target::new(&self.gateway, &path, &self.token, BODY);
+        let target = Target::new(&self.gateway, &path, &self.token, REQUEST_BODY);
         until("the service answers", || target.succeeds(RESPONSE_TIMEOUT).then_some(()));
         target
     }
@@ -103,7 +104,12 @@ impl Serving {
 
     /// Returns a request to a server that does not run in the cluster.
     fn direct(&self, port: u16) -> Target {
-        Target::new(&format!("127.0.0.1:{port}"), "/v2/models/iris/infer", &self.token, BODY)
+        Target::new(
+            &format!("127.0.0.1:{port}"),
+            "/v2/models/iris/infer",
+            &self.token,
+            REQUEST_BODY,
+        )
     }
 
     /// Starts this program's server outside the cluster.
@@ -167,7 +173,7 @@ fn pace(rate: u32, span: Duration, mut send: impl FnMut()) {
 fn latency(serving: &Serving, has_nginx: bool) {
     let (_server, bare) = serving.bare(0);
     let nginx = has_nginx.then(|| serving.nginx(&bare.address));
-    let mut targets = vec![("bare", bare), ("Muster", serving.serve("fast", own_server(0, 1)))];
+    let mut targets = vec![("bare", bare), ("Muster", serving.serve("fast", &own_server(0, 1)))];
     targets.extend(nginx.as_ref().map(|(_, target)| ("nginx", target.clone())));
     for rate in [50, 500, 1000] {
         let mut samples = vec![Samples::default(); targets.len()];
@@ -216,10 +222,10 @@ fn overload(serving: &Serving, has_nginx: bool) {
             "| good answers/s of a model that takes 20 ms, {name} | {peak:.1} of 48 | {twice:.1} of 100 |"
         );
     };
-    report("Muster", &serving.serve("slow", own_server(20, 1)));
+    report("Muster", &serving.serve("slow", &own_server(20, 1)));
     let mut limited = own_server(20, 1);
     limited["containerConcurrency"] = 2.into();
-    report("Muster with containerConcurrency 2", &serving.serve("limited", limited));
+    report("Muster with containerConcurrency 2", &serving.serve("limited", &limited));
     if has_nginx {
         let (_server, bare) = serving.bare(20);
         let (_nginx, target) = serving.nginx(&bare.address);
@@ -260,15 +266,20 @@ fn iris(serving: &Serving) {
     }
     let model = json!({"modelFormat": {"name": "sklearn"}, "storageUri": format!("file://{}", folder.display())});
     let predictor = json!({"minReplicas": 0, "maxReplicas": 1, "model": model});
-    let ours = serving.serve("iris", predictor);
-    let mut from_zero = Samples::default();
+    let mut cold = predictor.clone();
+    cold["annotations"] = json!({"muster.dev/warm": "false"});
+    let (cold, ours) = (serving.serve("cold", &cold), serving.serve("iris", &predictor));
+    let mut from_zero = [Samples::default(), Samples::default()];
     for _ in 0..rounds(5) {
         serving.wait_for_zero();
-        let start = Instant::now();
-        assert!(ours.succeeds(RESPONSE_TIMEOUT));
-        from_zero.add(start.elapsed());
+        for (target, samples) in [&ours, &cold].into_iter().zip(&mut from_zero) {
+            let start = Instant::now();
+            assert!(target.succeeds(RESPONSE_TIMEOUT));
+            samples.add(start.elapsed());
+        }
     }
-    println!("| from zero replicas to the first answer | {from_zero} |");
+    let [warm, cold] = from_zero;
+    println!("| from zero replicas to the first answer | {warm} | without a fork server: {cold} |");
 
     let (mut targets, mut peers) = (vec![("Muster", ours)], Vec::new());
     if Peer::find("kserve", || describe("version")).is_present() {
@@ -308,7 +319,7 @@ fn idle(serving: &mut Serving) {
     let count = if is_measurement() { 1000 } else { 3 };
     let megabytes = |serving: &Serving| resident_bytes(serving.cluster.pids()[0]) as f64 / 1e6;
     let before = megabytes(serving);
-    serving.apply((0..count).map(|number| (format!("s{number}"), own_server(0, 0))));
+    serving.apply((0..count).map(|number| format!("s{number}")), &own_server(0, 0));
     serving.wait_for_zero();
     let pid = serving.cluster.pids()[0];
     pause(Duration::from_secs(rounds(6) as u64));

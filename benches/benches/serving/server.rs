@@ -5,7 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::time::Duration;
 
-const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 21\r\n\r\n{\"predictions\":[1,1]}";
+const FIXED_RESPONSE: &[u8] =
+    b"HTTP/1.1 200 OK\r\ncontent-length: 21\r\n\r\n{\"predictions\":[1,1]}";
 
 /// Reads a message with a `Content-Length`, and returns its first line.
 fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
@@ -30,7 +31,7 @@ fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
 
 /// Accepts every request, and works on one at a time for `work`, whether or not its client has left.
 pub(crate) fn serve(port: u16, work: Duration) {
-    static WORKER: Mutex<()> = Mutex::new(());
+    static WORK_LOCK: Mutex<()> = Mutex::new(());
     let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
     for stream in listener.incoming().flatten() {
         std::thread::spawn(move || -> io::Result<()> {
@@ -38,10 +39,10 @@ pub(crate) fn serve(port: u16, work: Duration) {
             let mut stream = BufReader::new(stream);
             loop {
                 if read_message(&mut stream)?.starts_with("POST") && !work.is_zero() {
-                    let _turn = WORKER.lock();
+                    let _turn = WORK_LOCK.lock();
                     crate::pause(work);
                 }
-                stream.get_mut().write_all(RESPONSE)?;
+                stream.get_mut().write_all(FIXED_RESPONSE)?;
             }
         });
     }
