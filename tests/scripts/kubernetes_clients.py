@@ -60,7 +60,7 @@ def training():
     answer = type("Answer", (), {"data": json.dumps(whole)})
     job = TrainingClient(config_file=KUBECONFIG).api_client.deserialize(answer, KubeflowOrgV1PyTorchJob)
     api.create_job(job=job)
-    assert api.is_job_created("sdk")
+    until(lambda: api.is_job_created("sdk"))
     ended = api.wait_for_job_conditions("sdk", polling_interval=1, wait_timeout=120)
     assert ended.status.conditions[-1].type == "Succeeded", ended
     assert api.is_job_succeeded("sdk")

@@ -171,11 +171,9 @@ fn define_pod_groups(cluster: &Kubernetes, api_version: &str) {
     cluster.wait_for_definitions();
 }
 
-/// Upgrades the chart, and submits a job once the old operator is gone.
+/// Upgrades the chart for a scheduler, and submits a job with its name.
 fn submit_for_scheduler(cluster: &Kubernetes, scheduler: &str) {
     cluster.install_chart(&[&format!("gangSchedulerName={scheduler}")]);
-    let operators = format!("/api/v1/namespaces/{OPERATOR_NAMESPACE}/pods");
-    cluster.wait_for(&operators, |pods| super::items(&pods.json()).len() == 1);
     let policy = json!({"queue": "research", "scheduleTimeoutSeconds": 30});
     let job = shell_job(scheduler, "true").with("/spec/runPolicy/schedulingPolicy", policy);
     let job = job.each_template(|template| {

@@ -193,7 +193,6 @@ fn foreign_pod_then_deleted_pod(lab: &Lab) {
 }
 
 fn minute_of_errors(lab: &Lab) {
-    // The lengths are coprime with the number of requests in most steps, so each meets every fault.
     let mut for_watches =
         [Some(Fault::Expire), None, Some(Fault::Refuse(500)), None, Some(Fault::Refuse(429))]
             .into_iter()
@@ -237,8 +236,8 @@ fn lost_node(lab: &mut Lab) {
     // Nobody knows whether the ranks still run, so their pods stay, and the job says why.
     let is_terminating = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_string();
     wait_for_pods(&lab.cluster, "stranded", 2, is_terminating);
-    let job = wait_for_condition(&lab.cluster, &format!("{JOBS}/stranded"), "Restarting");
-    assert!(job["status"].to_string().contains(Kubernetes::NODE), "{}", job["status"]);
+    let advice = format!("kubectl taint node {}", Kubernetes::NODE);
+    lab.cluster.wait_for(&format!("{JOBS}/stranded"), |job| job.body.contains(&advice));
     assert_eq!(uids(&lab.cluster.list(&pods_of("stranded"))), uids(&first));
 
     lab.cluster.delete(&format!("/api/v1/nodes/{}", Kubernetes::NODE)).ok();

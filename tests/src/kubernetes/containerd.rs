@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::Kubernetes;
 use super::components::{BRIDGE, POD_RANGE};
 use crate::binary::Outcome;
+use crate::conda::cache;
 use crate::daemon::environments;
 
 /// Where Debian installs the CNI plugins.
@@ -69,8 +70,8 @@ impl Kubernetes {
     }
 }
 
-/// Returns the OCI specification that every container starts from. It mounts the machine's programs
-/// and Muster's Python environments, so that images are tiny and manifests need no `hostPath`.
+/// Returns the OCI specification that every container starts from. It mounts the machine's programs,
+/// Muster's Python environments and the tests' cache, so that images are tiny and manifests need no `hostPath`.
 fn container_defaults() -> Value {
     let mount = |kind: &str, destination: &str, options: &str| {
         let options: Vec<&str> = options.split(',').collect();
@@ -85,7 +86,8 @@ fn container_defaults() -> Value {
         bind(Path::new("/usr"), Path::new(MACHINE_USR)),
     ];
     std::fs::create_dir_all(environments()).expect("the home directory is writable");
-    mounts.extend(python_home().iter().chain([&environments()]).map(|path| bind(path, path)));
+    let shared = [environments(), cache().canonicalize().expect("Kubernetes is installed there")];
+    mounts.extend(python_home().iter().chain(&shared).map(|path| bind(path, path)));
     let namespaces = ["ipc", "mount", "network", "pid", "uts"].map(|kind| json!({"type": kind}));
     json!({
         "ociVersion": "1.0.2",

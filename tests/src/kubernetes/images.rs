@@ -1,5 +1,6 @@
 //! Container images for a cluster that cannot pull any.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use crate::wait::until;
 
 /// The working directory of an image, which holds its files.
 const WORKSPACE: &str = "workspace";
+const USERS: &str = "root:x:0:0::/root:/bin/sh\nsshd:x:100:100::/:/bin/false\n";
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1beta1";
 
 /// An image with this machine's programs, and a Python environment in place of the real image's.
@@ -23,7 +25,8 @@ const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1beta1";
 pub struct Image {
     name: String,
     environment: PathBuf,
-    files: Vec<PathBuf>,
+    /// The contents of files, by their paths without the leading slash.
+    files: BTreeMap<PathBuf, Vec<u8>>,
 }
 
 impl Image {
@@ -36,7 +39,17 @@ impl Image {
         build.args(["env", "build", name, "--packages", packages]);
         build.env("MUSTER_DATA_DIR", data.path()).env("MUSTER_ENVIRONMENTS", environments());
         let built = Outcome::of(build.output().expect("muster runs")).ok();
-        Self { name: name.to_owned(), environment: built.stdout.trim().into(), files: Vec::new() }
+        Self {
+            name: name.to_owned(),
+            environment: built.stdout.trim().into(),
+            files: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the directory with the programs of the Python environment.
+    #[must_use]
+    pub fn programs(&self) -> PathBuf {
+        self.environment.join("bin")
     }
 
     /// Gives the image another name.
@@ -47,8 +60,17 @@ impl Image {
 
     /// Adds a file to the image's working directory.
     #[must_use]
-    pub fn with_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.files.push(path.into());
+    pub fn with_file(mut self, path: impl AsRef<Path>) -> Self {
+        let name = path.as_ref().file_name().expect("a file");
+        self.files.insert(Path::new(WORKSPACE).join(name), fs::read(&path).expect("it exists"));
+        self
+    }
+
+    /// Adds an executable file at an absolute path. A directory such as `/usr/sbin` that gets a file
+    /// no longer shows this machine's.
+    #[must_use]
+    pub fn with_text(mut self, path: &str, text: &str) -> Self {
+        self.files.insert(path.trim_start_matches('/').into(), text.into());
         self
     }
 }
@@ -66,22 +88,28 @@ impl Kubernetes {
 
     /// Makes an image available to pods. It replaces an earlier one of the same name.
     pub fn load_image(&self, image: &Image) {
-        let path = format!("PATH={}/bin:/usr/bin", image.environment.display());
+        let path = format!("PATH=/usr/local/bin:{}:/usr/bin", image.programs().display());
         // Otherwise each rank would start a thread for every core.
         let variables = [&*path, "OMP_NUM_THREADS=1"];
         let config = json!({"Env": variables, "WorkingDir": format!("/{WORKSPACE}")});
         self.load_files(&image.name, config, |root| {
-            for directory in ["usr", "etc", WORKSPACE] {
+            for directory in ["usr", "etc", "root", WORKSPACE] {
                 fs::create_dir(root.join(directory))?;
             }
+            fs::write(root.join("etc/passwd"), USERS)?;
+            for (path, contents) in &image.files {
+                let path = root.join(path);
+                fs::create_dir_all(path.parent().unwrap_or(root))?;
+                fs::write(&path, contents)?;
+                fs::set_permissions(&path, Permissions::from_mode(0o755))?;
+            }
             for name in ["bin", "lib", "lib64", "sbin", "share"] {
-                symlink(format!("{MACHINE_USR}/{name}"), root.join(name))?;
-                symlink(format!("{MACHINE_USR}/{name}"), root.join("usr").join(name))?;
+                let links = [root.join(name), root.join("usr").join(name)];
+                for link in links.iter().filter(|link| !link.exists()) {
+                    symlink(format!("{MACHINE_USR}/{name}"), link)?;
+                }
             }
-            for file in &image.files {
-                fs::copy(file, root.join(WORKSPACE).join(file.file_name().unwrap_or_default()))?;
-            }
-            fs::write(root.join("etc/passwd"), "root:x:0:0::/tmp:/bin/sh\n")
+            Ok(())
         });
         if image.name.ends_with(":latest") || !image.name.contains(':') {
             self.forbid_pulls();
@@ -132,7 +160,7 @@ impl Kubernetes {
         let pod =
             json!({"metadata": metadata, "spec": {"containers": [{"name": "a", "image": "a"}]}});
         until("the pull policy is overridden", || {
-            let admitted = self.post("/api/v1/namespaces/default/pods?dryRun=All", &pod).json();
+            let admitted = self.post("/api/v1/namespaces/kube-system/pods?dryRun=All", &pod).json();
             (admitted["spec"]["containers"][0]["imagePullPolicy"] == "Never").then_some(())
         });
     }

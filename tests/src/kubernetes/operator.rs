@@ -39,6 +39,9 @@ impl Kubernetes {
         arguments.extend(["--namespace", OPERATOR_NAMESPACE, "--create-namespace"]);
         arguments.extend(values.iter().flat_map(|value| ["--set", value]));
         self.helm(&arguments).ok();
+        // After an upgrade, the old operator must not see the next job.
+        let pods = format!("/api/v1/namespaces/{OPERATOR_NAMESPACE}/pods");
+        self.wait_for(&pods, |pods| !pods.body.contains("deletionTimestamp"));
     }
 
     /// Applies what `muster-operator` prints with these arguments, such as `crds`.
