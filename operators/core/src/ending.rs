@@ -1,0 +1,87 @@
+//! What happens to a job that has ended, and to its pods.
+
+use muster_kinds::RoleCounts;
+use muster_model::{CleanPodPolicy, ConditionType};
+
+use crate::action::{Action, Grace, Observation, Outcome};
+use crate::gang::Gang;
+use crate::ledger::{End, Ledger, Phase};
+use crate::plan::{InvalidJob, Plan};
+use crate::pod::Pod;
+use crate::status::{Report, end_message};
+
+/// Fails an invalid job, unless it has pods: an edit or a stricter operator must not end a training.
+pub(crate) fn reject(seen: &Observation<'_>, invalid: &InvalidJob, outcome: &mut Outcome) {
+    let mut ledger = seen.job.ledger.clone().unwrap_or_else(|| Ledger::new(seen.job.uid.clone(), seen.now));
+    if !seen.pods.is_empty() || seen.predecessor.is_some() || !matches!(ledger.phase, Phase::Waiting { .. }) {
+        let message = format!("The job's pods are left alone until it is corrected. {}", invalid.message);
+        return outcome.warn("InvalidSpec", message);
+    }
+    let end = End::Invalid { message: invalid.message.clone() };
+    let announcement = announce(seen, &end);
+    ledger.enter(Phase::Ended { end, is_clean: false }, seen.now);
+    outcome.actions.extend([Action::Record(Box::new(ledger.clone())), announcement]);
+    clean_up(seen, &ledger, outcome);
+}
+
+pub(crate) fn announce(seen: &Observation<'_>, end: &End) -> Action {
+    let condition = if *end == End::Succeeded { ConditionType::Succeeded } else { ConditionType::Failed };
+    Action::Announce { condition, holds: true, message: end_message(seen.job, end) }
+}
+
+/// Stops and removes what the job's end calls for, and writes its final status.
+pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Outcome) {
+    let Phase::Ended { end, is_clean } = &ledger.phase else { return };
+    let plan = seen.plan.and_then(|plan| plan.as_ref().ok()).filter(|_| !is_clean);
+    let policy = plan.map(|plan| plan.gang.run_policy.clean_pod_policy).unwrap_or_default();
+    let has_succeeded = *end == End::Succeeded;
+    // The status counts the pods, so it comes before their deletion.
+    if !seen.job.has_final_condition() {
+        let roles = plan.map(|plan| final_counts(plan, seen, ledger, end)).unwrap_or_default();
+        let report = Report { job: seen.job, ledger, roles, is_suspended: false, obstacle: None, now: seen.now };
+        outcome.actions.extend(report.write());
+    }
+    let is_removed = |pod: &Pod| match policy {
+        CleanPodPolicy::All => true,
+        CleanPodPolicy::Running => !pod.is_over,
+        // The ranks of a failed job would hold their GPUs until somebody looks.
+        CleanPodPolicy::None => !pod.is_over && (pod.is_gated || !has_succeeded),
+    };
+    let grace = |pod: &Pod| match (plan, end) {
+        (Some(plan), End::Failed { .. } | End::Invalid { .. }) => plan.short_grace(pod),
+        _ => Grace::Whole,
+    };
+    outcome.delete(seen.pods.iter().filter(|pod| is_removed(pod)), grace);
+    if !is_clean {
+        let services = plan.filter(|_| policy != CleanPodPolicy::None).map(Plan::services);
+        let objects = plan.and_then(Plan::pod_group).into_iter().chain(services.into_iter().flatten());
+        outcome.actions.extend(objects.map(|object| Action::DeleteObject { path: object.path() }));
+        let phase = Phase::Ended { end: end.clone(), is_clean: true };
+        outcome.actions.push(Action::Record(Box::new(Ledger { phase, ..ledger.clone() })));
+    }
+}
+
+/// Deletes the job when its time to live is over.
+pub(crate) fn expire(seen: &Observation<'_>, outcome: &mut Outcome) {
+    let job = seen.job;
+    if let (Some(completed), Some(time_to_live)) = (job.status.completed, job.time_to_live())
+        && outcome.is_due(completed.plus(time_to_live), seen.now)
+    {
+        outcome.actions.push(Action::DeleteJob);
+    }
+}
+
+fn final_counts(plan: &Plan, seen: &Observation<'_>, ledger: &Ledger, end: &End) -> Vec<RoleCounts> {
+    let mut roles = Gang::new(plan, ledger, seen.pods).role_counts();
+    if *end == End::Succeeded {
+        let deciding = &mut roles[plan.gang.success.role().0];
+        deciding.succeeded = deciding.succeeded.max(1);
+        return roles;
+    }
+    roles.iter_mut().for_each(|counts| counts.active = 0);
+    if let End::Failed { rank: Some(rank), .. } = end {
+        let blamed = &mut roles[plan.role_of(*rank).0];
+        blamed.failed = blamed.failed.max(1);
+    }
+    roles
+}

@@ -1,0 +1,109 @@
+//! The pods of a job, sorted into the ranks of its current generation.
+
+use std::sync::Arc;
+
+use muster_kinds::RoleCounts;
+use muster_model::Rank;
+
+use crate::ledger::{Ledger, RankSet};
+use crate::plan::Plan;
+use crate::pod::{Pod, PodPhase};
+
+/// A job's pods by rank.
+pub(crate) struct Gang<'a> {
+    plan: &'a Plan,
+    members: Vec<Option<&'a Arc<Pod>>>,
+    /// The pods of other generations, and those whose name is that of no rank.
+    pub(crate) strays: Vec<&'a Arc<Pod>>,
+    /// Includes the ranks whose pods have been removed since.
+    pub(crate) succeeded: RankSet,
+}
+
+/// Whether a pod belongs to the ledger's generation.
+pub(crate) fn is_current(pod: &Pod, ledger: &Ledger) -> bool {
+    match pod.generation {
+        Some(generation) => generation == ledger.generation,
+        // Upstream's operator may also have replaced a pod while the job was handed back to it.
+        None => ledger.run.is_adopted || pod.created > ledger.run.began,
+    }
+}
+
+impl<'a> Gang<'a> {
+    pub(crate) fn new(plan: &'a Plan, ledger: &Ledger, pods: &'a [Arc<Pod>]) -> Self {
+        let mut members = vec![None; plan.gang.size() as usize];
+        let mut strays = Vec::new();
+        for pod in pods {
+            match plan.rank_of(pod).filter(|_| is_current(pod, ledger)) {
+                Some(rank) => members[rank.0 as usize] = Some(pod),
+                None => strays.push(pod),
+            }
+        }
+        let succeeded = RankSet::of_sorted(plan.gang.ranks().filter_map(|(rank, role, _)| {
+            let is_success = |pod: &Arc<Pod>| is_success(pod, plan.main_container(role));
+            (ledger.run.succeeded.contains(rank) || members[rank.0 as usize].is_some_and(is_success))
+                .then_some(rank)
+        }));
+        Self { plan, members, strays, succeeded }
+    }
+
+    /// The ranks that have not succeeded, each with its pod if there is one.
+    pub(crate) fn unfinished(&self) -> impl Iterator<Item = (Rank, Option<&'a Arc<Pod>>)> {
+        let ranks = (0..).map(Rank).zip(self.members.iter().copied());
+        ranks.filter(|(rank, _)| !self.succeeded.contains(*rank))
+    }
+
+    /// The pods of the ranks that have not succeeded.
+    pub(crate) fn pods(&self) -> impl Iterator<Item = &'a Arc<Pod>> {
+        self.unfinished().filter_map(|(_, pod)| pod)
+    }
+
+    /// The ranks that have no pod, or only one that was deleted before it could run.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = Rank> {
+        let is_void = |pod: &Arc<Pod>| pod.is_gated && pod.is_terminating();
+        self.unfinished().filter(move |(_, pod)| pod.is_none_or(is_void)).map(|(rank, _)| rank)
+    }
+
+    /// Whether the name of a rank's pod is free.
+    pub(crate) fn is_vacant(&self, rank: Rank) -> bool {
+        self.members[rank.0 as usize].is_none()
+    }
+
+    /// The number of ranks that have succeeded or whose pod meets a condition.
+    pub(crate) fn count(&self, condition: impl Fn(&Pod) -> bool) -> u32 {
+        let others = self.unfinished().filter(|(_, pod)| !pod.is_some_and(|pod| condition(pod))).count();
+        (self.members.len() - others) as u32
+    }
+
+    pub(crate) fn has_succeeded(&self) -> bool {
+        let gang = &self.plan.gang;
+        let deciding = gang.ranks().filter(|(_, role, _)| *role == gang.success.role());
+        let succeeded = deciding.filter(|(rank, ..)| self.succeeded.contains(*rank)).count();
+        gang.has_succeeded(succeeded as u32, |rank| self.succeeded.contains(rank))
+    }
+
+    /// The replicas of each role, counted as upstream does.
+    pub(crate) fn role_counts(&self) -> Vec<RoleCounts> {
+        let roles = self.plan.gang.roles.iter();
+        let mut counts: Vec<RoleCounts> = roles
+            .map(|role| RoleCounts { role: role.name.clone(), pending: 0, active: 0, succeeded: 0, failed: 0 })
+            .collect();
+        for (rank, role, _) in self.plan.gang.ranks() {
+            let counts = &mut counts[role.0];
+            match self.members[rank.0 as usize] {
+                _ if self.succeeded.contains(rank) => counts.succeeded += 1,
+                Some(pod) if pod.is_terminating() => {}
+                Some(pod) if pod.is_over => counts.failed += 1,
+                Some(pod) if pod.phase == PodPhase::Running => counts.active += 1,
+                _ => counts.pending += 1,
+            }
+        }
+        counts
+    }
+}
+
+/// A program that exits with 0 because it was asked to stop has not finished its work.
+fn is_success(pod: &Pod, main: &str) -> bool {
+    let exit = pod.exits.iter().find(|exit| exit.container == main && !exit.is_previous);
+    let has_succeeded = pod.phase == PodPhase::Succeeded || exit.is_some_and(|exit| exit.status.is_success());
+    has_succeeded && !pod.is_terminating() && pod.disruption.is_none()
+}

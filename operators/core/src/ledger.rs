@@ -1,0 +1,166 @@
+//! What the operator remembers about a job. It is stored in an annotation, because the CRDs prune unknown fields of the
+//! status.
+
+use muster_model::{Failure, Generation, Millis, Rank, RestartPolicy, Streaks, Timestamp, Uid};
+use serde::{Deserialize, Serialize};
+
+/// The state of a job's gang.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Ledger {
+    /// Rises for every new set of pods. Pods that were adopted from upstream's operator are generation 0.
+    pub generation: Generation,
+    /// How often the gang has been restarted after a failure.
+    pub restarts: u32,
+    pub(crate) phase: Phase,
+    /// When the phase began.
+    pub(crate) since: Timestamp,
+    /// The job's uid. A copy of the manifest must not inherit the ledger.
+    pub(crate) uid: Uid,
+    /// When the job was started or last resumed.
+    pub(crate) started: Option<Timestamp>,
+    pub(crate) streaks: Streaks,
+    /// The failure that ended the previous failed generation.
+    pub(crate) last_failure: Option<LastFailure>,
+    /// The message of the Restarting condition, until all ranks run again.
+    pub(crate) restart_message: Option<String>,
+    /// Whether the gang has given up a turn, and has not run since.
+    pub(crate) has_yielded: bool,
+    /// Whether upstream's operator may have left an object that runs the job.
+    pub(crate) may_have_predecessor: bool,
+    pub(crate) run: Run,
+}
+
+/// What belongs to the current generation.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Run {
+    pub(crate) began: Timestamp,
+    /// When all ranks were first seen running.
+    pub(crate) opened: Option<Timestamp>,
+    /// Whether the generation began with pods that existed already.
+    pub(crate) is_adopted: bool,
+    /// The number of replicas of each role.
+    pub(crate) sizes: Vec<u32>,
+    /// The ranks that have succeeded, so that their pods may be removed.
+    pub(crate) succeeded: RankSet,
+    /// The key with which the sidecars authenticate to each other; empty without sidecars.
+    pub(crate) key: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all_fields = "camelCase")]
+pub(crate) enum Phase {
+    /// The job has no pods: it is new or suspended, or waits before a restart.
+    Waiting { until: Timestamp },
+    /// The pods are being created, or wait behind their gate.
+    Creating,
+    /// The workers of an MPI job are released. The launcher follows once they are ready.
+    Launching,
+    /// All pods were created and released, so one that is missing was lost.
+    Running,
+    Stopping(Stop),
+    /// A [`crate::Predecessor`] runs the job.
+    Following,
+    Ended { end: End, is_clean: bool },
+}
+
+/// Why a generation is stopped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Stop {
+    Failed(Blame),
+    Suspended,
+    Resized,
+    /// It could not be started as a whole, and is tried again after `delay`.
+    Requeued { delay: Millis },
+}
+
+/// The rank that is held responsible for a failed generation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Blame {
+    /// Its message is the end of the rank's log.
+    pub(crate) failure: Failure,
+    /// Names the pod, and says what happened to it.
+    pub(crate) description: String,
+    pub(crate) policy: RestartPolicy,
+    /// Whether the pod was asked to stop. The other ranks then get their whole grace period too, to save a checkpoint.
+    pub(crate) is_eviction: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastFailure {
+    pub(crate) message: Option<String>,
+    pub(crate) lasted: Option<Millis>,
+}
+
+/// How a job has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum End {
+    Succeeded,
+    Failed { message: String, rank: Option<Rank> },
+    Overdue { message: String },
+    Invalid { message: String },
+}
+
+impl Ledger {
+    pub(crate) fn new(uid: Uid, now: Timestamp) -> Self {
+        Self {
+            generation: Generation(0),
+            restarts: 0,
+            phase: Phase::Waiting { until: now },
+            since: now,
+            uid,
+            started: None,
+            streaks: Streaks::default(),
+            last_failure: None,
+            restart_message: None,
+            has_yielded: false,
+            may_have_predecessor: false,
+            run: Run::default(),
+        }
+    }
+
+    /// Returns `None` for an annotation that is damaged or belongs to another job. The job's pods are then adopted.
+    pub(crate) fn read(text: &str, uid: &Uid) -> Option<Self> {
+        let is_usable = |ledger: &Self| {
+            ledger.uid == *uid && ledger.generation.0 < u32::MAX && ledger.restarts < u32::MAX
+        };
+        serde_json::from_str(text).ok().filter(is_usable)
+    }
+
+    /// The value of the annotation.
+    #[must_use]
+    pub fn to_annotation(&self) -> String {
+        serde_json::to_string(self).expect("a ledger has no maps")
+    }
+
+    pub(crate) fn enter(&mut self, phase: Phase, now: Timestamp) {
+        self.phase = phase;
+        self.since = now;
+    }
+}
+
+/// Ranks as sorted, inclusive ranges.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct RankSet(Vec<[u32; 2]>);
+
+impl RankSet {
+    pub(crate) fn contains(&self, rank: Rank) -> bool {
+        let index = self.0.partition_point(|[_, last]| *last < rank.0);
+        self.0.get(index).is_some_and(|[first, _]| *first <= rank.0)
+    }
+
+    /// Collects ranks that are in ascending order.
+    pub(crate) fn of_sorted(ranks: impl Iterator<Item = Rank>) -> Self {
+        let mut ranges: Vec<[u32; 2]> = Vec::new();
+        for Rank(rank) in ranks {
+            match ranges.last_mut() {
+                Some([_, last]) if *last + 1 == rank => *last = rank,
+                _ => ranges.push([rank, rank]),
+            }
+        }
+        Self(ranges)
+    }
+}

@@ -1,0 +1,47 @@
+//! The nodes that are not healthy.
+
+use std::collections::BTreeMap;
+
+use muster_model::Timestamp;
+use serde_json::Value;
+
+use crate::pod::{items, time};
+
+/// The taint with which an administrator declares that a node is shut down.
+pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+/// The unhealthy nodes by name.
+pub type Nodes = BTreeMap<String, NodeFault>;
+
+/// What is wrong with a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeFault {
+    /// It is not ready. Its pods may still run.
+    NotReady { since: Timestamp },
+    /// It is not ready, and an administrator has declared it shut down.
+    OutOfService,
+    /// Its object was deleted.
+    Deleted { at: Timestamp },
+}
+
+impl NodeFault {
+    /// Reads a Node. Returns `None` if it is healthy.
+    #[must_use]
+    pub fn read(node: &Value) -> Option<Self> {
+        let ready = items(&node["status"]["conditions"]).find(|known| known["type"] == "Ready")?;
+        if ready["status"] == "True" {
+            return None;
+        }
+        if items(&node["spec"]["taints"]).any(|taint| taint["key"] == OUT_OF_SERVICE) {
+            return Some(Self::OutOfService);
+        }
+        let since = time(&ready["lastTransitionTime"]).or(time(&ready["lastHeartbeatTime"]));
+        Some(Self::NotReady { since: since.unwrap_or_default() })
+    }
+
+    /// Whether nothing runs on the node any more, so that the names of its pods may be used again.
+    #[must_use]
+    pub fn is_off(self) -> bool {
+        !matches!(self, Self::NotReady { .. })
+    }
+}

@@ -1,0 +1,229 @@
+//! What a job's manifest means on Kubernetes: its gang, how the pods find each other, and who places them.
+
+use std::collections::BTreeMap;
+
+use muster_kinds::{KubernetesJob, Runtimes, Warning, WarningKind};
+use muster_model::annotations::{self, SIDECAR};
+use muster_model::{GangSpec, JobKey, Peer, PortSpec, Rank, RoleIndex, RoleSpec};
+use serde_json::Value;
+
+use crate::action::Grace;
+use crate::job::{Job, TRAIN_JOB};
+use crate::mpi::Transport;
+use crate::pod::{Pod, items};
+use crate::pod_group::Placement;
+use crate::pod_template;
+use crate::settings::Settings;
+
+/// In a gang of up to this size every replica has its own Service, as upstream. In a larger one only rank 0 does.
+const MAX_SIZE_WITH_OWN_SERVICES: u32 = 32;
+
+/// The port of rank 0 in a TrainJob.
+const TRAINER_PORT: u16 = 29_500;
+
+const MAX_WARNINGS: usize = 20;
+
+/// Fields that a Muster cluster ignores, and that are used here.
+const KUBERNETES_FIELDS: [&str; 2] = ["spec.runPolicy.schedulingPolicy.", "spec.sshAuthMountPath"];
+
+/// A job that cannot run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InvalidJob {
+    /// Lists all invalid fields.
+    pub message: String,
+}
+
+/// A valid job, expanded.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// The version of the job from which the plan was made. Only its manifest is current.
+    pub(crate) job: Job,
+    pub(crate) key: JobKey,
+    pub(crate) gang: GangSpec,
+    pub(crate) settings: Settings,
+    /// The pod template of each role.
+    pub(crate) templates: Vec<Value>,
+    /// The `spec` of a TrainJob's runtime.
+    pub(crate) runtime: Value,
+    pub(crate) placement: Placement,
+    /// How the launcher of an MPI job, which is rank 0, reaches the workers.
+    pub(crate) transport: Option<Transport>,
+    pub(crate) has_sidecar: bool,
+    pub(crate) warnings: Vec<String>,
+    /// The addresses of all replicas by role; empty if no template lists them.
+    pub(crate) peers: Vec<Vec<Peer>>,
+    ranks: BTreeMap<String, Rank>,
+}
+
+impl Plan {
+    /// Validates and expands a job. `runtime` is the object at [`Job::runtime_path`].
+    ///
+    /// # Errors
+    /// The job is invalid.
+    pub fn new(job: &Job, runtime: Option<Value>, settings: &Settings) -> Result<Self, InvalidJob> {
+        let choice = annotations::of_manifest(&job.manifest).remove(SIDECAR);
+        let wants_sidecar = match choice.as_deref() {
+            Some("true") => true,
+            Some("false") => false,
+            _ => settings.sidecar_by_default,
+        };
+        let may_have_sidecar = wants_sidecar && settings.sidecar_image.is_some();
+        let runtime_spec = runtime.as_ref().map(|runtime| runtime["spec"].clone()).unwrap_or_default();
+        let KubernetesJob { admitted, templates } = job
+            .resource
+            .admit_on_kubernetes(&job.manifest, Runtimes::with(runtime), may_have_sidecar)
+            .map_err(|rejection| InvalidJob { message: rejection.to_string() })?;
+        let (key, gang) = (admitted.key, admitted.gang);
+        let roles = gang.roles.iter().zip(&templates);
+        let problems: String = roles
+            .flat_map(|(role, template)| {
+                let problems = pod_template::wrong_types(template).into_iter();
+                problems.map(move |problem| format!("\n  the template of {}: {problem}", role.name))
+            })
+            .collect();
+        if !problems.is_empty() {
+            return Err(InvalidJob { message: format!("{} {} is invalid:{problems}", key.kind, key.name) });
+        }
+
+        let transport = Transport::of(job, &gang, &runtime_spec);
+        let placement = Placement::of(job, &templates, &runtime_spec, settings);
+        let applicable = admitted.warnings.iter().filter(|warning| applies(warning));
+        let mut warnings: Vec<String> = applicable.take(MAX_WARNINGS).map(ToString::to_string).collect();
+        warnings.extend(placement.unused_fields(job));
+        let has_sidecar = may_have_sidecar && transport.is_none();
+        if choice.as_deref() == Some("true") && !has_sidecar {
+            let reason = match transport {
+                Some(_) => "MPI jobs cannot have the sidecar",
+                None => "the operator runs without --sidecar-image",
+            };
+            warnings.push(format!("metadata.annotations[{SIDECAR}]: has no effect; {reason}"));
+        }
+        let name = |role: RoleIndex, index: u32| gang.role(role).replica_name(&key.name, index);
+        let ranks = gang.ranks().map(|(rank, role, index)| (name(role, index), rank)).collect();
+        let mut plan = Self {
+            job: job.clone(),
+            key,
+            gang,
+            settings: settings.clone(),
+            templates,
+            runtime: runtime_spec,
+            placement,
+            transport,
+            has_sidecar,
+            warnings,
+            peers: Vec::new(),
+            ranks,
+        };
+        if plan.gang.mentions_peers() {
+            let mut peers = vec![Vec::new(); plan.gang.roles.len()];
+            for (rank, role, _) in plan.gang.ranks() {
+                let port = plan.port(plan.gang.role(role)).map(|port| port.port);
+                peers[role.0].push(Peer { address: plan.host(rank), port });
+            }
+            plan.peers = peers;
+        }
+        Ok(plan)
+    }
+
+    /// Whether the plan is still that of this version of the job.
+    #[must_use]
+    pub fn is_for(&self, job: &Job) -> bool {
+        self.job.uid == job.uid && self.job.manifest == job.manifest
+    }
+
+    /// The name of a rank's pod; empty if the gang has no such rank.
+    #[must_use]
+    pub fn pod_name(&self, rank: Rank) -> String {
+        self.gang.replica_name(&self.key.name, rank).unwrap_or_default()
+    }
+
+    pub(crate) fn rank_of(&self, pod: &Pod) -> Option<Rank> {
+        self.ranks.get(&pod.name).copied()
+    }
+
+    /// The role of one of the gang's ranks.
+    pub(crate) fn role_of(&self, rank: Rank) -> RoleIndex {
+        self.gang.place(rank).map_or(RoleIndex(0), |(role, _)| role)
+    }
+
+    pub(crate) fn sizes(&self) -> Vec<u32> {
+        self.gang.roles.iter().map(|role| role.replicas).collect()
+    }
+
+    /// Whether rank 0 is an MPI launcher that is created only once all other ranks are ready.
+    pub(crate) fn has_late_launcher(&self) -> bool {
+        self.transport.is_some() && self.gang.roles.len() > 1 && self.gang.roles[0].replicas == 1
+    }
+
+    /// How many pods must have a node before the gang counts as placed.
+    pub(crate) fn min_placed(&self) -> u32 {
+        self.gang.sizes().start().saturating_sub(self.has_late_launcher().into())
+    }
+
+    /// The number of ranks, from 0, that have a Service of their own.
+    pub(crate) fn own_services(&self) -> u32 {
+        match self.gang.size() {
+            _ if self.transport.is_some() || self.job.kind() == TRAIN_JOB => 0,
+            size @ ..=MAX_SIZE_WITH_OWN_SERVICES => size,
+            _ => 1,
+        }
+    }
+
+    /// Whether a Service with the job's name gives the pods their DNS names.
+    pub(crate) fn has_subdomain(&self) -> bool {
+        self.own_services() < self.gang.size() && !matches!(self.transport, Some(Transport::Exec { .. }))
+    }
+
+    /// The DNS name by which other ranks reach a rank.
+    pub(crate) fn host(&self, rank: Rank) -> String {
+        let (pod, JobKey { namespace, name, .. }) = (self.pod_name(rank), &self.key);
+        match self.job.kind() {
+            TRAIN_JOB => format!("{pod}.{name}"),
+            _ if rank.0 >= self.own_services() => format!("{pod}.{name}.{namespace}.svc"),
+            "TFJob" => format!("{pod}.{namespace}.svc"),
+            _ => pod,
+        }
+    }
+
+    /// The port at which a role's replicas are reached, in the kinds that name one.
+    pub(crate) fn port<'r>(&self, role: &'r RoleSpec) -> Option<&'r PortSpec> {
+        let name = match self.job.resource.info().singular {
+            "paddlejob" => "master".to_owned(),
+            singular => format!("{singular}-port"),
+        };
+        role.pod.containers.get(role.pod.main)?.ports.iter().find(|port| port.name == name)
+    }
+
+    pub(crate) fn leader_port(&self) -> u16 {
+        self.port(&self.gang.roles[0]).map_or(TRAINER_PORT, |port| port.port)
+    }
+
+    /// The name of the container whose exit is that of a role's replicas.
+    pub(crate) fn main_container(&self, role: RoleIndex) -> &str {
+        let pod = &self.gang.role(role).pod;
+        pod.containers.get(pod.main).map_or("", |main| &main.name)
+    }
+
+    /// The grace period of a pod whose gang cannot go on. Python ignores SIGTERM as the first process of a container,
+    /// so the default would delay every restart by 30 s.
+    pub(crate) fn short_grace(&self, pod: &Pod) -> Grace {
+        let template = self.rank_of(pod).map(|rank| &self.templates[self.role_of(rank).0]);
+        if template.is_some_and(|template| template["spec"]["terminationGracePeriodSeconds"].is_number()) {
+            Grace::Whole
+        } else {
+            Grace::Seconds(self.settings.restart_grace_seconds.max(1))
+        }
+    }
+
+    /// The volume claim policies of a TrainJob that apply to all of its pods.
+    pub(crate) fn claim_policies(&self) -> impl Iterator<Item = &Value> {
+        let policies = items(&self.runtime["template"]["spec"]["volumeClaimPolicies"]);
+        policies.filter(|policy| items(&policy["targetReplicatedJobs"]).next().is_none())
+    }
+}
+
+/// Whether a warning of the job's kind is true on Kubernetes.
+fn applies(warning: &Warning) -> bool {
+    !matches!(warning.kind, WarningKind::NotActedOn { .. })
+        || !KUBERNETES_FIELDS.iter().any(|field| warning.path.as_str().starts_with(field))
+}

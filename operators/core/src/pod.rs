@@ -1,0 +1,221 @@
+//! The few facts about a pod that decisions depend on. The cache holds nothing else.
+
+use muster_model::annotations::GENERATION;
+use muster_model::{ExitStatus, Generation, Timestamp, Uid};
+use serde_json::Value;
+
+/// The label that all pods of training jobs have.
+pub const OPERATOR_LABEL: &str = "training.kubeflow.org/operator-name";
+
+/// The scheduling gate with which the operator creates pods.
+pub const GATE: &str = "muster.dev/gang";
+
+const MAX_LOG_LINES: usize = 10;
+const MAX_LOG_CHARS: usize = 600;
+
+/// Reasons for which a container waits without a problem.
+const NORMAL_WAITS: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+
+/// A pod that a job controls.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pod {
+    pub name: String,
+    pub uid: Uid,
+    /// The uid of the job.
+    pub owner: Uid,
+    pub node: Option<String>,
+    /// `None` if upstream's operator has created the pod.
+    pub(crate) generation: Option<Generation>,
+    pub(crate) created: Timestamp,
+    /// When its deletion was requested.
+    pub(crate) deleted: Option<Timestamp>,
+    pub(crate) phase: PodPhase,
+    pub(crate) address: Option<String>,
+    pub(crate) is_gated: bool,
+    pub(crate) is_ready: bool,
+    /// Whether none of its containers will run again.
+    pub(crate) is_over: bool,
+    /// Why Kubernetes stops or has stopped it, such as an eviction.
+    pub(crate) disruption: Option<String>,
+    pub(crate) hindrance: Option<Box<Hindrance>>,
+    pub(crate) exits: Vec<ContainerExit>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PodPhase {
+    Pending,
+    Running,
+    Succeeded,
+    Failed,
+}
+
+/// Why a pod does not start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Hindrance {
+    Unschedulable { message: String },
+    ContainerWaits { message: String },
+}
+
+/// The end of one run of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ContainerExit {
+    pub(crate) container: String,
+    pub(crate) is_init: bool,
+    /// Whether the kubelet has started the container again, or is about to.
+    pub(crate) is_previous: bool,
+    pub(crate) status: ExitStatus,
+    /// The termination message, or else the last lines of the log.
+    pub(crate) message: Option<String>,
+    pub(crate) at: Option<Timestamp>,
+}
+
+/// The uid of the controller of an object.
+#[must_use]
+pub fn controller_of(object: &Value) -> Option<&str> {
+    let mut owners = items(&object["metadata"]["ownerReferences"]);
+    owners.find(|owner| owner["controller"] == true)?["uid"].as_str()
+}
+
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+pub(crate) fn time(value: &Value) -> Option<Timestamp> {
+    muster_kinds::timestamp(value.as_str()?)
+}
+
+pub(crate) fn nonempty(value: &Value) -> Option<&str> {
+    value.as_str().filter(|text| !text.is_empty())
+}
+
+impl Pod {
+    /// Reads a pod. Returns `None` if it has no controller.
+    #[must_use]
+    pub fn read(object: &Value) -> Option<Self> {
+        let (metadata, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
+        let condition = |name: &str, holds: &str| {
+            items(&status["conditions"]).find(|known| known["type"] == name && known["status"] == holds)
+        };
+        let phase = match status["phase"].as_str() {
+            Some("Running") => PodPhase::Running,
+            Some("Succeeded") => PodPhase::Succeeded,
+            Some("Failed") => PodPhase::Failed,
+            _ => PodPhase::Pending,
+        };
+        let mut containers = items(&status["containerStatuses"]).peekable();
+        let have_ended = containers.peek().is_some()
+            && containers.all(|container| container["state"]["terminated"].is_object());
+        let grace = metadata["deletionGracePeriodSeconds"].as_u64().unwrap_or(0);
+        let disruption = condition("DisruptionTarget", "True")
+            .or_else(|| (phase == PodPhase::Failed && nonempty(&status["reason"]).is_some()).then_some(status));
+        // A pod with a nominated node is waiting for the victims of its preemption.
+        let unschedulable = condition("PodScheduled", "False").filter(|known| {
+            known["reason"] == "Unschedulable" && nonempty(&status["nominatedNodeName"]).is_none()
+        });
+        let generation = metadata["annotations"][GENERATION].as_str().and_then(|text| text.parse().ok());
+        Some(Self {
+            name: metadata["name"].as_str()?.to_owned(),
+            uid: Uid(metadata["uid"].as_str()?.to_owned()),
+            owner: Uid(controller_of(object)?.to_owned()),
+            node: nonempty(&spec["nodeName"]).map(str::to_owned),
+            generation: generation.filter(|number| *number < u32::MAX).map(Generation),
+            created: time(&metadata["creationTimestamp"]).unwrap_or_default(),
+            deleted: time(&metadata["deletionTimestamp"])
+                .map(|end| Timestamp(end.0.saturating_sub(grace.saturating_mul(1000)))),
+            phase,
+            address: nonempty(&status["podIP"]).map(str::to_owned),
+            is_gated: items(&spec["schedulingGates"]).any(|gate| gate["name"] == GATE),
+            is_ready: condition("Ready", "True").is_some(),
+            is_over: matches!(phase, PodPhase::Succeeded | PodPhase::Failed)
+                || (have_ended && spec["restartPolicy"] == "Never"),
+            disruption: disruption.map(explanation),
+            hindrance: unschedulable
+                .map(|condition| Hindrance::Unschedulable { message: explanation(condition) })
+                .or_else(|| waiting_container(status))
+                .map(Box::new),
+            exits: exits(status),
+        })
+    }
+
+    /// Whether the pod is released and has no node yet.
+    #[must_use]
+    pub fn awaits_node(&self) -> bool {
+        !self.is_gated && self.node.is_none() && !self.is_over && !self.is_terminating()
+    }
+
+    /// Whether one of its containers has failed.
+    #[must_use]
+    pub fn has_failed_container(&self) -> bool {
+        self.exits.iter().any(|exit| !exit.status.is_success())
+    }
+
+    pub(crate) fn is_terminating(&self) -> bool {
+        self.deleted.is_some()
+    }
+
+    pub(crate) fn is_unschedulable(&self) -> bool {
+        self.node.is_none() && matches!(self.hindrance.as_deref(), Some(Hindrance::Unschedulable { .. }))
+    }
+}
+
+/// The `reason` and the `message` of a condition or a state.
+fn explanation(state: &Value) -> String {
+    let parts: Vec<&str> = [&state["reason"], &state["message"]].into_iter().filter_map(nonempty).collect();
+    parts.join(": ").chars().take(MAX_LOG_CHARS).collect()
+}
+
+fn waiting_container(status: &Value) -> Option<Hindrance> {
+    let containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
+    let mut states = containers.map(|container| &container["state"]["waiting"]);
+    let state = states
+        .find(|state| nonempty(&state["reason"]).is_some_and(|reason| !NORMAL_WAITS.contains(&reason)))?;
+    Some(Hindrance::ContainerWaits { message: explanation(state) })
+}
+
+fn exits(status: &Value) -> Vec<ContainerExit> {
+    let mut exits = Vec::new();
+    for (list, is_init) in [("containerStatuses", false), ("initContainerStatuses", true)] {
+        for container in items(&status[list]) {
+            for (state, is_previous) in [("state", false), ("lastState", true)] {
+                let ended = &container[state]["terminated"];
+                if !ended.is_object() || (is_init && !is_previous && ended["exitCode"] == 0) {
+                    continue;
+                }
+                let status = exit_status(ended);
+                exits.push(ContainerExit {
+                    container: container["name"].as_str().unwrap_or_default().to_owned(),
+                    is_init,
+                    is_previous,
+                    message: nonempty(&ended["message"]).filter(|_| !status.is_success()).map(last_lines),
+                    status,
+                    at: time(&ended["finishedAt"]),
+                });
+            }
+        }
+    }
+    exits.shrink_to_fit();
+    exits
+}
+
+fn exit_status(ended: &Value) -> ExitStatus {
+    let code = ended["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX);
+    match (ended["reason"].as_str(), code) {
+        (_, 0) => ExitStatus::Code(0),
+        (Some("OOMKilled"), _) => ExitStatus::OutOfMemory,
+        (Some("ContainerStatusUnknown" | "Unknown"), _) => ExitStatus::Lost,
+        // The runtime gives the same reason for a missing command and for a broken device.
+        (Some("StartError" | "ContainerCannotRun"), _) => ExitStatus::Unhealthy { reason: "its container could not start".to_owned() },
+        (_, 129..=159) => ExitStatus::Signal(code - 128),
+        _ => ExitStatus::Code(code),
+    }
+}
+
+/// The end of a log, without control characters.
+fn last_lines(log: &str) -> String {
+    let lines = log.split(['\n', '\r']).map(str::trim_end).filter(|line| !line.is_empty());
+    let mut lines: Vec<&str> = lines.rev().take(MAX_LOG_LINES).collect();
+    lines.reverse();
+    let text = lines.join("\n");
+    let excess = text.chars().count().saturating_sub(MAX_LOG_CHARS);
+    text.chars().skip(excess).map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect()
+}
