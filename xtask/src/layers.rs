@@ -45,6 +45,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
 /// listed before it, and on crates that are not listed.
 const SAME_LAYER_ORDER: &[&str] = &[
     "muster-kinds",
+    "muster-operator-core",
     "muster-coordinator-core",
     "muster-controllers",
     "muster-trust",

@@ -2,14 +2,13 @@
 //! coordinator uses.
 
 use muster_model::{
-    Cause, ExitStatus, Failure, JobOrigin, Rank, RestartHistory, RestartLimits, RestartPolicy, Streaks, Verdict,
-    repeats_at_startup,
+    Cause, ExitStatus, Failure, JobOrigin, Rank, RestartHistory, RestartLimits, RestartPolicy,
+    Streaks, Verdict, repeats_at_startup,
 };
 
-use crate::ledger::{Blame, LastFailure, Ledger};
+use crate::ledger::{Blame, LastFailure, Ledger, Phase};
 use crate::plan::Plan;
 use crate::pod::{ContainerExit, Pod, PodPhase};
-use crate::sidecar;
 
 const SIGTERM: ExitStatus = ExitStatus::Signal(15);
 
@@ -23,10 +22,15 @@ impl Inquiry<'_> {
     /// The failure of a rank's program, unless it came only after the pod was asked to stop.
     pub(crate) fn own_failure(&self, rank: Rank, pod: &Pod) -> Option<Blame> {
         let main = self.plan.main_container(self.plan.role_of(rank));
+        // The kubelet's final deletion moves the pod's own time to after the kill.
+        let stopped = pod.deleted.map(|deleted| match self.ledger.phase {
+            Phase::Stopping(_) => deleted.min(self.ledger.since),
+            _ => deleted,
+        });
         let is_own = |exit: &&ContainerExit| {
-            let precedes_stop = pod
-                .deleted
-                .is_none_or(|deleted| exit.status != SIGTERM && exit.at.is_some_and(|at| at <= deleted));
+            let precedes_stop = stopped.is_none_or(|stopped| {
+                exit.status != SIGTERM && exit.at.is_some_and(|at| at <= stopped)
+            });
             // Adopted pods may have restarted their containers under upstream's operator.
             let is_recent = !exit.is_previous
                 || pod.generation.is_some()
@@ -34,13 +38,18 @@ impl Inquiry<'_> {
             !exit.status.is_success() && precedes_stop && is_recent && pod.disruption.is_none()
         };
         let exits = || pod.exits.iter().filter(is_own);
+        // The sidecar ends a generation by exiting with 1. The program often fails next, for lack of the sidecar.
+        if let Some(exit) = exits().find(|exit| {
+            exit.is_sidecar() && (exit.is_previous || exit.status == ExitStatus::Code(1))
+        }) {
+            let reason = exit
+                .message
+                .clone()
+                .unwrap_or_else(|| format!("its sidecar ended with {}", exit.status));
+            return Some(self.blame(rank, ExitStatus::Unhealthy { reason }, None));
+        }
         if let Some(exit) = exits().find(|exit| exit.container == main) {
             return Some(self.blame(rank, exit.status.clone(), exit.message.clone()));
-        }
-        // The sidecar ends a generation by exiting, and the kubelet starts it again.
-        if let Some(exit) = exits().find(|exit| exit.container == sidecar::CONTAINER && exit.is_init && exit.is_previous) {
-            let reason = exit.message.clone().unwrap_or_else(|| format!("its sidecar ended with {}", exit.status));
-            return Some(self.blame(rank, ExitStatus::Unhealthy { reason }, None));
         }
         if pod.phase != PodPhase::Failed {
             return None;
@@ -58,7 +67,9 @@ impl Inquiry<'_> {
     pub(crate) fn disruption(&self, rank: Rank, pod: &Pod) -> Option<Blame> {
         let what = match &pod.disruption {
             // The condition alone announces a deletion, which may never come.
-            Some(reason) if pod.is_terminating() || pod.is_over => format!("was stopped ({reason})"),
+            Some(reason) if pod.is_terminating() || pod.is_over => {
+                format!("was stopped ({reason})")
+            }
             _ if pod.is_terminating() => "was deleted".to_owned(),
             _ if pod.phase == PodPhase::Failed => "has failed".to_owned(),
             _ => return None,
@@ -104,12 +115,19 @@ impl Inquiry<'_> {
         let lasted = ledger.run.opened.map(|opened| ledger.since.since(opened));
         let was_stable = lasted.is_some_and(|lasted| lasted >= limits.stable_after);
         let streaks = ledger.streaks.after(status.cause(), was_stable);
-        let last = LastFailure { message: message.clone().filter(|_| status.cause() == Cause::Program), lasted };
+        let last = LastFailure {
+            message: message.clone().filter(|_| status.cause() == Cause::Program),
+            lasted,
+        };
         let history = RestartHistory {
             restarts: ledger.restarts,
             program_streak: streaks.program,
             repeats_at_startup: ledger.last_failure.as_ref().is_some_and(|before| {
-                repeats_at_startup(before.message.as_deref(), last.message.as_deref(), [before.lasted, lasted])
+                repeats_at_startup(
+                    before.message.as_deref(),
+                    last.message.as_deref(),
+                    [before.lasted, lasted],
+                )
             }),
         };
         let reason = match (blame.policy.verdict(status), blame.policy) {
@@ -122,10 +140,17 @@ impl Inquiry<'_> {
                 .map(|limit| limit.describe(JobOrigin::Manifest)),
         };
         let verdict = if reason.is_some() { Verdict::Fail } else { Verdict::Restart };
-        let consequence = reason
-            .unwrap_or_else(|| format!("the whole gang restarts as generation {}", ledger.generation.next()));
-        let log = message.as_ref().map(|log| format!(" Its last lines:\n{log}")).unwrap_or_default();
-        Judgement { verdict, message: format!("{}; {consequence}.{log}", blame.description), streaks, last }
+        let consequence = reason.unwrap_or_else(|| {
+            format!("the whole gang restarts as generation {}", ledger.generation.next())
+        });
+        let log =
+            message.as_ref().map(|log| format!(" Its last lines:\n{log}")).unwrap_or_default();
+        Judgement {
+            verdict,
+            message: format!("{}; {consequence}.{log}", blame.description),
+            streaks,
+            last,
+        }
     }
 }
 

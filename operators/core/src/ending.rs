@@ -12,9 +12,14 @@ use crate::status::{Report, end_message};
 
 /// Fails an invalid job, unless it has pods: an edit or a stricter operator must not end a training.
 pub(crate) fn reject(seen: &Observation<'_>, invalid: &InvalidJob, outcome: &mut Outcome) {
-    let mut ledger = seen.job.ledger.clone().unwrap_or_else(|| Ledger::new(seen.job.uid.clone(), seen.now));
-    if !seen.pods.is_empty() || seen.predecessor.is_some() || !matches!(ledger.phase, Phase::Waiting { .. }) {
-        let message = format!("The job's pods are left alone until it is corrected. {}", invalid.message);
+    let mut ledger =
+        seen.job.ledger.clone().unwrap_or_else(|| Ledger::new(seen.job.uid.clone(), seen.now));
+    if !seen.pods.is_empty()
+        || seen.predecessor.is_some()
+        || !matches!(ledger.phase, Phase::Waiting { .. })
+    {
+        let message =
+            format!("The job's pods are left alone until it is corrected. {}", invalid.message);
         return outcome.warn("InvalidSpec", message);
     }
     let end = End::Invalid { message: invalid.message.clone() };
@@ -25,7 +30,8 @@ pub(crate) fn reject(seen: &Observation<'_>, invalid: &InvalidJob, outcome: &mut
 }
 
 pub(crate) fn announce(seen: &Observation<'_>, end: &End) -> Action {
-    let condition = if *end == End::Succeeded { ConditionType::Succeeded } else { ConditionType::Failed };
+    let condition =
+        if *end == End::Succeeded { ConditionType::Succeeded } else { ConditionType::Failed };
     Action::Announce { condition, holds: true, message: end_message(seen.job, end) }
 }
 
@@ -38,7 +44,14 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
     // The status counts the pods, so it comes before their deletion.
     if !seen.job.has_final_condition() {
         let roles = plan.map(|plan| final_counts(plan, seen, ledger, end)).unwrap_or_default();
-        let report = Report { job: seen.job, ledger, roles, is_suspended: false, obstacle: None, now: seen.now };
+        let report = Report {
+            job: seen.job,
+            ledger,
+            roles,
+            is_suspended: false,
+            obstacle: None,
+            now: seen.now,
+        };
         outcome.actions.extend(report.write());
     }
     let is_removed = |pod: &Pod| match policy {
@@ -54,7 +67,8 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
     outcome.delete(seen.pods.iter().filter(|pod| is_removed(pod)), grace);
     if !is_clean {
         let services = plan.filter(|_| policy != CleanPodPolicy::None).map(Plan::services);
-        let objects = plan.and_then(Plan::pod_group).into_iter().chain(services.into_iter().flatten());
+        let objects =
+            plan.and_then(Plan::pod_group).into_iter().chain(services.into_iter().flatten());
         outcome.actions.extend(objects.map(|object| Action::DeleteObject { path: object.path() }));
         let phase = Phase::Ended { end: end.clone(), is_clean: true };
         outcome.actions.push(Action::Record(Box::new(Ledger { phase, ..ledger.clone() })));
@@ -71,7 +85,12 @@ pub(crate) fn expire(seen: &Observation<'_>, outcome: &mut Outcome) {
     }
 }
 
-fn final_counts(plan: &Plan, seen: &Observation<'_>, ledger: &Ledger, end: &End) -> Vec<RoleCounts> {
+fn final_counts(
+    plan: &Plan,
+    seen: &Observation<'_>,
+    ledger: &Ledger,
+    end: &End,
+) -> Vec<RoleCounts> {
     let mut roles = Gang::new(plan, ledger, seen.pods).role_counts();
     if *end == End::Succeeded {
         let deciding = &mut roles[plan.gang.success.role().0];

@@ -40,8 +40,9 @@ impl<'a> Gang<'a> {
         }
         let succeeded = RankSet::of_sorted(plan.gang.ranks().filter_map(|(rank, role, _)| {
             let is_success = |pod: &Arc<Pod>| is_success(pod, plan.main_container(role));
-            (ledger.run.succeeded.contains(rank) || members[rank.0 as usize].is_some_and(is_success))
-                .then_some(rank)
+            (ledger.run.succeeded.contains(rank)
+                || members[rank.0 as usize].is_some_and(is_success))
+            .then_some(rank)
         }));
         Self { plan, members, strays, succeeded }
     }
@@ -70,7 +71,8 @@ impl<'a> Gang<'a> {
 
     /// The number of ranks that have succeeded or whose pod meets a condition.
     pub(crate) fn count(&self, condition: impl Fn(&Pod) -> bool) -> u32 {
-        let others = self.unfinished().filter(|(_, pod)| !pod.is_some_and(|pod| condition(pod))).count();
+        let others =
+            self.unfinished().filter(|(_, pod)| !pod.is_some_and(|pod| condition(pod))).count();
         (self.members.len() - others) as u32
     }
 
@@ -85,14 +87,25 @@ impl<'a> Gang<'a> {
     pub(crate) fn role_counts(&self) -> Vec<RoleCounts> {
         let roles = self.plan.gang.roles.iter();
         let mut counts: Vec<RoleCounts> = roles
-            .map(|role| RoleCounts { role: role.name.clone(), pending: 0, active: 0, succeeded: 0, failed: 0 })
+            .map(|role| RoleCounts {
+                role: role.name.clone(),
+                pending: 0,
+                active: 0,
+                succeeded: 0,
+                failed: 0,
+            })
             .collect();
         for (rank, role, _) in self.plan.gang.ranks() {
             let counts = &mut counts[role.0];
             match self.members[rank.0 as usize] {
                 _ if self.succeeded.contains(rank) => counts.succeeded += 1,
                 Some(pod) if pod.is_terminating() => {}
-                Some(pod) if pod.is_over => counts.failed += 1,
+                Some(pod)
+                    if pod.phase == PodPhase::Failed
+                        || (pod.is_over && pod.has_failed_container()) =>
+                {
+                    counts.failed += 1
+                }
                 Some(pod) if pod.phase == PodPhase::Running => counts.active += 1,
                 _ => counts.pending += 1,
             }
@@ -104,6 +117,9 @@ impl<'a> Gang<'a> {
 /// A program that exits with 0 because it was asked to stop has not finished its work.
 fn is_success(pod: &Pod, main: &str) -> bool {
     let exit = pod.exits.iter().find(|exit| exit.container == main && !exit.is_previous);
-    let has_succeeded = pod.phase == PodPhase::Succeeded || exit.is_some_and(|exit| exit.status.is_success());
+    // The kubelet reports an eviction only with the final phase. That is awaited unless another container delays it.
+    let is_settled = pod.phase == PodPhase::Failed || !pod.is_over;
+    let has_succeeded = pod.phase == PodPhase::Succeeded
+        || (is_settled && exit.is_some_and(|exit| exit.status.is_success()));
     has_succeeded && !pod.is_terminating() && pod.disruption.is_none()
 }

@@ -53,7 +53,8 @@ impl Job {
         let uid = Uid(text("uid"));
         let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
         let stored = annotations.shift_remove(OPERATOR_STATE);
-        let ledger = stored.as_ref().and_then(Value::as_str).and_then(|text| Ledger::read(text, &uid));
+        let ledger =
+            stored.as_ref().and_then(Value::as_str).and_then(|text| Ledger::read(text, &uid));
         let manifest = json!({
             "apiVersion": resource.info().api_version(),
             "kind": resource.info().kind,
@@ -124,7 +125,8 @@ impl Job {
     #[must_use]
     pub fn runtime_path(&self) -> Option<String> {
         let reference = &self.manifest["spec"]["runtimeRef"];
-        let name = reference["name"].as_str().filter(|name| muster_model::is_dns1123_subdomain(name))?;
+        let name =
+            reference["name"].as_str().filter(|name| muster_model::is_dns1123_subdomain(name))?;
         (self.kind() == TRAIN_JOB).then(|| match reference["kind"] == "TrainingRuntime" {
             true => self.path_of(TRAINER_API, "trainingruntimes", name),
             false => format!("{}/{name}", api_path(TRAINER_API, None, "clustertrainingruntimes")),

@@ -52,7 +52,9 @@ pub(crate) struct Run {
 #[serde(rename_all_fields = "camelCase")]
 pub(crate) enum Phase {
     /// The job has no pods: it is new or suspended, or waits before a restart.
-    Waiting { until: Timestamp },
+    Waiting {
+        until: Timestamp,
+    },
     /// The pods are being created, or wait behind their gate.
     Creating,
     /// The workers of an MPI job are released. The launcher follows once they are ready.
@@ -62,7 +64,10 @@ pub(crate) enum Phase {
     Stopping(Stop),
     /// A [`crate::Predecessor`] runs the job.
     Following,
-    Ended { end: End, is_clean: bool },
+    Ended {
+        end: End,
+        is_clean: bool,
+    },
 }
 
 /// Why a generation is stopped.
@@ -72,7 +77,9 @@ pub(crate) enum Stop {
     Suspended,
     Resized,
     /// It could not be started as a whole, and is tried again after `delay`.
-    Requeued { delay: Millis },
+    Requeued {
+        delay: Millis,
+    },
 }
 
 /// The rank that is held responsible for a failed generation.

@@ -48,7 +48,11 @@ impl Transport {
 
     /// Whether one of the kind's variables applies. With ssh, those that serve Muster's remote shell do not.
     pub(crate) fn uses(&self, variable: &EnvTemplate) -> bool {
-        let names_hostfile = variable.value.0.iter().any(|part| matches!(part, Part::Text(text) if text == HOSTFILE));
+        let names_hostfile = variable
+            .value
+            .0
+            .iter()
+            .any(|part| matches!(part, Part::Text(text) if text == HOSTFILE));
         matches!(self, Self::Exec { .. }) || !variable.user_wins || names_hostfile
     }
 }
@@ -96,7 +100,12 @@ impl Plan {
                     "type": "kubernetes.io/ssh-auth",
                     "immutable": true,
                 });
-                dependents.push(Dependent::new(&self.job, &self.key_name(), secret, IfExists::KeepSshKey));
+                dependents.push(Dependent::new(
+                    &self.job,
+                    &self.key_name(),
+                    secret,
+                    IfExists::KeepSshKey,
+                ));
             }
             // A rule without resource names would cover all pods.
             Transport::Exec { .. } if !self.has_late_launcher() => {}
@@ -107,13 +116,15 @@ impl Plan {
 
     fn exec_permission(&self) -> Vec<Dependent> {
         let name = self.launcher_name();
-        let workers: Vec<String> = (1..self.gang.size()).map(|rank| self.pod_name(Rank(rank))).collect();
+        let workers: Vec<String> =
+            (1..self.gang.size()).map(|rank| self.pod_name(Rank(rank))).collect();
         let rules = json!([
             {"apiGroups": [""], "resources": ["pods"], "verbs": ["get"], "resourceNames": workers},
             {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["get", "create"], "resourceNames": workers},
         ]);
         let account = self.own_account().unwrap_or(&name);
-        let subjects = json!([{"kind": "ServiceAccount", "name": account, "namespace": self.job.namespace}]);
+        let subjects =
+            json!([{"kind": "ServiceAccount", "name": account, "namespace": self.job.namespace}]);
         let api_version = format!("{RBAC_GROUP}/v1");
         let role = json!({"apiVersion": api_version, "kind": "Role", "rules": rules});
         let binding = json!({
@@ -124,7 +135,12 @@ impl Plan {
         });
         let mut dependents = vec![
             Dependent::new(&self.job, &name, role, IfExists::Patch(json!({"rules": rules}))),
-            Dependent::new(&self.job, &name, binding, IfExists::Patch(json!({"subjects": subjects}))),
+            Dependent::new(
+                &self.job,
+                &name,
+                binding,
+                IfExists::Patch(json!({"subjects": subjects})),
+            ),
         ];
         if self.own_account().is_none() {
             let account = json!({"apiVersion": "v1", "kind": "ServiceAccount"});
@@ -151,12 +167,23 @@ impl Plan {
                 {"key": "ssh-publickey", "path": "id_rsa.pub"},
                 {"key": "ssh-publickey", "path": "authorized_keys"},
             ]);
-            let secret = json!({"secretName": self.key_name(), "defaultMode": mode, "items": files});
+            let secret =
+                json!({"secretName": self.key_name(), "defaultMode": mode, "items": files});
             mount(spec, folder, json!({"name": "ssh-auth", "secret": secret}));
+        }
+        // Open MPI checks on the workers too that its remote shell exists.
+        if role == RoleIndex(0) || matches!(transport, Transport::Exec { .. }) {
+        let config = json!({"name": self.config_name(), "defaultMode": 0o555});
+        mount(
+            spec,
+            FOLDER.trim_end_matches('/'),
+            json!({"name": "mpi-job-config", "configMap": config}),
+        );
         }
         if role != RoleIndex(0) {
             let container = &mut spec["containers"][main];
-            let has_command = items(&container["command"]).chain(items(&container["args"])).next().is_some();
+            let has_command =
+                items(&container["command"]).chain(items(&container["args"])).next().is_some();
             if !has_command && self.job.kind() == MPI_JOB {
                 container["command"] = match transport {
                     Transport::Ssh { .. } => json!(["/usr/sbin/sshd", "-De"]),
@@ -165,8 +192,6 @@ impl Plan {
             }
             return;
         }
-        let config = json!({"name": self.config_name(), "defaultMode": 0o555});
-        mount(spec, FOLDER.trim_end_matches('/'), json!({"name": "mpi-job-config", "configMap": config}));
         match transport {
             // DNS may still have the addresses of the previous generation, and mpirun does not try again.
             Transport::Ssh { .. } => {

@@ -68,7 +68,8 @@ impl Plan {
             _ => settings.sidecar_by_default,
         };
         let may_have_sidecar = wants_sidecar && settings.sidecar_image.is_some();
-        let runtime_spec = runtime.as_ref().map(|runtime| runtime["spec"].clone()).unwrap_or_default();
+        let runtime_spec =
+            runtime.as_ref().map(|runtime| runtime["spec"].clone()).unwrap_or_default();
         let KubernetesJob { admitted, templates } = job
             .resource
             .admit_on_kubernetes(&job.manifest, Runtimes::with(runtime), may_have_sidecar)
@@ -82,13 +83,16 @@ impl Plan {
             })
             .collect();
         if !problems.is_empty() {
-            return Err(InvalidJob { message: format!("{} {} is invalid:{problems}", key.kind, key.name) });
+            return Err(InvalidJob {
+                message: format!("{} {} is invalid:{problems}", key.kind, key.name),
+            });
         }
 
         let transport = Transport::of(job, &gang, &runtime_spec);
         let placement = Placement::of(job, &templates, &runtime_spec, settings);
         let applicable = admitted.warnings.iter().filter(|warning| applies(warning));
-        let mut warnings: Vec<String> = applicable.take(MAX_WARNINGS).map(ToString::to_string).collect();
+        let mut warnings: Vec<String> =
+            applicable.take(MAX_WARNINGS).map(ToString::to_string).collect();
         warnings.extend(placement.unused_fields(job));
         let has_sidecar = may_have_sidecar && transport.is_none();
         if choice.as_deref() == Some("true") && !has_sidecar {
@@ -155,11 +159,6 @@ impl Plan {
         self.transport.is_some() && self.gang.roles.len() > 1 && self.gang.roles[0].replicas == 1
     }
 
-    /// How many pods must have a node before the gang counts as placed.
-    pub(crate) fn min_placed(&self) -> u32 {
-        self.gang.sizes().start().saturating_sub(self.has_late_launcher().into())
-    }
-
     /// The number of ranks, from 0, that have a Service of their own.
     pub(crate) fn own_services(&self) -> u32 {
         match self.gang.size() {
@@ -171,7 +170,8 @@ impl Plan {
 
     /// Whether a Service with the job's name gives the pods their DNS names.
     pub(crate) fn has_subdomain(&self) -> bool {
-        self.own_services() < self.gang.size() && !matches!(self.transport, Some(Transport::Exec { .. }))
+        self.own_services() < self.gang.size()
+            && !matches!(self.transport, Some(Transport::Exec { .. }))
     }
 
     /// The DNS name by which other ranks reach a rank.
@@ -208,7 +208,9 @@ impl Plan {
     /// so the default would delay every restart by 30 s.
     pub(crate) fn short_grace(&self, pod: &Pod) -> Grace {
         let template = self.rank_of(pod).map(|rank| &self.templates[self.role_of(rank).0]);
-        if template.is_some_and(|template| template["spec"]["terminationGracePeriodSeconds"].is_number()) {
+        if template
+            .is_some_and(|template| template["spec"]["terminationGracePeriodSeconds"].is_number())
+        {
             Grace::Whole
         } else {
             Grace::Seconds(self.settings.restart_grace_seconds.max(1))

@@ -4,6 +4,8 @@ use muster_model::annotations::GENERATION;
 use muster_model::{ExitStatus, Generation, Timestamp, Uid};
 use serde_json::Value;
 
+use crate::sidecar;
+
 /// The label that all pods of training jobs have.
 pub const OPERATOR_LABEL: &str = "training.kubeflow.org/operator-name";
 
@@ -69,6 +71,12 @@ pub(crate) struct ContainerExit {
     pub(crate) at: Option<Timestamp>,
 }
 
+impl ContainerExit {
+    pub(crate) fn is_sidecar(&self) -> bool {
+        self.is_init && self.container == sidecar::CONTAINER
+    }
+}
+
 /// The uid of the controller of an object.
 #[must_use]
 pub fn controller_of(object: &Value) -> Option<&str> {
@@ -94,7 +102,8 @@ impl Pod {
     pub fn read(object: &Value) -> Option<Self> {
         let (metadata, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
         let condition = |name: &str, holds: &str| {
-            items(&status["conditions"]).find(|known| known["type"] == name && known["status"] == holds)
+            items(&status["conditions"])
+                .find(|known| known["type"] == name && known["status"] == holds)
         };
         let phase = match status["phase"].as_str() {
             Some("Running") => PodPhase::Running,
@@ -106,13 +115,15 @@ impl Pod {
         let have_ended = containers.peek().is_some()
             && containers.all(|container| container["state"]["terminated"].is_object());
         let grace = metadata["deletionGracePeriodSeconds"].as_u64().unwrap_or(0);
-        let disruption = condition("DisruptionTarget", "True")
-            .or_else(|| (phase == PodPhase::Failed && nonempty(&status["reason"]).is_some()).then_some(status));
+        let disruption = condition("DisruptionTarget", "True").or_else(|| {
+            (phase == PodPhase::Failed && nonempty(&status["reason"]).is_some()).then_some(status)
+        });
         // A pod with a nominated node is waiting for the victims of its preemption.
         let unschedulable = condition("PodScheduled", "False").filter(|known| {
             known["reason"] == "Unschedulable" && nonempty(&status["nominatedNodeName"]).is_none()
         });
-        let generation = metadata["annotations"][GENERATION].as_str().and_then(|text| text.parse().ok());
+        let generation =
+            metadata["annotations"][GENERATION].as_str().and_then(|text| text.parse().ok());
         Some(Self {
             name: metadata["name"].as_str()?.to_owned(),
             uid: Uid(metadata["uid"].as_str()?.to_owned()),
@@ -154,21 +165,25 @@ impl Pod {
     }
 
     pub(crate) fn is_unschedulable(&self) -> bool {
-        self.node.is_none() && matches!(self.hindrance.as_deref(), Some(Hindrance::Unschedulable { .. }))
+        self.node.is_none()
+            && matches!(self.hindrance.as_deref(), Some(Hindrance::Unschedulable { .. }))
     }
 }
 
 /// The `reason` and the `message` of a condition or a state.
 fn explanation(state: &Value) -> String {
-    let parts: Vec<&str> = [&state["reason"], &state["message"]].into_iter().filter_map(nonempty).collect();
+    let parts: Vec<&str> =
+        [&state["reason"], &state["message"]].into_iter().filter_map(nonempty).collect();
     parts.join(": ").chars().take(MAX_LOG_CHARS).collect()
 }
 
 fn waiting_container(status: &Value) -> Option<Hindrance> {
-    let containers = items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
+    let containers =
+        items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
     let mut states = containers.map(|container| &container["state"]["waiting"]);
-    let state = states
-        .find(|state| nonempty(&state["reason"]).is_some_and(|reason| !NORMAL_WAITS.contains(&reason)))?;
+    let state = states.find(|state| {
+        nonempty(&state["reason"]).is_some_and(|reason| !NORMAL_WAITS.contains(&reason))
+    })?;
     Some(Hindrance::ContainerWaits { message: explanation(state) })
 }
 
@@ -182,11 +197,14 @@ fn exits(status: &Value) -> Vec<ContainerExit> {
                     continue;
                 }
                 let status = exit_status(ended);
+                let is_sidecar = is_init && container["name"] == sidecar::CONTAINER;
                 exits.push(ContainerExit {
                     container: container["name"].as_str().unwrap_or_default().to_owned(),
                     is_init,
                     is_previous,
-                    message: nonempty(&ended["message"]).filter(|_| !status.is_success()).map(last_lines),
+                    message: nonempty(&ended["message"])
+                        .filter(|_| !status.is_success())
+                        .map(if is_sidecar { first_lines } else { last_lines }),
                     status,
                     at: time(&ended["finishedAt"]),
                 });
@@ -198,16 +216,25 @@ fn exits(status: &Value) -> Vec<ContainerExit> {
 }
 
 fn exit_status(ended: &Value) -> ExitStatus {
-    let code = ended["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX);
+    let code =
+        ended["exitCode"].as_u64().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX);
     match (ended["reason"].as_str(), code) {
         (_, 0) => ExitStatus::Code(0),
         (Some("OOMKilled"), _) => ExitStatus::OutOfMemory,
         (Some("ContainerStatusUnknown" | "Unknown"), _) => ExitStatus::Lost,
         // The runtime gives the same reason for a missing command and for a broken device.
-        (Some("StartError" | "ContainerCannotRun"), _) => ExitStatus::Unhealthy { reason: "its container could not start".to_owned() },
+        (Some("StartError" | "ContainerCannotRun"), _) => {
+            ExitStatus::Unhealthy { reason: "its container could not start".to_owned() }
+        }
         (_, 129..=159) => ExitStatus::Signal(code - 128),
         _ => ExitStatus::Code(code),
     }
+}
+
+/// The start of a message, which for the sidecar says most.
+fn first_lines(message: &str) -> String {
+    let lines: Vec<&str> = message.lines().take(MAX_LOG_LINES).collect();
+    last_lines(&lines.join("\n").chars().take(MAX_LOG_CHARS).collect::<String>())
 }
 
 /// The end of a log, without control characters.

@@ -23,17 +23,21 @@ pub(crate) enum Placement {
     External,
     Volcano,
     /// The coscheduling plugin, in the scheduler of this name or else in the one that the pods name.
-    Coscheduling { scheduler: Option<String> },
+    Coscheduling {
+        scheduler: Option<String>,
+    },
 }
 
 impl Placement {
     pub(crate) fn of(job: &Job, templates: &[Value], runtime: &Value, settings: &Settings) -> Self {
         let specs = || templates.iter().map(|template| &template["spec"]);
-        let own_scheduler =
-            specs().filter_map(|spec| nonempty(&spec["schedulerName"])).find(|name| *name != DEFAULT_SCHEDULER);
+        let own_scheduler = specs()
+            .filter_map(|spec| nonempty(&spec["schedulerName"]))
+            .find(|name| *name != DEFAULT_SCHEDULER);
         let has_queue = nonempty(&job.manifest["metadata"]["labels"][QUEUE_LABEL]).is_some();
         let configured = settings.gang_scheduler.as_deref();
-        let gang_scheduler = configured.filter(|name| own_scheduler.map_or(!has_queue, |own| own == *name));
+        let gang_scheduler =
+            configured.filter(|name| own_scheduler.map_or(!has_queue, |own| own == *name));
         let is_directed = |spec: &Value| {
             nonempty(&spec["nodeName"]).is_some()
                 || items(&spec["schedulingGates"]).next().is_some()
@@ -47,7 +51,9 @@ impl Placement {
             },
             Some(VOLCANO) => Self::Volcano,
             Some(name) => Self::Coscheduling { scheduler: Some(name.to_owned()) },
-            None if own_scheduler.is_some() || has_queue || specs().any(is_directed) => Self::External,
+            None if own_scheduler.is_some() || has_queue || specs().any(is_directed) => {
+                Self::External
+            }
             None => Self::InTurns,
         }
     }
@@ -70,7 +76,9 @@ impl Placement {
         let fields = job.policy_field("schedulingPolicy").as_object().into_iter().flatten();
         fields
             .filter(|(name, value)| !value.is_null() && !used.contains(&name.as_str()))
-            .map(|(name, _)| format!("spec.runPolicy.schedulingPolicy.{name}: has no effect; {advice}"))
+            .map(|(name, _)| {
+                format!("spec.runPolicy.schedulingPolicy.{name}: has no effect; {advice}")
+            })
             .collect()
     }
 
@@ -89,7 +97,8 @@ impl Placement {
                 scheduler.as_deref()
             }
         };
-        let is_open = nonempty(&pod["spec"]["schedulerName"]).is_none_or(|name| name == DEFAULT_SCHEDULER);
+        let is_open =
+            nonempty(&pod["spec"]["schedulerName"]).is_none_or(|name| name == DEFAULT_SCHEDULER);
         if let Some(scheduler) = scheduler.filter(|_| is_open) {
             pod["spec"]["schedulerName"] = json!(scheduler);
         }
@@ -145,10 +154,14 @@ impl Plan {
             let replicas = count.min(role.replicas.into());
             count -= replicas;
             for (name, amount) in role.pod.request().iter() {
-                sum.set(name.clone(), sum.get(name).saturating_add(amount.saturating_mul(replicas)));
+                sum.set(
+                    name.clone(),
+                    sum.get(name).saturating_add(amount.saturating_mul(replicas)),
+                );
             }
         }
-        let quantities = sum.iter().map(|(name, amount)| (name.0.clone(), json!(name.quantity(amount))));
+        let quantities =
+            sum.iter().map(|(name, amount)| (name.0.clone(), json!(name.quantity(amount))));
         Value::Object(quantities.collect::<Map<_, _>>())
     }
 }

@@ -19,7 +19,8 @@ pub const JOB_NAME_LABEL: &str = "training.kubeflow.org/job-name";
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 /// Placeholders that only an agent can fill. Variables that use them are not set.
-const AGENT_PLACEHOLDERS: [Variable; 3] = [Variable::Threads, Variable::ReportUrl, Variable::ReportFolder];
+const AGENT_PLACEHOLDERS: [Variable; 3] =
+    [Variable::Threads, Variable::ReportUrl, Variable::ReportFolder];
 
 /// The list in a field, which is created if the field is not set.
 pub(crate) fn list(field: &mut Value) -> &mut Vec<Value> {
@@ -35,14 +36,17 @@ pub(crate) fn wrong_types(template: &Value) -> Vec<String> {
         ["", "/metadata", "/metadata/labels", "/metadata/annotations", "/spec", "/spec/dnsConfig"]
             .map(str::to_owned)
             .into();
-    let mut lists: Vec<String> = ["volumes", "schedulingGates", "hostAliases", "dnsConfig/searches"]
-        .map(|field| format!("/spec/{field}"))
-        .into();
+    let mut lists: Vec<String> =
+        ["volumes", "schedulingGates", "hostAliases", "dnsConfig/searches"]
+            .map(|field| format!("/spec/{field}"))
+            .into();
     for field in ["containers", "initContainers"] {
         lists.push(format!("/spec/{field}"));
         for index in 0..items(&template["spec"][field]).count() {
             let container = format!("/spec/{field}/{index}");
-            lists.extend(["env", "ports", "volumeMounts"].map(|field| format!("{container}/{field}")));
+            lists.extend(
+                ["env", "ports", "volumeMounts"].map(|field| format!("{container}/{field}")),
+            );
             objects.extend([format!("{container}/lifecycle"), container]);
         }
     }
@@ -52,7 +56,9 @@ pub(crate) fn wrong_types(template: &Value) -> Vec<String> {
             Some(format!("template{} must be {expected}", pointer.replace('/', ".")))
         })
     };
-    check(objects, Value::is_object, "an object").chain(check(lists, Value::is_array, "a list")).collect()
+    check(objects, Value::is_object, "an object")
+        .chain(check(lists, Value::is_array, "a list"))
+        .collect()
 }
 
 /// One rank in one generation.
@@ -136,8 +142,11 @@ impl Plan {
     fn add_to_containers(&self, spec: &mut Value, replica: &Replica<'_>) {
         let role = self.gang.role(replica.role);
         for field in ["initContainers", "containers"] {
-            let containers = spec.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten();
-            for container in containers.filter(|container| container["terminationMessagePolicy"].is_null()) {
+            let containers =
+                spec.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten();
+            for container in
+                containers.filter(|container| container["terminationMessagePolicy"].is_null())
+            {
                 // The kubelet then puts the end of the log into the status, where a failure is read from.
                 container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
             }
@@ -172,9 +181,12 @@ impl Plan {
             return None;
         }
         if matches!(value.0[..], [Part::Hole(Variable::NodeAddress)]) {
-            return Some(json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}));
+            return Some(
+                json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}),
+            );
         }
-        let roster = Roster { roles: &self.peers, own_role: replica.role, own_index: replica.index };
+        let roster =
+            Roster { roles: &self.peers, own_role: replica.role, own_index: replica.index };
         let text = value.fill(&roster, |placeholder| match placeholder {
             Variable::Rank | Variable::ProcessRank => replica.rank.to_string(),
             Variable::LocalRank => "0".to_owned(),
@@ -189,17 +201,22 @@ impl Plan {
             Variable::RestartCount => replica.ledger.generation.0.saturating_sub(1).to_string(),
             Variable::Generation => replica.ledger.generation.to_string(),
             Variable::JobUid => self.job.uid.to_string(),
-            Variable::FilesRoot | Variable::Threads | Variable::ReportUrl | Variable::ReportFolder => String::new(),
+            Variable::FilesRoot
+            | Variable::Threads
+            | Variable::ReportUrl
+            | Variable::ReportFolder => String::new(),
         });
         Some(json!({"name": name, "value": text}))
     }
 
     fn add_sidecar(&self, pod: &mut Value, replica: &Replica<'_>) {
-        let Some(image) = self.settings.sidecar_image.as_deref().filter(|_| self.has_sidecar) else {
+        let Some(image) = self.settings.sidecar_image.as_deref().filter(|_| self.has_sidecar)
+        else {
             return;
         };
         let variables = &self.gang.role(replica.role).env;
-        let expects_store = variables.iter().any(|variable| variable.name == "TORCHELASTIC_USE_AGENT_STORE");
+        let expects_store =
+            variables.iter().any(|variable| variable.name == "TORCHELASTIC_USE_AGENT_STORE");
         let replica = sidecar::Replica {
             image,
             pull_policy: self.settings.sidecar_pull_policy.as_deref(),

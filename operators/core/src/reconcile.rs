@@ -91,7 +91,9 @@ impl<'a> Reconciler<'a> {
             match self.next() {
                 Next::Stay => break,
                 Next::Enter(phase) => self.ledger.enter(phase, self.seen.now),
-                Next::Unknown => return Outcome { actions: vec![Action::ListPods], ..Outcome::default() },
+                Next::Unknown => {
+                    return Outcome { actions: vec![Action::ListPods], ..Outcome::default() };
+                }
             }
         }
         if self.seen.job.ledger.as_ref() != Some(&self.ledger) {
@@ -125,9 +127,18 @@ impl<'a> Reconciler<'a> {
     }
 
     fn begin(&mut self, is_adopted: bool) {
-        let key = if self.plan.has_sidecar { format!("{:032x}", self.seen.random) } else { String::new() };
-        self.ledger.run =
-            Run { began: self.seen.now, is_adopted, sizes: self.plan.sizes(), key, ..Run::default() };
+        let key = if self.plan.has_sidecar {
+            format!("{:032x}", self.seen.random)
+        } else {
+            String::new()
+        };
+        self.ledger.run = Run {
+            began: self.seen.now,
+            is_adopted,
+            sizes: self.plan.sizes(),
+            key,
+            ..Run::default()
+        };
     }
 
     fn is_suspended(&self) -> bool {
@@ -189,7 +200,8 @@ impl<'a> Reconciler<'a> {
         if let (Next::Stay, Some(started), Some(limit)) = (&next, self.ledger.started, limit)
             && self.is_due(started.plus(limit))
         {
-            let message = format!("{} has exceeded its active deadline of {limit}.", self.seen.job.subject());
+            let message =
+                format!("{} has exceeded its active deadline of {limit}.", self.seen.job.subject());
             return self.end(End::Overdue { message });
         }
         next
@@ -239,17 +251,20 @@ impl<'a> Reconciler<'a> {
         }
         let mut failures = self.own_failures(&gang);
         failures.extend(self.losses(&gang));
-        if let Some(blame) = first_cause(failures) {
-            return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
-        }
-        if self.ledger.phase == Phase::Creating {
-            return self.while_creating(&gang);
-        }
-        if let Some(rank) = gang.missing().find(|rank| !self.is_created_later(*rank)) {
+        let is_creating = self.ledger.phase == Phase::Creating;
+        if let Some(rank) =
+            gang.missing().find(|rank| !is_creating && !self.is_created_later(*rank))
+        {
             if !self.seen.pods_are_current {
                 return Next::Unknown;
             }
-            return Next::Enter(Phase::Stopping(Stop::Failed(self.inquiry().loss(rank, "was deleted"))));
+            failures.push(self.inquiry().loss(rank, "was deleted"));
+        }
+        if let Some(blame) = first_cause(failures) {
+            return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
+        }
+        if is_creating {
+            return self.while_creating(&gang);
         }
         self.while_released(&gang)
     }
@@ -262,6 +277,18 @@ impl<'a> Reconciler<'a> {
     /// The refusal that concerns the current generation.
     fn refusal(&self) -> Option<&'a Refusal> {
         self.seen.refusal.filter(|refusal| refusal.generation == self.ledger.generation)
+    }
+
+    /// Only the first generation fails for an invalid pod. Later the cause is a new admission policy, which may be lifted.
+    fn invalid_pod(&self) -> Option<End> {
+        let refusal = self.refusal().filter(|refusal| refusal.kind == RefusalKind::Invalid)?;
+        (self.ledger.generation.0 == 1).then(|| End::Invalid { message: refusal.message.clone() })
+    }
+
+    /// Whether the gang does not fit, and loses nothing if its pods are deleted.
+    fn can_yield(&self, gang: &Gang<'a>) -> bool {
+        let run = &self.ledger.run;
+        run.opened.is_none() && !run.is_adopted && gang.pods().any(|pod| pod.is_unschedulable())
     }
 
     fn takes_turns(&self) -> bool {
@@ -277,7 +304,8 @@ impl<'a> Reconciler<'a> {
             return self.while_incomplete(gang);
         }
         let is_gated = gang.pods().any(|pod| pod.is_gated);
-        let must_wait = self.takes_turns() && !self.seen.turns.is_next(&self.seen.job.uid, self.waiting_claim());
+        let must_wait = self.takes_turns()
+            && !self.seen.turns.is_next(&self.seen.job.uid, self.waiting_claim());
         if is_gated && (must_wait || !gang.strays.is_empty()) {
             return Next::Stay;
         }
@@ -285,14 +313,22 @@ impl<'a> Reconciler<'a> {
     }
 
     fn while_incomplete(&mut self, gang: &Gang<'a>) -> Next {
-        // New pods would expect a sidecar or DNS names that the adopted ones do not have.
-        let differs = self.plan.has_sidecar || self.plan.has_subdomain();
-        if differs && gang.pods().any(|pod| pod.generation.is_none()) {
+        // An adopted gang is completed only while upstream's operator was still creating it, and only if the new pods
+        // expect no sidecar and no DNS names that the others lack.
+        let has_run = self.seen.job.status.conditions.holds(ConditionType::Running);
+        let can_join = !has_run && !self.plan.has_sidecar && !self.plan.has_subdomain();
+        let is_obstacle = |pod: &Pod| match pod.generation {
+            Some(_) => !pod.is_gated || self.plan.has_sidecar,
+            None => !can_join,
+        };
+        if self.ledger.run.is_adopted && gang.pods().any(|pod| is_obstacle(pod)) {
             return Next::Enter(Phase::Stopping(Stop::Requeued { delay: Millis(0) }));
         }
-        let Some(refusal) = self.refusal() else { return Next::Stay };
-        if refusal.kind == RefusalKind::Invalid {
-            return self.end(End::Invalid { message: refusal.message.clone() });
+        if let Some(end) = self.invalid_pod() {
+            return self.end(end);
+        }
+        if self.refusal().is_none() {
+            return Next::Stay;
         }
         // Two gangs that each hold half of a quota would wait for each other. They return at different times.
         let timeout = self.plan.settings.placement_timeout;
@@ -305,7 +341,8 @@ impl<'a> Reconciler<'a> {
     }
 
     fn is_placing(&self, gang: &Gang<'a>) -> bool {
-        self.takes_turns() && gang.count(|pod| pod.node.is_some()) < self.plan.min_placed()
+        let needed = self.plan.gang.sizes().start() - u32::from(self.is_created_later(Rank(0)));
+        self.takes_turns() && gang.count(|pod| pod.node.is_some()) < needed
     }
 
     fn while_released(&mut self, gang: &Gang<'a>) -> Next {
@@ -313,17 +350,19 @@ impl<'a> Reconciler<'a> {
             if gang.missing().next().is_none() {
                 return Next::Enter(Phase::Running);
             }
-            if let Some(refusal) = self.refusal().filter(|refusal| refusal.kind == RefusalKind::Invalid) {
-                return self.end(End::Invalid { message: refusal.message.clone() });
+            if let Some(end) = self.invalid_pod() {
+                return self.end(end);
             }
         }
-        let is_in_the_way = self.ledger.run.opened.is_none()
-            && !self.ledger.run.is_adopted
-            && self.is_placing(gang)
-            && gang.pods().any(|pod| pod.is_unschedulable())
-            && self.seen.turns.has_other_waiting(&self.seen.job.uid);
-        if is_in_the_way && self.is_due(self.ledger.since.plus(self.plan.settings.placement_timeout)) {
-            let message = "The gang does not fit, so it frees its nodes and waits behind the other gangs.".to_owned();
+        let is_in_the_way = self.is_placing(gang)
+            && self.can_yield(gang)
+            && self.seen.turns.has_other_claim(&self.seen.job.uid);
+        if is_in_the_way
+            && self.is_due(self.ledger.since.plus(self.plan.settings.placement_timeout))
+        {
+            let message =
+                "The gang does not fit, so it frees its nodes and waits behind the other gangs."
+                    .to_owned();
             self.events.push(Action::Warn { reason: "Requeued", message });
             self.ledger.has_yielded = true;
             return Next::Enter(Phase::Stopping(Stop::Requeued { delay: Millis(0) }));
@@ -342,10 +381,13 @@ impl<'a> Reconciler<'a> {
     /// The failures of the ranks' programs, in the order in which they happened.
     fn own_failures(&self, gang: &Gang<'a>) -> Vec<Blame> {
         let departed = self.seen.departed.iter().filter(|pod| is_current(pod, &self.ledger));
-        let mut pods: Vec<_> = gang.pods().chain(departed).filter(|pod| pod.has_failed_container()).collect();
+        let mut pods: Vec<_> =
+            gang.pods().chain(departed).filter(|pod| pod.has_failed_container()).collect();
         pods.sort_by_key(|pod| pod.exits.iter().filter_map(|exit| exit.at).max());
         let inquiry = self.inquiry();
-        pods.into_iter().filter_map(|pod| inquiry.own_failure(self.plan.rank_of(pod)?, pod)).collect()
+        pods.into_iter()
+            .filter_map(|pod| inquiry.own_failure(self.plan.rank_of(pod)?, pod))
+            .collect()
     }
 
     /// The first rank that was stopped from outside, or whose node is lost.
@@ -357,7 +399,9 @@ impl<'a> Reconciler<'a> {
                 return Some(self.inquiry().loss(rank, &format!("was lost with its node {node}")));
             }
             let inquiry = self.inquiry();
-            if let Some(blame) = inquiry.disruption(rank, pod).filter(|_| inquiry.own_failure(rank, pod).is_none()) {
+            if let Some(blame) =
+                inquiry.disruption(rank, pod).filter(|_| inquiry.own_failure(rank, pod).is_none())
+            {
                 return Some(blame);
             }
         }
@@ -366,7 +410,9 @@ impl<'a> Reconciler<'a> {
 
     fn is_node_lost(&mut self, pod: &Pod) -> bool {
         match node_fault(self.seen, pod) {
-            Some(NodeFault::NotReady { since }) => self.is_due(since.plus(self.plan.settings.node_timeout)),
+            Some(NodeFault::NotReady { since }) => {
+                self.is_due(since.plus(self.plan.settings.node_timeout))
+            }
             fault => fault.is_some(),
         }
     }

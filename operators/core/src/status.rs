@@ -1,7 +1,9 @@
 //! Reads the status of a job, and derives the next one from the ledger.
 
 use muster_kinds::{JobView, RoleCounts, show};
-use muster_model::{Condition, ConditionType, Conditions, JobKey, JobKind, JobName, Namespace, Timestamp};
+use muster_model::{
+    Condition, ConditionType, Conditions, JobKey, JobKind, JobName, Namespace, Timestamp,
+};
 use serde_json::{Value, json};
 
 use crate::action::Action;
@@ -71,7 +73,8 @@ impl Report<'_> {
         let (job, conditions) = (self.job, self.conditions());
         // An invalid job may have any name. The key is used only in the selectors of roles, which it does not have.
         let key = JobKey {
-            namespace: Namespace::new(&*job.namespace).unwrap_or_else(|_| Namespace::default_namespace()),
+            namespace: Namespace::new(&*job.namespace)
+                .unwrap_or_else(|_| Namespace::default_namespace()),
             kind: JobKind(job.kind().to_owned()),
             name: JobName::new(&*job.name).or_else(|_| JobName::new("job")).ok()?,
         };
@@ -85,7 +88,8 @@ impl Report<'_> {
             spec_generation: 0,
             conditions: &conditions,
             started: self.ledger.started,
-            completed: matches!(self.ledger.phase, Phase::Ended { .. }).then_some(self.ledger.since),
+            completed: matches!(self.ledger.phase, Phase::Ended { .. })
+                .then_some(self.ledger.since),
             ready: None,
             progress: None,
             roles: self.roles,
@@ -106,7 +110,8 @@ impl Report<'_> {
             Some(obstacle) => format!("{message}\n{obstacle}"),
             None => message.to_owned(),
         };
-        let (accepted, running) = (format!("{subject} was accepted."), format!("{subject} is running."));
+        let (accepted, running) =
+            (format!("{subject} was accepted."), format!("{subject} is running."));
         let restart_message = self.ledger.restart_message.as_deref();
         let created = if restart_message.is_some() { accepted } else { with_obstacle(&accepted) };
         draft.set(ConditionType::Created, true, &created);
@@ -120,7 +125,8 @@ impl Report<'_> {
             }
             (Phase::Ended { end, .. }, _) => {
                 draft.lift(ConditionType::Restarting, &format!("{subject} has failed."));
-                let mut failed = draft.condition(ConditionType::Failed, true, &end_message(self.job, end));
+                let mut failed =
+                    draft.condition(ConditionType::Failed, true, &end_message(self.job, end));
                 failed.overdue = matches!(end, End::Overdue { .. });
                 if matches!(end, End::Invalid { .. }) {
                     failed.reason += "Validation";
@@ -133,7 +139,9 @@ impl Report<'_> {
                 draft.lift(ConditionType::Restarting, &message);
                 draft.set(ConditionType::Suspended, true, &message);
             }
-            (_, Some(message)) => draft.set(ConditionType::Restarting, true, &with_obstacle(message)),
+            (_, Some(message)) => {
+                draft.set(ConditionType::Restarting, true, &with_obstacle(message))
+            }
             (Phase::Running, None) if self.ledger.run.opened.is_some() => {
                 draft.set(ConditionType::Running, true, &running);
             }
@@ -147,7 +155,9 @@ impl Report<'_> {
 pub(crate) fn end_message(job: &Job, end: &End) -> String {
     match end {
         End::Succeeded => format!("{} succeeded.", job.subject()),
-        End::Failed { message, .. } | End::Overdue { message } | End::Invalid { message } => message.clone(),
+        End::Failed { message, .. } | End::Overdue { message } | End::Invalid { message } => {
+            message.clone()
+        }
     }
 }
 

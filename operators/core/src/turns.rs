@@ -48,9 +48,8 @@ impl Turns {
         first.is_none_or(|(other, uid)| (claim, job) < (*other, uid))
     }
 
-    /// Whether a gang other than the job's waits for its turn.
-    pub(crate) fn has_other_waiting(&self, job: &Uid) -> bool {
-        let last = self.line.iter().rev().find(|(_, uid)| uid != job);
-        last.is_some_and(|(claim, _)| *claim != Claim::Placing)
+    /// Whether another gang waits for its turn or for nodes.
+    pub(crate) fn has_other_claim(&self, job: &Uid) -> bool {
+        self.line.iter().any(|(_, uid)| uid != job)
     }
 }

@@ -30,7 +30,9 @@ impl<'a> Reconciler<'a> {
                 self.outcome.delete(self.seen.pods, |_| Grace::Whole);
                 if self.is_suspended() && self.ledger.generation.0 > 0 {
                     let group = self.plan.pod_group();
-                    self.outcome.actions.extend(group.map(|group| Action::DeleteObject { path: group.path() }));
+                    self.outcome
+                        .actions
+                        .extend(group.map(|group| Action::DeleteObject { path: group.path() }));
                 }
                 None
             }
@@ -73,10 +75,16 @@ impl<'a> Reconciler<'a> {
         let is_creating = self.ledger.phase == Phase::Creating;
         let are_workers_ready = self.ledger.phase == Phase::Launching
             && gang.count(|pod| pod.is_ready) + 1 >= plan.gang.size();
-        let wanted: Vec<Rank> =
-            gang.missing().filter(|rank| are_workers_ready || !self.is_created_later(*rank)).collect();
+        let wanted: Vec<Rank> = gang
+            .missing()
+            .filter(|rank| are_workers_ready || !self.is_created_later(*rank))
+            .collect();
         if !is_creating && self.is_placing(gang) {
-            self.outcome.claim = Some(Claim::Placing);
+            // A gang that will not yield must not keep the turn for ever.
+            let is_active = self.can_yield(gang) || gang.pods().any(|pod| pod.is_gated);
+            if is_active || !self.is_due(self.ledger.since.plus(plan.settings.placement_timeout)) {
+                self.outcome.claim = Some(Claim::Placing);
+            }
         }
         if !gang.strays.is_empty() {
             self.outcome.delete(gang.strays.iter().copied(), |pod| plan.short_grace(pod));
@@ -109,7 +117,9 @@ impl<'a> Reconciler<'a> {
     }
 
     fn warn_about_hindrance(&mut self, gang: &Gang<'a>) {
-        let Some((pod, hindrance)) = gang.pods().find_map(|pod| Some((pod, pod.hindrance.as_deref()?))) else {
+        let Some((pod, hindrance)) =
+            gang.pods().find_map(|pod| Some((pod, pod.hindrance.as_deref()?)))
+        else {
             return;
         };
         let (reason, message) = match hindrance {
@@ -123,7 +133,9 @@ impl<'a> Reconciler<'a> {
     fn stop(&mut self, stop: &Stop) -> Option<String> {
         let plan = self.plan;
         let (keeps_logs, may_save) = match stop {
-            Stop::Failed(blame) => (self.inquiry().judge(blame).verdict == Verdict::Fail, blame.is_eviction),
+            Stop::Failed(blame) => {
+                (self.inquiry().judge(blame).verdict == Verdict::Fail, blame.is_eviction)
+            }
             Stop::Suspended | Stop::Resized => (false, true),
             Stop::Requeued { .. } => (false, false),
         };
