@@ -63,6 +63,8 @@ struct Need {
     verbs: &'static [&'static str],
     /// `None` for the whole cluster.
     namespace: Option<String>,
+    /// `None` for all objects.
+    name: Option<String>,
     /// What does not work without it; `None` if nothing works.
     purpose: Option<&'static str>,
 }
@@ -189,6 +191,7 @@ impl Check<'_> {
             resource: resource.to_owned(),
             verbs,
             namespace: options.namespace.clone(),
+            name: None,
             purpose,
         };
         let mut needs = vec![
@@ -211,7 +214,8 @@ impl Check<'_> {
                 .or(of_account)
                 .unwrap_or(self.api.own_namespace());
             let leases = need("coordination.k8s.io", "leases", &["get", "create", "update"], None);
-            needs.push(Need { namespace: Some(namespace.to_owned()), ..leases });
+            let name = Some(options.leader_election_id.clone());
+            needs.push(Need { namespace: Some(namespace.to_owned()), name, ..leases });
         }
         if let Some((group, _)) = self.pod_group_api() {
             needs.push(need(group, "podgroups", &["get", "create", "patch", "delete"], None));
@@ -380,6 +384,7 @@ async fn is_allowed(api: &Api, need: &Need, verb: &str) -> Result<bool, ApiError
         "subresource": subresource,
         "verb": verb,
         "namespace": need.namespace,
+        "name": need.name,
     }}});
     let answer =
         api.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await?;

@@ -7,6 +7,7 @@ mod api;
 mod cache;
 mod check;
 mod controller;
+mod crds;
 mod dependents;
 mod endpoints;
 mod events;
@@ -46,6 +47,10 @@ struct Arguments {
 enum Command {
     /// Say what is missing in the cluster, or in the operator's way.
     Check(Box<check::Arguments>),
+    /// Print CustomResourceDefinitions that are compatible with Kubeflow's, for `kubectl apply --server-side -f -`.
+    Crds(crds::Arguments),
+    /// Print the ClusterTrainingRuntime torch-distributed, which Kubeflow's SDK looks up.
+    Runtimes,
 }
 
 /// Why the program cannot go on.
@@ -69,6 +74,8 @@ fn main() -> ExitCode {
     let Arguments { command, options } = Arguments::parse();
     let result = match command {
         Some(Command::Check(arguments)) => muster_service::block_on(check::run(&arguments)),
+        Some(Command::Crds(arguments)) => return crds::print_definitions(&arguments),
+        Some(Command::Runtimes) => return crds::print_runtimes(),
         None => muster_service::block_on(Box::pin(run(&options))),
     };
     result.map_err(Error::from).and_then(|result| result).unwrap_or_else(|error| {
