@@ -1,11 +1,12 @@
 //! The command line.
 
+use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::parser::ValueSource;
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 use muster_agent::agent::{CutOff, RuntimeChoice};
 
 use crate::exit::Failure;
@@ -63,7 +64,9 @@ impl Cli {
     /// Reads the command line and the environment. Prints an error and exits if they are invalid.
     pub(crate) fn read() -> Self {
         let arguments: Vec<_> = std::env::args_os().collect();
-        let matches = Self::command().try_get_matches_from(&arguments).unwrap_or_else(|error| {
+        let matches = parse_frequent_command(&arguments)
+            .map_or_else(|| Self::command().try_get_matches_from(&arguments), Ok);
+        let matches = matches.unwrap_or_else(|error| {
             argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error).exit()
         });
         let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -89,6 +92,22 @@ impl Cli {
         }
         cli
     }
+}
+
+/// Parses a command that scripts call in loops without describing all others to clap, which takes longer than the
+/// rest of its start. Returns `None` for other commands, for errors and for requests for help.
+fn parse_frequent_command(arguments: &[OsString]) -> Option<ArgMatches> {
+    let subcommand = match arguments.get(1)?.to_str()? {
+        "apply" => Apply::augment_args(clap::Command::new("apply")),
+        "delete" => Delete::augment_args(clap::Command::new("delete")),
+        "get" => Get::augment_args(clap::Command::new("get")),
+        "run" => Run::augment_args(clap::Command::new("run")),
+        "version" => Output::augment_args(clap::Command::new("version")),
+        "wait" => Wait::augment_args(clap::Command::new("wait")),
+        _ => return None,
+    };
+    let command = Global::augment_args(clap::Command::new("muster")).subcommand(subcommand);
+    command.try_get_matches_from(arguments).ok()
 }
 
 /// Flags that every command accepts.
@@ -731,6 +750,26 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn frequent_commands_mean_the_same_without_the_others() {
+        let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+        for line in [
+            "muster apply -f a.yaml -n team",
+            "muster delete --older-than 1d",
+            "muster get pods -o json",
+            "muster run --rm -- python train.py --help",
+            "muster version",
+            "muster wait a",
+        ] {
+            let matches = parse_frequent_command(&words(line)).expect(line);
+            let parsed = Cli::from_arg_matches(&matches).unwrap();
+            assert_eq!(format!("{parsed:?}"), format!("{:?}", Cli::parse_from(words(line))));
+        }
+        for line in ["muster", "muster get --help", "muster get -V", "muster status"] {
+            assert!(parse_frequent_command(&words(line)).is_none(), "{line}");
+        }
     }
 
     #[test]
