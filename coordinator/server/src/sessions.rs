@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::BoxStream;
 use muster_apiserver::{AuthCache, Caller, caller, status_of, with_code};
 use muster_driver::{Driver, DriverError};
@@ -44,6 +45,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limits the reports in one command, so that the resulting changes fit in a log entry.
 const MAX_REPORTS_PER_COMMAND: usize = 1000;
+/// Further messages of reports are added to a command until it has this size.
+const MAX_MERGED_REPORTS_BYTES: usize = 64 << 10;
 /// The approximate maximum size of a message of orders.
 const MAX_ORDERS_BYTES: usize = 1 << 20;
 
@@ -476,14 +479,20 @@ async fn run_reader(
     mut inbound: Streaming<wire::AgentMessage>,
     outbound: &Outbound,
 ) -> Result<(), Status> {
+    let mut read_ahead = None;
     loop {
-        let next = tokio::time::timeout(context.leader.lease(), inbound.message()).await;
-        let Ok(next) = next else {
-            return Err(Status::deadline_exceeded("the agent sent nothing for a whole lease"));
+        let next = match read_ahead.take() {
+            Some(next) => next,
+            None => tokio::time::timeout(context.leader.lease(), inbound.message()).await.map_err(
+                |_| Status::deadline_exceeded("the agent sent nothing for a whole lease"),
+            )?,
         };
         let Some(message) = next? else { return Ok(()) };
         match message.body {
-            Some(FromAgent::Reports(reports)) => submit_reports(context, node, reports).await?,
+            Some(FromAgent::Reports(mut reports)) => {
+                read_ahead = merge_waiting_reports(&mut reports, &mut inbound);
+                submit_reports(context, node, reports).await?;
+            }
             Some(FromAgent::Progress(progress)) => {
                 if let Some((id, fence)) = convert::replica(progress.replica)
                     && context.preparation.set(id, fence, &progress.text)
@@ -509,6 +518,25 @@ async fn run_reader(
                 return Err(Status::invalid_argument("Hello may be sent only once"));
             }
             None => warn!("the agent sent something this version does not know"),
+        }
+    }
+}
+
+/// Adds the reports that have arrived meanwhile, so that they need no commit each. Returns what was read after them.
+fn merge_waiting_reports(
+    merged: &mut wire::Reports,
+    inbound: &mut Streaming<wire::AgentMessage>,
+) -> Option<Result<Option<wire::AgentMessage>, Status>> {
+    let mut bytes = merged.encoded_len();
+    loop {
+        match inbound.message().now_or_never()? {
+            Ok(Some(wire::AgentMessage { body: Some(FromAgent::Reports(more)) }))
+                if bytes + more.encoded_len() <= MAX_MERGED_REPORTS_BYTES =>
+            {
+                bytes += more.encoded_len();
+                merged.reports.extend(more.reports);
+            }
+            other => return Some(other),
         }
     }
 }
