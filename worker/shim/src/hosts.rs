@@ -9,8 +9,8 @@
 //! user namespace for it, in which `sudo` and `ssh` do not work. It creates one only if the
 //! manifest mentions a replica.
 
-use std::fs::{self, Permissions};
-use std::io;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -105,8 +105,12 @@ fn write(
     let entry = node_entry(&launch.node.address).unwrap_or_default();
     let metrics =
         metrics.map(|address| format!("{address} {KATIB_HOST_NAMES}\n")).unwrap_or_default();
-    fs::write(&path, format!("{entry}{}\n{metrics}{names}", host_entries.trim_end()))?;
-    fs::set_permissions(&path, Permissions::from_mode(0o644))
+    let text = format!("{entry}{}\n{metrics}{names}", host_entries.trim_end());
+    // ext4 writes a file to the disk at once if it was truncated to nothing and written again.
+    let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.set_len(text.len() as u64)?;
+    file.set_permissions(Permissions::from_mode(0o644))
 }
 
 /// Returns an entry that maps the host name to the node's address. Many hosts map it to 127.0.1.1,

@@ -155,22 +155,24 @@ impl Namespaces {
             namespaces.volumes = volumes;
             return Ok(namespaces);
         }
-        let possible = match (requests.is_empty(), need) {
-            (true, Need::None) => {
-                namespaces.volumes = volumes;
-                return Ok(namespaces);
-            }
-            // These mounts do not justify the side effects of a user namespace.
-            (true, Need::Preferred) => in_thread(enter_mount_namespace),
-            _ => allow_namespaces(),
-        };
+        if requests.is_empty() && need == Need::None {
+            namespaces.volumes = volumes;
+            return Ok(namespaces);
+        }
         let backing = directory.join(MOUNTS_DIR);
         fs::create_dir_all(&backing).map_err(|error| {
             Failure::transient(format!("cannot create {}: {error}", backing.display()))
         })?;
-        match possible {
+        let mut built = namespaces.build(&requests, &volumes, directory, common)?;
+        // Preferred mounts do not justify the side effects of a user namespace.
+        if built.is_err() && (!requests.is_empty() || need == Need::Required) {
+            built = match enter_user_namespace_as_self() {
+                Ok(()) => namespaces.build(&requests, &volumes, directory, common)?,
+                refused => refused,
+            };
+        }
+        match built {
             Ok(()) => {
-                namespaces.build(&requests, &volumes, directory, common)?;
                 // Gangs keep the host's pids: ranks identify each other by host name and pid, and
                 // CUDA finds peer memory by pid.
                 if launch.spec.gang_size == 1 {
@@ -205,17 +207,19 @@ impl Namespaces {
 
     /// Creates the namespaces. Each is a copy of one that has the memory volumes and the common
     /// mounts, so that all containers share those. A container may mount a volume over
-    /// `/etc/hosts`.
+    /// `/etc/hosts`. The inner error means that this process may not create namespaces.
     fn build(
         &mut self,
         requests: &[NamespaceRequest<'_>],
         volumes: &Volumes,
         directory: &Path,
         common: &CommonMounts,
-    ) -> Result<(), Failure> {
+    ) -> Result<nix::Result<()>, Failure> {
         let backing = &directory.join(MOUNTS_DIR);
         in_thread(|| {
-            enter_mount_namespace().map_err(creation_failure)?;
+            if let Err(error) = enter_mount_namespace() {
+                return Ok(Err(error));
+            }
             volumes.mount_memory()?;
             if self.mount_common(common, backing) {
                 let shared = open_mount_namespace()?;
@@ -240,7 +244,7 @@ impl Namespaces {
                 self.containers[request.index] = Some(namespace);
                 self.notices.extend(notices);
             }
-            Ok(())
+            Ok(Ok(()))
         })
     }
 
@@ -248,7 +252,7 @@ impl Namespaces {
     fn mount_common(&mut self, common: &CommonMounts, backing: &Path) -> bool {
         let mut has_scratch = false;
         if let Some(scratch) = &common.scratch {
-            match scratch.mount(&backing.join("own"), &backing.join("scratch")) {
+            match scratch.mount(&backing.join("own")) {
                 Ok(()) => has_scratch = true,
                 Err(failure) => {
                     let text = "the replica shares the node's /tmp with others";
@@ -357,12 +361,8 @@ fn check_without_namespaces(
     Ok(notices)
 }
 
-/// Checks that mount namespaces can be created, and enters a user namespace if necessary.
-fn allow_namespaces() -> nix::Result<()> {
-    let attempt = || in_thread(enter_mount_namespace);
-    if attempt().is_ok() {
-        return Ok(());
-    }
+/// Enters a user namespace with the same ids, in which mount namespaces can be created.
+fn enter_user_namespace_as_self() -> nix::Result<()> {
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     enter_user_namespace()?;
     let map = |file: &str, text: String| {
@@ -370,8 +370,7 @@ fn allow_namespaces() -> nix::Result<()> {
     };
     map("setgroups", "deny".into())?;
     map("uid_map", format!("{user} {user} 1"))?;
-    map("gid_map", format!("{group} {group} 1"))?;
-    attempt()
+    map("gid_map", format!("{group} {group} 1"))
 }
 
 /// Enters a new user namespace. The kernel allows this only to a process with one thread, and still counts a thread that

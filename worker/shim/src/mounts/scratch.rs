@@ -63,10 +63,9 @@ impl Scratch {
         }
     }
 
-    /// Mounts the directories in this thread's namespace. `folder` holds their contents, and
-    /// `backing` holds new mount points.
-    pub(super) fn mount(&self, folder: &Path, backing: &Path) -> Result<(), Failure> {
-        let mut table = MountTable::new(backing)?;
+    /// Mounts the directories in this thread's namespace. `folder` holds their contents and new mount points.
+    pub(super) fn mount(&self, folder: &Path) -> Result<(), Failure> {
+        let mut table = MountTable::new(folder)?;
         // The empty mount point is created on the host, because no terminal could be opened in a
         // covered `/dev`.
         let log_path = Path::new(termination_log::DEFAULT_PATH);

@@ -72,7 +72,14 @@ pub(super) fn spawn(shared: &Arc<Shared>, origin: Origin) {
         }
         replicas.insert(key, Handle::new(orders_tx, path.clone(), log, ended));
     }
-    let replica = Replica { shared: Arc::clone(shared), key, path, orders, ended: ended_tx };
+    let replica = Replica {
+        shared: Arc::clone(shared),
+        key,
+        path,
+        orders,
+        ended: ended_tx,
+        exiting_shim: None,
+    };
     shared.tasks.spawn(REPLICA, async move {
         replica.run(origin).await;
         Ok::<(), Infallible>(())
@@ -85,6 +92,8 @@ struct Replica {
     path: PathBuf,
     orders: watch::Receiver<Orders>,
     ended: watch::Sender<bool>,
+    /// A shim that has reported the replica's exit, and is not reaped yet.
+    exiting_shim: Option<Child>,
 }
 
 /// A replica that has, or had, a shim.
@@ -120,6 +129,7 @@ impl Replica {
             self.shared.devices().free(self.key);
             self.shared.emit_exit(self.key, &self.ended, exit).await;
         }
+        reap(self.exiting_shim.take()).await;
         let removed = self.orders.wait_for(|orders| orders.remove).await.is_ok();
         if removed {
             self.remove().await;
@@ -255,7 +265,12 @@ impl Replica {
             // A confined job can write the record itself, so that counts only after a sweep.
             let recorded_exit = || self.recorded_exit().filter(|_| shim.launch.isolation.is_none());
             if let Some(exit) = reported_exit.or_else(recorded_exit) {
-                reap(shim.child).await;
+                // The report need not wait while the kernel takes the shim's namespaces apart. But
+                // only the end of a keeper proves that a confined job's processes are gone.
+                match shim.launch.isolation {
+                    None => self.exiting_shim = shim.child,
+                    Some(_) => reap(shim.child).await,
+                }
                 return exit;
             }
             if self.is_overdue() {

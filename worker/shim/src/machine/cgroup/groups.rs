@@ -97,6 +97,9 @@ impl Groups {
 
     pub(super) fn make(&self, containers: &[Limits]) -> io::Result<()> {
         for tree in &self.trees {
+            if !containers.iter().any(|limits| limits.needs_group(tree.kind)) {
+                continue;
+            }
             create(&tree.dir)?;
             if let TreeKind::Unified { cpu, memory, .. } = tree.kind {
                 for (enabled, controller) in [(cpu, "+cpu"), (memory, "+memory")] {
