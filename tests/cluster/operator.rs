@@ -1,5 +1,6 @@
 //! The operator on a real Kubernetes cluster: installed with Helm, with real torch in its pods.
 
+mod checkpoints;
 mod ecosystem;
 mod examples;
 mod faults;
@@ -129,7 +130,7 @@ fn submit_checkpointing_example(cluster: &Kubernetes) -> PathBuf {
     let steps = data.join("steps");
     fs::write(&steps, "1000000").expect("the file system is writable");
     let manifest = fs::read_to_string(example("checkpoints/kubernetes.yaml")).expect("an example");
-    let command = "[sh, -c, 'exec python /script/train.py --save-every 50 --steps `cat steps`']";
+    let command = "[sh, -c, 'exec python /script/train.py --save-every 10 --print-every 10 --steps `cat steps`']";
     let changed = manifest.replace("[python, /script/train.py]", command);
     assert_ne!(changed, manifest);
     cluster.kubectl_with_input(&["apply", "--filename=-"], &changed).ok();
@@ -157,7 +158,7 @@ fn helm_installs_an_operator_whose_gang_resumes_from_its_checkpoint_after_a_kill
     cluster.install_chart(&[]);
 
     let checked = in_operator_pod(&cluster, &["check"]);
-    assert!(checked.code == 1 && checked.stdout.contains("pytorchjobs"), "{checked:#?}");
+    assert!(checked.code == 1 && checked.stdout.contains("PyTorchJob"), "{checked:#?}");
     let definitions = in_operator_pod(&cluster, &["crds"]).ok().stdout;
     cluster.kubectl_with_input(&["apply", "--server-side", "--filename=-"], &definitions).ok();
     cluster.wait_for_definitions();
@@ -165,8 +166,8 @@ fn helm_installs_an_operator_whose_gang_resumes_from_its_checkpoint_after_a_kill
     in_operator_pod(&cluster, &["check"]).ok();
     installation::assert_bad_input_is_refused(&cluster);
 
-    let log = wait_for_log(&cluster, "train-master-0", "pytorch", "step 100: loss");
-    let last_step = last_number(&log, "step ") + 300;
+    let log = wait_for_log(&cluster, "train-master-0", "pytorch", "step 20: loss");
+    let last_step = last_number(&log, "step ") + 30;
     fs::write(steps, last_step.to_string()).expect("the file system is writable");
     kill_rank(&cluster, "train-worker-0");
 
@@ -174,7 +175,7 @@ fn helm_installs_an_operator_whose_gang_resumes_from_its_checkpoint_after_a_kill
     wait_for_pods(&cluster, "train", 2, |pod| generation(pod) == 2);
     let log = wait_for_log(&cluster, "train-master-0", "pytorch", "starts at step");
     let first_step = last_number(&log, "rank 0 (pid 1) starts at step ");
-    assert!(first_step > 50 && first_step % 50 == 1, "{log}");
+    assert!(first_step > 10 && first_step % 10 == 1, "{log}");
     let about_job =
         format!("involvedObject.uid%3D{}", job["metadata"]["uid"].as_str().expect("a uid"));
     let events =

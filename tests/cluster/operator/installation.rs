@@ -89,11 +89,11 @@ pub(super) fn assert_bad_input_is_refused(cluster: &Kubernetes) {
             continue;
         };
         assert_refused("empty", json!({specs: {}}), &[&format!("spec.{specs}: Required")]);
-        let spec = json!({specs: {"Boss": {}, "Worker": {"replicas": -1}}, "runPolicy": {"backoffLimit": -1}});
+        let spec = json!({specs: {"Boss": {"replicas": -1}, "Worker": {}}, "runPolicy": {"backoffLimit": -1}});
         let fields = [
             "metadata.name: Too long",
             "ReplicaSpecs.Boss: Unsupported",
-            "ReplicaSpecs.Worker.replicas: Invalid",
+            "ReplicaSpecs.Boss.replicas: Invalid",
             "ReplicaSpecs.Worker.template.spec.containers: Required",
             "spec.runPolicy.backoffLimit",
         ];
@@ -157,7 +157,7 @@ fn kustomize_and_a_chart_for_one_namespace_need_few_rights() {
     let checked = in_operator_pod(&cluster, &["check", "--namespace=default", kinds]);
     let logs = ["logs", "-n", OPERATOR_NAMESPACE, "deployment/muster-operator"];
     for said in [checked.stdout, cluster.kubectl(&logs).ok().stdout] {
-        assert!(said.contains("tfjobs") && said.contains("jaxjobs"), "{said}");
+        assert!(said.contains("TFJob") && said.contains("jaxjobs"), "{said}");
     }
 
     // Kubernetes' garbage collector removes the pods of a deleted job.
