@@ -72,7 +72,7 @@ pub(crate) fn mixed() -> Vec<Function> {
     functions
 }
 
-/// Functions whose best values lie next to a region in which trials fail.
+/// Functions whose best values lie next to a region in which trials fail, and one whose trials fail at random.
 pub(crate) fn failing() -> Vec<Function> {
     let width = || Parameter::number("width", Kind::Int, "1", "1000");
     let wide = vec![width(), Parameter::number("y", Kind::Double, "0", "1")];
@@ -82,7 +82,9 @@ pub(crate) fn failing() -> Vec<Function> {
         logarithmic("lr", Kind::Double, "0.00001", "1"),
         Parameter::choice("precision", &["half", "full"]),
     ];
+    let language = mixed().pop().map(|function| function.parameters).unwrap_or_default();
     vec![
+        Function { name: "flaky", parameters: language, noise: 0.0, value: flaky },
         Function { name: "too wide", parameters: wide, noise: 0.0, value: too_wide },
         Function { name: "out of memory", parameters: large, noise: 0.0, value: out_of_memory },
     ]
@@ -123,6 +125,12 @@ fn perplexity(assignments: &Assignments) -> f64 {
     let rate = if excess > 0.0 { 1.5 } else { 0.3 } * excess * excess;
     let capacity = 2.0 * (dropout - 0.02 * layers).powi(2) + 0.01 * (layers - 9.0).powi(2);
     20.0 * (rate + capacity + schedule + 0.1 * (batch / 128.0).log10().powi(2)).exp()
+}
+
+/// [`perplexity`], of which three trials in ten fail. The last bits of the rate stand in for chance.
+fn flaky(assignments: &Assignments) -> f64 {
+    let [lr] = numbers(assignments, ["lr"]);
+    if lr.to_bits() % 1_009 < 303 { f64::NAN } else { perplexity(assignments) }
 }
 
 fn too_wide(assignments: &Assignments) -> f64 {

@@ -15,6 +15,8 @@ const MAX_VALIDATION_ERROR: f64 = 0.8;
 /// The probability of failure that is accepted after no recent failure, and after many.
 const MAX_RISK: f64 = 0.4;
 const MIN_RISK: f64 = 0.1;
+/// If a larger share of the last trials has failed, the search is taken to be in a failing region, whatever the model says.
+const MAX_CHANCE_SHARE: f64 = 0.5;
 /// How many points are proposed before the least risky one is taken.
 const MAX_PROPOSALS: usize = 16;
 
@@ -24,6 +26,8 @@ pub(crate) struct Risk {
     process: Option<GaussianProcess>,
     /// The highest prediction at which a point is still tried.
     limit: f64,
+    /// Whether trials seem to fail regardless of their parameters, as they do on a bad node.
+    pub(crate) is_chance: bool,
 }
 
 impl Risk {
@@ -35,7 +39,7 @@ impl Risk {
         let trials: Vec<&Observation> = recent(true).chain(recent(false)).collect();
         let rate = recent(true).count() as f64 / trials.len() as f64;
         if !(rate > 0.0 && rate < 1.0) {
-            return Self { process: None, limit: 0.0 };
+            return Self { process: None, limit: 0.0, is_chance: false };
         }
         let scaled = |probability: f64| (probability - rate) / (rate * (1.0 - rate)).sqrt();
         let label = |trial: &&Observation| scaled(f64::from(u8::from(trial.has_failed())));
@@ -48,7 +52,8 @@ impl Risk {
         // have crossed it, the further the search keeps away.
         let last = history.done.iter().rev().take(RECENT_TRIALS);
         let share = last.filter(|trial| trial.has_failed()).count() as f64 / RECENT_TRIALS as f64;
-        Self { process, limit: scaled((MAX_RISK - share).max(MIN_RISK)) }
+        let is_chance = process.is_none() && share <= MAX_CHANCE_SHARE;
+        Self { process, limit: scaled((MAX_RISK - share).max(MIN_RISK)), is_chance }
     }
 
     /// Returns by how much a point is too risky, which is 0 if it may be tried.

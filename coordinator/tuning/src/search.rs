@@ -123,14 +123,18 @@ impl Search {
         let seed = self.seed.unwrap_or(seed);
         let first = trials.len() as u64;
         let batch = Batch { seed, first, count };
-        let history = History::new(space, *goal, trials);
+        let mut history = History::new(space, *goal, trials);
         match method {
             Method::Random => batch.sample(space, history, Random(space)),
             Method::Grid => self.suggest_from_grid(seed, history, count),
             Method::Sobol => batch.sample(space, history, Sequence { space, seed, next: first }),
             Method::Tpe(tpe) => {
-                let model = tpe.model(space, &history, (0..space.axes.len()).collect());
                 let risk = Risk::new(space, &history);
+                if risk.is_chance {
+                    // They would count as bad trials, although they may lie at the best values.
+                    history.done.retain(|observation| !observation.has_failed());
+                }
+                let model = tpe.model(space, &history, (0..space.axes.len()).collect());
                 batch.sample(space, history, Cautious { model, risk })
             }
             Method::Cmaes(cmaes) => {

@@ -211,6 +211,23 @@ fn models_turn_away_from_where_trials_fail() {
 }
 
 #[test]
+fn failures_that_do_not_depend_on_the_parameters_teach_nothing() {
+    let search = search("tpe", plane());
+    let mut trials = Vec::new();
+    run(&search, 1, &mut trials, 30, |assignments| Outcome::Succeeded(branin(assignments)));
+    // Every third trial has also failed once, with the same values. The same number of trials
+    // outside the space gives the same random numbers.
+    let with_repeats = |change: fn(&Trial) -> Trial| {
+        let repeated = trials.chunks(3).map(|chunk| [chunk, &[change(&chunk[0])]].concat());
+        search.suggest(1, &repeated.flatten().collect::<Vec<_>>(), 3)
+    };
+    assert_eq!(
+        with_repeats(|trial| Trial { outcome: Outcome::Failed, ..trial.clone() }),
+        with_repeats(|trial| Trial { assignments: BTreeMap::new(), ..trial.clone() }),
+    );
+}
+
+#[test]
 fn what_has_no_number_teaches_nothing() {
     let search = search("tpe", plane());
     let mut trials = Vec::new();
