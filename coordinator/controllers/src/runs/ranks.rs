@@ -23,6 +23,9 @@ pub(super) fn distribute(job: &mut Value, step: &Step) -> Result<(), StepError> 
     }
     let mut template = template.clone();
     template["spec"]["containers"][0]["name"] = "pytorch".into();
+    if let Some(pod) = template["spec"].as_object_mut() {
+        pod.shift_remove("restartPolicy");
+    }
     // A retry is a new job, which has no checkpoints. So the gang itself restarts if a rank is
     // killed or lost with its node, and only an error of the program fails the step.
     let master = json!({"replicas": 1, "restartPolicy": "ExitCode", "template": template});
