@@ -67,6 +67,8 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
     let container = json!({
         "name": "main",
         "image": "python",
+        // Tracking does not need MLflow's background jobs, whose processes take over 1 GB.
+        "env": [{"name": "MLFLOW_SERVER_ENABLE_JOB_EXECUTION", "value": "false"}],
         "envFrom": [{"configMapRef": {"name": NAME}}],
         "command": command,
         "volumeMounts": [{"name": "data", "mountPath": folder}],
