@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_kinds::Resource;
+use muster_kinds::notebook::NOTEBOOKS;
 use muster_kinds::serving::{
     Condition, ConditionStatus, ConditionType, GRAPHS, SERVICE_LABEL, SERVICES, ServiceStatus,
 };
@@ -29,16 +30,22 @@ pub(super) fn is_type(kind: &str, resource: &str) -> bool {
     matches!(Resource::named(kind)[..], [named] if named.info().qualified() == resource)
 }
 
-/// Gives a bare name the type of a service if there is such a service, and no such job.
+/// Resolves a bare name that no job has: to the service of that name, or to the pod of such a notebook.
 pub(super) async fn qualify(client: &Client, global: &Global, target: Target) -> Target {
     let get = |kind: &str| {
         let (kind, namespace) = (kind.to_owned(), global.namespace.clone());
         client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
     };
-    let is_service = target.kind.is_empty()
-        && get("").await.is_err_and(|error| error.is_not_found())
-        && get(SERVICES).await.is_ok();
-    if is_service { Target { kind: SERVICES.to_owned(), ..target } } else { target }
+    if !target.kind.is_empty() || !get("").await.is_err_and(|error| error.is_not_found()) {
+        return target;
+    }
+    if get(SERVICES).await.is_ok() {
+        return Target { kind: SERVICES.to_owned(), ..target };
+    }
+    if get(NOTEBOOKS).await.is_ok() {
+        return Target { kind: "pod".to_owned(), name: format!("{}-0", target.name) };
+    }
+    target
 }
 
 async fn fetch(client: &Client, global: &Global, target: &Target) -> Result<Value, Failure> {
