@@ -4,6 +4,7 @@
 //! replica, and does not need the setup of other commands. `muster rsh` also bypasses clap, because
 //! it takes the command line of ssh.
 
+mod allocator;
 mod args;
 mod commands;
 mod connect;
@@ -20,11 +21,6 @@ use std::process::ExitCode;
 
 use crate::args::Cli;
 use crate::exit::Failure;
-
-/// The coordinator's threads free memory that other threads allocated, thousands of times per
-/// second, which mimalloc handles well.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);

@@ -320,6 +320,12 @@ fn idle(serving: &mut Serving) {
     let megabytes = |serving: &Serving| resident_bytes(serving.cluster.pids()[0]) as f64 / 1e6;
     let before = megabytes(serving);
     serving.apply((0..count).map(|number| format!("s{number}")), &own_server(0, 0));
+    // Each starts once, to show that it loads.
+    until_within(Duration::from_secs(1800), "all services are on standby", || {
+        pause(Duration::from_secs(rounds(5) as u64));
+        let is_standby = |service: &Value| service["status"]["modelStatus"]["states"]["activeModelState"] == "Standby";
+        serving.list("inferenceservices").iter().all(is_standby).then_some(())
+    });
     serving.wait_for_zero();
     let pid = serving.cluster.pids()[0];
     pause(Duration::from_secs(rounds(6) as u64));

@@ -150,6 +150,7 @@ pub(super) fn run_daemon<T>(
 ) -> Result<T, Failure> {
     muster_service::raise_open_files();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.on_thread_park(crate::allocator::release_unused_memory);
     let runtime = builder.worker_threads(2).enable_all().build()?;
     let result = runtime.block_on(daemon);
     // Do not wait for blocking tasks; they end with the process.

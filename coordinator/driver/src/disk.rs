@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use muster_consensus as raft;
@@ -25,6 +25,10 @@ use crate::snapshot;
 const SNAPSHOT_BYTES: u64 = 64 << 20;
 /// After this many entries, a quarter of the last snapshot's size is enough to trigger a snapshot.
 const SNAPSHOT_ENTRIES: u64 = 10_000;
+/// The entries since the last snapshot are in memory, too. A member that has had no entry for this
+/// long drops them all, if they have at least `IDLE_SNAPSHOT_BYTES`.
+const IDLE_SNAPSHOT_DELAY: Duration = Duration::from_secs(3);
+const IDLE_SNAPSHOT_BYTES: u64 = 4 << 20;
 /// With less free space than this, changes are refused before the disk fills up completely.
 const RESERVE_BYTES: u64 = 4 << 20;
 /// Entries kept before a snapshot, so that a briefly absent follower needs no snapshot.
@@ -94,6 +98,7 @@ pub(crate) struct Disk {
     pub(crate) newest: raft::SnapshotMeta,
     pub(crate) snapshot_at: u64,
     pub(crate) bytes_since_snapshot: u64,
+    pub(crate) last_applied_at: Instant,
     pub(crate) writing: Option<PendingSnapshot>,
     /// The size of the last snapshot that this process wrote, or 0.
     pub(crate) snapshot_bytes: u64,
@@ -103,6 +108,8 @@ pub(crate) struct Disk {
 /// A snapshot that a background thread is writing.
 pub(crate) struct PendingSnapshot {
     raft_meta: raft::SnapshotMeta,
+    /// The number of entries before it that stay in the log.
+    tail: u64,
     /// Returns the size of the snapshot in bytes.
     thread: JoinHandle<Result<u64, StoreError>>,
 }
@@ -191,6 +198,7 @@ impl Disk {
     /// written, the member continues without them.
     pub(crate) fn record(&mut self, at: raft::Position, changes: &Changes, state: &State) {
         self.applied = at;
+        self.last_applied_at = Instant::now();
         let Some(records) = &self.records else { return };
         let index = Index(at.index.0);
         let writes: Vec<RecordWrite> =
@@ -226,7 +234,12 @@ impl Disk {
         let entries = self.applied.index.0.saturating_sub(self.snapshot_at);
         let (bytes, last) = (self.bytes_since_snapshot, self.snapshot_bytes);
         let has_many_entries = entries >= SNAPSHOT_ENTRIES && bytes >= last / 4;
-        has_many_entries || (entries > 0 && bytes >= SNAPSHOT_BYTES.max(last))
+        has_many_entries || (entries > 0 && (bytes >= SNAPSHOT_BYTES.max(last) || self.is_idle_with_long_log()))
+    }
+
+    fn is_idle_with_long_log(&self) -> bool {
+        self.bytes_since_snapshot >= IDLE_SNAPSHOT_BYTES.max(self.snapshot_bytes / 2)
+            && self.last_applied_at.elapsed() >= IDLE_SNAPSHOT_DELAY
     }
 
     /// Returns the newest snapshot that corresponds to a log position. A member that has just
@@ -242,6 +255,7 @@ impl Disk {
         if self.writing.is_some() {
             return;
         }
+        let tail = if self.is_idle_with_long_log() { 0 } else { TAIL_ENTRIES };
         // Reset the counters now, so that a failed snapshot is not retried immediately.
         self.snapshot_at = self.applied.index.0;
         self.bytes_since_snapshot = 0;
@@ -262,7 +276,7 @@ impl Disk {
         };
         match std::thread::Builder::new().name("snapshot".into()).spawn(write) {
             Ok(thread) => {
-                self.writing = Some(PendingSnapshot { raft_meta: raft_meta.clone(), thread })
+                self.writing = Some(PendingSnapshot { raft_meta: raft_meta.clone(), tail, thread })
             }
             Err(error) => error!(%error, "no thread can be started to write a snapshot"),
         }
@@ -271,7 +285,7 @@ impl Disk {
     /// If the background snapshot has finished, compacts the log and returns the compaction index.
     pub(crate) fn snapshot_written(&mut self) -> Result<Option<raft::Index>, DiskError> {
         let is_done = |writing: &mut PendingSnapshot| writing.thread.is_finished();
-        let Some(PendingSnapshot { raft_meta, thread }) = self.writing.take_if(is_done) else {
+        let Some(PendingSnapshot { raft_meta, tail, thread }) = self.writing.take_if(is_done) else {
             return Ok(None);
         };
         let full = |error: StoreError| match error {
@@ -281,7 +295,7 @@ impl Disk {
         let written = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         self.snapshot_bytes = written.map_err(full)?;
         let compact_to =
-            raft_meta.at.index.0.saturating_sub(TAIL_ENTRIES).max(self.log.base().index.0);
+            raft_meta.at.index.0.saturating_sub(tail).max(self.log.base().index.0);
         self.log.compact(muster_store::Index(compact_to)).map_err(full)?;
         info!(index = raft_meta.at.index.0, bytes = self.snapshot_bytes, "snapshot written");
         self.newest = raft_meta;

@@ -9,6 +9,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::Instant;
 
 use bytes::Bytes;
 use muster_consensus as raft;
@@ -97,6 +98,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
         newest: boot.snapshot.clone(),
         snapshot_at: boot.snapshot.at.index.0,
         bytes_since_snapshot: 0,
+        last_applied_at: Instant::now(),
         writing: None,
         snapshot_bytes: 0,
         logged_disk_full: false,
