@@ -49,7 +49,7 @@ fn beside_hub(cluster: &Cluster) {
     let mut script = Command::new("python3");
     script
         .arg(HUB_SCRIPT)
-        .arg(rounds(5).to_string())
+        .arg(rounds(3).to_string())
         .arg(token)
         .arg(cluster.path())
         .arg(muster.get_program())

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 ROUNDS, MUSTER = int(sys.argv[1]), sys.argv[4:]
 TOKEN_FILE, CLUSTER_FOLDER = map(Path, sys.argv[2:4])
 IMAGE = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter"
-REQUESTS = 2000
+REQUESTS = 1000
 
 
 class Server:
@@ -61,7 +61,11 @@ def free_port() -> int:
 
 def create_notebook(name: str) -> Server:
     command = [*MUSTER, "notebook", "create", name, "--image", IMAGE, "--no-open", "-o", "json"]
-    link = urlsplit(json.loads(subprocess.check_output(command, stderr=subprocess.DEVNULL))["url"])
+    # For anybody but the coordinator's owner, the command would stay as a proxy.
+    owner = {**os.environ, "MUSTER_DATA_DIR": str(CLUSTER_FOLDER / "coordinator")}
+    del owner["MUSTER_TOKEN_FILE"]
+    output = subprocess.check_output(command, env=owner, stderr=subprocess.DEVNULL, timeout=600)
+    link = urlsplit(json.loads(output)["url"])
     headers = {"Authorization": f"Bearer {TOKEN_FILE.read_text().strip()}"}
     server = Server(link.port or 80, f"/notebook/default/{name}/api", headers)
     wait(lambda: server.call() == 200)
@@ -70,7 +74,7 @@ def create_notebook(name: str) -> Server:
 
 def without_gateway(server: Server, name: str) -> Server:
     """Connects to the socket of a notebook's server."""
-    for path in CLUSTER_FOLDER.glob("n1/replicas/*/endpoint/socket"):
+    for path in CLUSTER_FOLDER.glob("n1/agent/replicas/*/endpoint/socket"):
         direct = Server(0, server.path, {})
         direct.connection.sock = socket.socket(socket.AF_UNIX)
         direct.connection.sock.connect(f"/proc/self/fd/{os.open(path, os.O_PATH)}")

@@ -177,7 +177,7 @@ fn latency(serving: &Serving, has_nginx: bool) {
     targets.extend(nginx.as_ref().map(|(_, target)| ("nginx", target.clone())));
     for rate in [50, 500, 1000] {
         let mut samples = vec![Samples::default(); targets.len()];
-        for _ in 0..rounds(10) {
+        for _ in 0..rounds(6) {
             for ((_, target), samples) in targets.iter().zip(&mut samples) {
                 let mut connection = target.connect(RESPONSE_TIMEOUT).expect("it listens");
                 assert!(connection.succeeds());
@@ -217,7 +217,7 @@ fn goodput(target: &Target, rate: u32, seconds: usize) -> f64 {
 
 fn overload(serving: &Serving, has_nginx: bool) {
     let report = |name: &str, target: &Target| {
-        let (peak, twice) = (goodput(target, 48, 4), goodput(target, 100, 20));
+        let (peak, twice) = (goodput(target, 48, 2), goodput(target, 100, 12));
         println!(
             "| good answers/s of a model that takes 20 ms, {name} | {peak:.1} of 48 | {twice:.1} of 100 |"
         );
@@ -270,7 +270,7 @@ fn iris(serving: &Serving) {
     cold["annotations"] = json!({"muster.dev/warm": "false"});
     let (cold, ours) = (serving.serve("cold", &cold), serving.serve("iris", &predictor));
     let mut from_zero = [Samples::default(), Samples::default()];
-    for _ in 0..rounds(5) {
+    for _ in 0..rounds(3) {
         serving.wait_for_zero();
         for (target, samples) in [&ours, &cold].into_iter().zip(&mut from_zero) {
             let start = Instant::now();
@@ -323,14 +323,16 @@ fn idle(serving: &mut Serving) {
     // Each starts once, to show that it loads.
     until_within(Duration::from_secs(1800), "all services are on standby", || {
         pause(Duration::from_secs(rounds(5) as u64));
-        let is_standby = |service: &Value| service["status"]["modelStatus"]["states"]["activeModelState"] == "Standby";
+        let is_standby = |service: &Value| {
+            service["status"]["modelStatus"]["states"]["activeModelState"] == "Standby"
+        };
         serving.list("inferenceservices").iter().all(is_standby).then_some(())
     });
     serving.wait_for_zero();
     let pid = serving.cluster.pids()[0];
     pause(Duration::from_secs(rounds(6) as u64));
     let (start, used) = (Instant::now(), cpu_time(pid));
-    pause(Duration::from_secs(rounds(10) as u64));
+    pause(Duration::from_secs(rounds(5) as u64));
     let share = 100.0 * (cpu_time(pid) - used) / start.elapsed().as_secs_f64();
     let after = megabytes(serving) - before;
     serving.cluster.recover();

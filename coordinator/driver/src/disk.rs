@@ -234,7 +234,8 @@ impl Disk {
         let entries = self.applied.index.0.saturating_sub(self.snapshot_at);
         let (bytes, last) = (self.bytes_since_snapshot, self.snapshot_bytes);
         let has_many_entries = entries >= SNAPSHOT_ENTRIES && bytes >= last / 4;
-        has_many_entries || (entries > 0 && (bytes >= SNAPSHOT_BYTES.max(last) || self.is_idle_with_long_log()))
+        has_many_entries
+            || (entries > 0 && (bytes >= SNAPSHOT_BYTES.max(last) || self.is_idle_with_long_log()))
     }
 
     fn is_idle_with_long_log(&self) -> bool {
@@ -285,7 +286,8 @@ impl Disk {
     /// If the background snapshot has finished, compacts the log and returns the compaction index.
     pub(crate) fn snapshot_written(&mut self) -> Result<Option<raft::Index>, DiskError> {
         let is_done = |writing: &mut PendingSnapshot| writing.thread.is_finished();
-        let Some(PendingSnapshot { raft_meta, tail, thread }) = self.writing.take_if(is_done) else {
+        let Some(PendingSnapshot { raft_meta, tail, thread }) = self.writing.take_if(is_done)
+        else {
             return Ok(None);
         };
         let full = |error: StoreError| match error {
@@ -294,8 +296,7 @@ impl Disk {
         };
         let written = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         self.snapshot_bytes = written.map_err(full)?;
-        let compact_to =
-            raft_meta.at.index.0.saturating_sub(tail).max(self.log.base().index.0);
+        let compact_to = raft_meta.at.index.0.saturating_sub(tail).max(self.log.base().index.0);
         self.log.compact(muster_store::Index(compact_to)).map_err(full)?;
         info!(index = raft_meta.at.index.0, bytes = self.snapshot_bytes, "snapshot written");
         self.newest = raft_meta;

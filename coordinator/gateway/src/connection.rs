@@ -22,6 +22,7 @@ use crate::body::{Body, BoxError};
 use crate::gateway::Gateway;
 use crate::notebook::{Credentials, notebook_of};
 use crate::pool::{Link, SHARED_WINDOW_BYTES};
+use crate::repoll::repoll;
 
 const CONNECTION_TASK: TaskKind =
     TaskKind { name: "gateway-connection", on_stop: OnStop::Wait, on_end: OnEnd::Log };
@@ -90,7 +91,7 @@ impl Gateway {
 
     pub(crate) fn accept(self: &Arc<Self>, stream: Either<Connection, Link>, client: Client) {
         let served = serve_connection(Arc::clone(self), stream, Arc::new(client));
-        self.dialer.tasks.spawn(CONNECTION_TASK, served);
+        self.dialer.tasks.spawn(CONNECTION_TASK, repoll(served));
     }
 }
 

@@ -32,6 +32,7 @@ mod overload;
 mod pool;
 mod refusal;
 mod relay;
+mod repoll;
 mod report;
 mod request;
 mod route;
