@@ -28,6 +28,8 @@ mod reconcile;
 mod settings;
 pub mod sidecar;
 mod status;
+#[cfg(test)]
+mod tests;
 mod turns;
 
 pub use action::{Action, Grace, Observation, Outcome, Predecessor, Refusal, RefusalKind};
