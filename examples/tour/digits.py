@@ -1,7 +1,7 @@
 """A pipeline from data to a served model that reads handwritten digits. tour.ipynb runs it."""
 
 from kfp import dsl, kubernetes
-from kfp.dsl import ClassificationMetrics, Dataset, Input, Metrics, Model, Output
+from kfp.dsl import Artifact, ClassificationMetrics, Dataset, Input, Metrics, Model, Output
 
 # Katib's tune() does not work with later versions of the Kubernetes client.
 KATIB_PACKAGES = ["kubeflow-katib", "kubernetes<36", "scikit-learn"]
@@ -80,6 +80,7 @@ def train(
     width: int,
     rate: float,
     steps: int,
+    checkpoints: Output[Artifact],
     model: Output[Model],
     metrics: Output[Metrics],
     confusion: Output[ClassificationMetrics],
@@ -103,7 +104,7 @@ def train(
     optimizer = torch.optim.Adam(network.parameters(), lr=rate)
     losses = []
 
-    resume = muster.init(every=2)
+    resume = muster.init(checkpoints.path, every=2)
     if resume:
         state = torch.load(resume.path("state.pt"))
         network.load_state_dict(state["network"])
@@ -190,8 +191,8 @@ def deploy(model: Input[Model], percent: int) -> str:
 
 def allow_api_calls(task: dsl.PipelineTask) -> None:
     """Gives a step the credentials in the Secret `kubeconfig`."""
-    kubernetes.use_secret_as_volume(task, "kubeconfig", "/var/run/kubeconfig")
-    task.set_env_variable("KUBECONFIG", "/var/run/kubeconfig/config")
+    kubernetes.use_secret_as_volume(task, "kubeconfig", "/tmp/kubeconfig")
+    task.set_env_variable("KUBECONFIG", "/tmp/kubeconfig/config")
 
 
 @dsl.pipeline

@@ -7,6 +7,7 @@ mod graph;
 mod list;
 mod logs;
 mod mlflow;
+mod names;
 mod schedule;
 mod start;
 mod summary;
@@ -31,7 +32,11 @@ pub(super) use summary::describe;
 /// The API's name for pipeline runs.
 const KIND: &str = "pipelineruns.muster.dev";
 
-pub(super) async fn run(global: &Global, command: PipelineCommand) -> Result<ExitCode, Failure> {
+pub(super) async fn run(
+    global: &Global,
+    mut command: PipelineCommand,
+) -> Result<ExitCode, Failure> {
+    names::resolve(global, &mut command).await?;
     match command {
         PipelineCommand::Run(args) => start::run(global, &args).await,
         PipelineCommand::Runs(args) => list::run(global, args).await,

@@ -1,0 +1,76 @@
+//! Finds runs by what `kfp.Client` calls them: their id, or their display name.
+
+use muster_client::{Client, api};
+use serde::Deserialize;
+
+use super::KIND;
+use crate::args::{Global, PipelineCommand};
+use crate::connect::connect;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// The names of a run, without its pipeline, which may be large.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Names {
+    metadata: Metadata,
+    spec: Spec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    name: String,
+    uid: String,
+    creation_timestamp: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    display_name: Option<String>,
+}
+
+/// Replaces the ids and display names in a command with the names of their runs.
+pub(super) async fn resolve(global: &Global, command: &mut PipelineCommand) -> Result<(), Failure> {
+    use PipelineCommand::{
+        Artifacts, Compare, Follow, Lineage, Logs, Mlflow, Retry, Run, Runs, Schedule, Schedules,
+        Stop,
+    };
+
+    let runs = match command {
+        Compare(args) => &mut args.runs[..],
+        Follow(args) | Retry(args) | Stop(args) => std::slice::from_mut(&mut args.run),
+        Logs(args) => std::slice::from_mut(&mut args.run),
+        Artifacts(args) | Lineage(args) => std::slice::from_mut(&mut args.run),
+        Run(_) | Runs(_) | Schedule(_) | Schedules(_) | Mlflow(_) => return Ok(()),
+    };
+    let client = connect(global)?;
+    for run in runs {
+        if let Some(name) = find(&client, &global.namespace, run).await {
+            print_message(format!("{run} is the run {name}"));
+            *run = name;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of the newest run with this id or display name, unless a run has it as its
+/// name. Errors are left for the command to report.
+async fn find(client: &Client, namespace: &str, wanted: &str) -> Option<String> {
+    let (kind, namespace) = (KIND.to_owned(), namespace.to_owned());
+    let named =
+        api::GetRequest { kind: kind.clone(), namespace: namespace.clone(), name: wanted.into() };
+    if client.get(named).await.is_ok() {
+        return None;
+    }
+    let all = api::ListRequest { kind, namespace, ..api::ListRequest::default() };
+    let listed = client.list(all).await.ok()?.items;
+    let runs = listed.iter().filter_map(|run| serde_json::from_slice::<Names>(&run.json).ok());
+    runs.filter(|run| {
+        run.metadata.uid == wanted || run.spec.display_name.as_deref() == Some(wanted)
+    })
+    .map(|run| run.metadata)
+    .max_by(|a, b| a.creation_timestamp.cmp(&b.creation_timestamp))
+    .map(|newest| newest.name)
+}
