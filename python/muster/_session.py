@@ -91,8 +91,8 @@ class Session:
         if not (self._upload or is_in_pod) and is_deleted_with_replica(self._folders.root):
             self._warn(
                 f"{self._folders.root.parent} is deleted with this replica, so the job cannot "
-                "resume from it; give muster.init() a folder in the working directory or on a "
-                "volume, or `upload`"
+                "resume from it; give muster.init() a folder that lasts, such as a volume or an "
+                "output artifact of a step, or `upload`"
             )
         while reply["reply"] == "verify":
             reply = connection.call(self._verify(reply))
