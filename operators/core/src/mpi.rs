@@ -173,12 +173,12 @@ impl Plan {
         }
         // Open MPI checks on the workers too that its remote shell exists.
         if role == RoleIndex(0) || matches!(transport, Transport::Exec { .. }) {
-        let config = json!({"name": self.config_name(), "defaultMode": 0o555});
-        mount(
-            spec,
-            FOLDER.trim_end_matches('/'),
-            json!({"name": "mpi-job-config", "configMap": config}),
-        );
+            let config = json!({"name": self.config_name(), "defaultMode": 0o555});
+            mount(
+                spec,
+                FOLDER.trim_end_matches('/'),
+                json!({"name": "mpi-job-config", "configMap": config}),
+            );
         }
         if role != RoleIndex(0) {
             let container = &mut spec["containers"][main];
