@@ -74,7 +74,11 @@ impl Inquiry<'_> {
             _ if pod.phase == PodPhase::Failed => "has failed".to_owned(),
             _ => return None,
         };
-        Some(Blame { is_eviction: !pod.is_over, ..self.loss(rank, &what) })
+        Some(Blame {
+            may_save: !pod.is_over,
+            is_eviction: pod.is_terminating(),
+            ..self.loss(rank, &what)
+        })
     }
 
     /// The loss of a rank through no fault of its program.
@@ -100,6 +104,7 @@ impl Inquiry<'_> {
             failure: Failure { rank, status, count: 1, message },
             description,
             policy: self.plan.gang.role(self.plan.role_of(rank)).restart,
+            may_save: false,
             is_eviction: false,
         }
     }
@@ -120,7 +125,7 @@ impl Inquiry<'_> {
             lasted,
         };
         let history = RestartHistory {
-            restarts: ledger.restarts,
+            restarts: ledger.restarts.saturating_sub(ledger.evictions),
             program_streak: streaks.program,
             repeats_at_startup: ledger.last_failure.as_ref().is_some_and(|before| {
                 repeats_at_startup(
@@ -135,6 +140,7 @@ impl Inquiry<'_> {
                 Some("restartPolicy ExitCode takes exit codes 1 to 127 as permanent".to_owned())
             }
             (Verdict::Fail, policy) => Some(format!("restartPolicy is {}", policy.as_str())),
+            (Verdict::Restart, _) if blame.is_eviction => None,
             (Verdict::Restart, _) => limits
                 .reached(self.plan.gang.run_policy.backoff_limit, history)
                 .map(|limit| limit.describe(JobOrigin::Manifest)),
@@ -144,7 +150,7 @@ impl Inquiry<'_> {
             format!("the whole gang restarts as generation {}", ledger.generation.next())
         });
         let log =
-            message.as_ref().map(|log| format!(" Its last lines:\n{log}")).unwrap_or_default();
+            message.as_ref().map(|log| format!("\nIts last lines:\n{log}")).unwrap_or_default();
         Judgement {
             verdict,
             message: format!("{}; {consequence}.{log}", blame.description),

@@ -116,10 +116,9 @@ impl<'a> Gang<'a> {
 
 /// A program that exits with 0 because it was asked to stop has not finished its work.
 fn is_success(pod: &Pod, main: &str) -> bool {
-    let exit = pod.exits.iter().find(|exit| exit.container == main && !exit.is_previous);
     // The kubelet reports an eviction only with the final phase. That is awaited unless another container delays it.
     let is_settled = pod.phase == PodPhase::Failed || !pod.is_over;
-    let has_succeeded = pod.phase == PodPhase::Succeeded
-        || (is_settled && exit.is_some_and(|exit| exit.status.is_success()));
+    let has_succeeded =
+        pod.phase == PodPhase::Succeeded || (is_settled && pod.has_exited_with_zero(main));
     has_succeeded && !pod.is_terminating() && pod.disruption.is_none()
 }

@@ -4,14 +4,20 @@
 use muster_model::{Failure, Generation, Millis, Rank, RestartPolicy, Streaks, Timestamp, Uid};
 use serde::{Deserialize, Serialize};
 
+/// Keeps the ledger far below the limit for the annotations of an object.
+const MAX_STORED_RANGES: usize = 4096;
+
 /// The state of a job's gang.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Ledger {
     /// Rises for every new set of pods. Pods that were adopted from upstream's operator are generation 0.
     pub generation: Generation,
-    /// How often the gang has been restarted after a failure.
+    /// How often the gang has been restarted after a failure or an eviction.
     pub restarts: u32,
+    /// How many of the restarts followed an eviction.
+    #[serde(default)]
+    pub(crate) evictions: u32,
     pub(crate) phase: Phase,
     /// When the phase began.
     pub(crate) since: Timestamp,
@@ -92,6 +98,8 @@ pub(crate) struct Blame {
     pub(crate) description: String,
     pub(crate) policy: RestartPolicy,
     /// Whether the pod was asked to stop. The other ranks then get their whole grace period too, to save a checkpoint.
+    pub(crate) may_save: bool,
+    /// Whether the pod was deleted, as by a drain or a preemption. That does not count against `backoffLimit`.
     pub(crate) is_eviction: bool,
 }
 
@@ -115,6 +123,7 @@ impl Ledger {
         Self {
             generation: Generation(0),
             restarts: 0,
+            evictions: 0,
             phase: Phase::Waiting { until: now },
             since: now,
             uid,
@@ -157,6 +166,11 @@ impl RankSet {
     pub(crate) fn contains(&self, rank: Rank) -> bool {
         let index = self.0.partition_point(|[_, last]| *last < rank.0);
         self.0.get(index).is_some_and(|[first, _]| *first <= rank.0)
+    }
+
+    /// The part that is stored. The pods of the other ranks tell their success as long as they exist.
+    pub(crate) fn stored(&self) -> Self {
+        Self(self.0.iter().take(MAX_STORED_RANGES).copied().collect())
     }
 
     /// Collects ranks that are in ascending order.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_kinds::{KubernetesJob, Runtimes, Warning, WarningKind};
+use muster_kinds::{KubernetesJob, Rejection, Runtimes, Warning, WarningKind};
 use muster_model::annotations::{self, SIDECAR};
 use muster_model::{GangSpec, JobKey, Peer, PortSpec, Rank, RoleIndex, RoleSpec};
 use serde_json::Value;
@@ -31,6 +31,13 @@ const KUBERNETES_FIELDS: [&str; 2] = ["spec.runPolicy.schedulingPolicy.", "spec.
 pub struct InvalidJob {
     /// Lists all invalid fields.
     pub message: String,
+}
+
+impl InvalidJob {
+    /// The message is one line, because `kubectl get events` shows no more.
+    fn of(job: &Job, problems: Vec<String>) -> Self {
+        Self { message: format!("{} is invalid: {}", job.subject(), problems.join("; ")) }
+    }
 }
 
 /// A valid job, expanded.
@@ -73,19 +80,22 @@ impl Plan {
         let KubernetesJob { admitted, templates } = job
             .resource
             .admit_on_kubernetes(&job.manifest, Runtimes::with(runtime), may_have_sidecar)
-            .map_err(|rejection| InvalidJob { message: rejection.to_string() })?;
+            .map_err(|rejection| match rejection {
+                Rejection::Invalid { errors, .. } => {
+                    InvalidJob::of(job, errors.iter().map(ToString::to_string).collect())
+                }
+                other => InvalidJob::of(job, vec![other.to_string()]),
+            })?;
         let (key, gang) = (admitted.key, admitted.gang);
         let roles = gang.roles.iter().zip(&templates);
-        let problems: String = roles
+        let problems: Vec<String> = roles
             .flat_map(|(role, template)| {
                 let problems = pod_template::wrong_types(template).into_iter();
-                problems.map(move |problem| format!("\n  the template of {}: {problem}", role.name))
+                problems.map(move |problem| format!("the template of {}: {problem}", role.name))
             })
             .collect();
         if !problems.is_empty() {
-            return Err(InvalidJob {
-                message: format!("{} {} is invalid:{problems}", key.kind, key.name),
-            });
+            return Err(InvalidJob::of(job, problems));
         }
 
         let transport = Transport::of(job, &gang, &runtime_spec);

@@ -160,6 +160,12 @@ impl Pod {
         self.exits.iter().any(|exit| !exit.status.is_success())
     }
 
+    pub(crate) fn has_exited_with_zero(&self, container: &str) -> bool {
+        self.exits.iter().any(|exit| {
+            exit.container == container && !exit.is_previous && exit.status.is_success()
+        })
+    }
+
     pub(crate) fn is_terminating(&self) -> bool {
         self.deleted.is_some()
     }

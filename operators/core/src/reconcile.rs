@@ -241,13 +241,16 @@ impl<'a> Reconciler<'a> {
         }
         let gang = self.gang();
         if !is_resized {
-            self.ledger.run.succeeded = gang.succeeded.clone();
+            self.ledger.run.succeeded = gang.succeeded.stored();
             if gang.has_succeeded() {
                 return self.end(End::Succeeded);
             }
         }
         if self.is_suspended() {
             return Next::Enter(Phase::Stopping(Stop::Suspended));
+        }
+        if self.may_be_succeeding(&gang) {
+            return Next::Stay;
         }
         let mut failures = self.own_failures(&gang);
         failures.extend(self.losses(&gang));
@@ -258,7 +261,7 @@ impl<'a> Reconciler<'a> {
             if !self.seen.pods_are_current {
                 return Next::Unknown;
             }
-            failures.push(self.inquiry().loss(rank, "was deleted"));
+            failures.push(Blame { is_eviction: true, ..self.inquiry().loss(rank, "was deleted") });
         }
         if let Some(blame) = first_cause(failures) {
             return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
@@ -267,6 +270,23 @@ impl<'a> Reconciler<'a> {
             return self.while_creating(&gang);
         }
         self.while_released(&gang)
+    }
+
+    /// Whether a deciding rank has exited with 0, and its kubelet has yet to report the pod's phase. Other ranks often
+    /// fail when it leaves, which must not restart a finished job.
+    fn may_be_succeeding(&self, gang: &Gang<'a>) -> bool {
+        let role = self.plan.gang.success.role();
+        let main = self.plan.main_container(role);
+        gang.unfinished().any(|(rank, pod)| {
+            pod.is_some_and(|pod| {
+                pod.is_over
+                    && pod.phase == PodPhase::Running
+                    && pod.has_exited_with_zero(main)
+                    && !pod.is_terminating()
+                    && node_fault(self.seen, pod).is_none()
+                    && self.plan.role_of(rank) == role
+            })
+        })
     }
 
     /// Whether a rank is a launcher that does not have to exist yet.
@@ -436,14 +456,14 @@ impl<'a> Reconciler<'a> {
         let is_resized = self.ledger.run.sizes != self.plan.sizes();
         // The deciding ranks may have finished before they were deleted. Another rank's failure does not undo that.
         if !is_resized && gang.has_succeeded() {
-            self.ledger.run.succeeded = gang.succeeded;
+            self.ledger.run.succeeded = gang.succeeded.stored();
             return self.end(End::Succeeded);
         }
         // Kubelets report in any order, so the cause may become known after its victims.
         let failures = std::iter::once(earlier.clone()).chain(self.own_failures(&gang));
         let blame = first_cause(failures).unwrap_or(earlier);
         let judgement = self.inquiry().judge(&blame);
-        let rank = Some(blame.failure.rank);
+        let (rank, is_eviction) = (Some(blame.failure.rank), blame.is_eviction);
         self.ledger.phase = Phase::Stopping(Stop::Failed(blame));
         if judgement.verdict == Verdict::Fail {
             let have_stopped = self.seen.pods.iter().all(|pod| pod.is_over);
@@ -460,6 +480,7 @@ impl<'a> Reconciler<'a> {
             return Next::Unknown;
         }
         self.ledger.restarts += 1;
+        self.ledger.evictions = self.ledger.evictions.saturating_add(is_eviction.into());
         self.ledger.streaks = judgement.streaks;
         self.ledger.last_failure = Some(judgement.last);
         let (condition, message) = (ConditionType::Restarting, judgement.message);

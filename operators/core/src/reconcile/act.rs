@@ -134,7 +134,7 @@ impl<'a> Reconciler<'a> {
         let plan = self.plan;
         let (keeps_logs, may_save) = match stop {
             Stop::Failed(blame) => {
-                (self.inquiry().judge(blame).verdict == Verdict::Fail, blame.is_eviction)
+                (self.inquiry().judge(blame).verdict == Verdict::Fail, blame.may_save)
             }
             Stop::Suspended | Stop::Resized => (false, true),
             Stop::Requeued { .. } => (false, false),

@@ -46,7 +46,7 @@ fn a_failed_rank_restarts_the_gang_and_the_cause_is_blamed_before_its_victim() {
     operator.settle(&mut cluster);
     assert_eq!(
         message(&cluster),
-        "Pod j-worker-1 (rank 2) ended with exit code 1; the whole gang restarts as generation 2. Its last lines:\n\
+        "Pod j-worker-1 (rank 2) ended with exit code 1; the whole gang restarts as generation 2.\nIts last lines:\n\
          step 7\nValueError: bad batch"
     );
     assert_eq!(*grace(&cluster, "j-master-0"), 3);
@@ -85,8 +85,8 @@ fn a_job_that_fails_keeps_the_failed_pod_stops_the_others_and_expires() {
 }
 
 #[test]
-fn an_evicted_rank_that_exits_with_zero_has_not_succeeded_and_all_may_save() {
-    let (mut cluster, mut operator) = started(pytorch("j", 2));
+fn an_evicted_rank_that_exits_with_zero_has_not_succeeded_and_is_no_failure() {
+    let (mut cluster, mut operator) = started(with_policy(json!({"backoffLimit": 0})));
     cluster.delete_pod("j-master-0", Grace::Whole);
     operator.settle(&mut cluster);
     assert_eq!(*grace(&cluster, "j-worker-0"), 30);
@@ -96,6 +96,19 @@ fn an_evicted_rank_that_exits_with_zero_has_not_succeeded_and_all_may_save() {
         message(&cluster)
             .starts_with("Pod j-master-0 (rank 0) was deleted; the whole gang restarts")
     );
+}
+
+#[test]
+fn a_rank_that_fails_while_the_master_finishes_does_not_restart_the_job() {
+    let (mut cluster, mut operator) = started(pytorch("j", 2));
+    cluster.exit("j-master-0", 0, "");
+    cluster.edit_pod("j-master-0", |pod| pod["status"]["phase"] = json!("Running"));
+    cluster.exit("j-worker-0", 1, PEER_LOSS);
+    operator.settle(&mut cluster);
+    assert_eq!(cluster.state("j")["type"], "Running");
+    cluster.edit_pod("j-master-0", |pod| pod["status"]["phase"] = json!("Succeeded"));
+    operator.settle(&mut cluster);
+    assert_eq!(cluster.state("j")["type"], "Succeeded");
 }
 
 #[test]

@@ -116,16 +116,14 @@ impl Operator {
         };
         match &action {
             Action::Record(ledger) => {
-                if !write(&|job| {
-                    job["metadata"]["annotations"][OPERATOR_STATE] = json!(ledger.to_annotation())
-                }) {
+                let text = json!(ledger.to_annotation());
+                if !write(&|job| job["metadata"]["annotations"][OPERATOR_STATE] = text.clone()) {
                     return;
                 }
             }
             Action::WriteStatus { status, .. } => {
-                if !write(&|job| job["status"] = status.clone()) {
-                    round.actions.retain(|action| !matches!(action, Action::Record(_)));
-                }
+                let is_written = write(&|job| job["status"] = status.clone());
+                round.actions.retain(|action| is_written || !matches!(action, Action::Record(_)));
             }
             Action::CreatePod(rank) => {
                 let (plan, ledger) =
