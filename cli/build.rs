@@ -8,7 +8,9 @@ fn main() {
     let target = |name: &str| env::var(format!("CARGO_CFG_TARGET_{name}")).unwrap_or_default();
     // A static build has start files of its own, which depend on this choice.
     let is_dynamic = !target("FEATURE").split(',').any(|feature| feature == "crt-static");
-    if target("OS") == "linux" && target("ENV") == "gnu" && is_dynamic {
+    let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let is_chosen = flags.contains("relocation-model");
+    if target("OS") == "linux" && target("ENV") == "gnu" && is_dynamic && !is_chosen {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
 }
