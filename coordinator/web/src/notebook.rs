@@ -42,6 +42,7 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "image": container["image"],
         "requestedGpus": container["resources"]["limits"]["nvidia.com/gpu"],
         "active": status["lastActivity"].as_str().and_then(timestamp),
+        "checked": status["lastActivityCheck"].as_str().and_then(timestamp),
         "job": pod(view, object).and_then(|job| jobs::row(view, job.id)),
         "verbs": Subject::of_object(key)?.verbs(view.caller),
     }))

@@ -2,8 +2,8 @@
 import { html } from './vendor/lit-html.js';
 import { redraw } from './connection.js';
 
-const BOX = { width: 160, height: 50 };
-const CELL = { width: 204, height: 66 };
+const BOX = { width: 176, height: 50 };
+const CELL = { width: 220, height: 66 };
 
 let layout;
 

@@ -1,7 +1,7 @@
 // Notebooks: their list, the page of one, and the form that creates one.
 import { html } from './vendor/lit-html.js';
 import { button, deleteButton, showError } from './actions.js';
-import { call } from './connection.js';
+import { call, now } from './connection.js';
 import { age, facts, heading, link, phase, section, sentence } from './format.js';
 import { form } from './forms.js';
 import { NAME_COLUMN, NAMESPACE_COLUMN, USER_COLUMN, eventList, objectList } from './lists.js';
@@ -38,7 +38,11 @@ function detail({ phase, detail, job }) {
   return sentence((['Waiting', 'Starting'].includes(phase) && job?.detail) || detail);
 }
 
-const lastActive = ({ active }) => (active ? `${age(active)} ago` : null);
+/** Only notebooks with GPUs or an idle timeout are asked for their activity, once a minute. */
+const MAX_CHECK_AGE = 180_000;
+
+const lastActive = ({ active, checked }) =>
+  active && now() - checked < MAX_CHECK_AGE ? `${age(active)} ago` : null;
 
 const COLUMNS = [
   NAME_COLUMN,

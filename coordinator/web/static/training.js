@@ -69,7 +69,7 @@ export function checkpointSection({ training, job }) {
           ? html`<button aria-disabled=${training.isSaving} @click=${save}>Save now</button>`
           : null
       }
-      <small role="status">${saveStatus(training)}</small>
+      <small role="status">${job.phase === 'Succeeded' ? null : saveStatus(training)}</small>
     </p>`,
   ]);
 }
