@@ -58,6 +58,8 @@ fn with_seconds(cron: &str) -> Result<String, Failure> {
     };
     match Schedule::cron(&full) {
         Ok(_) => Ok(full),
-        Err(error) => Err(Failure::usage(format!("--cron {cron:?}: {error}"))),
+        Err(error) => Err(Failure::usage(format!(
+            "--cron {cron:?}: {error} The fields are minute (0-59), hour (0-23), day, month and day of the week."
+        ))),
     }
 }
