@@ -291,7 +291,8 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
     } else {
         format!("{} sent", format_size(sent as u64))
     };
-    let mut text = format!("folder: a copy of {directory}, {} files, {transfer}", scan.files);
+    let noun = if scan.files == 1 { "file" } else { "files" };
+    let mut text = format!("folder: a copy of {directory}, {} {noun}, {transfer}", scan.files);
     if !scan.left_out.is_empty() {
         let more = match scan.left_out.len().saturating_sub(MAX_NAMES_SHOWN) {
             0 => String::new(),
