@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use muster_tests::{
-    Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, is_long_run, until,
+    Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, is_long_run,
+    script_path, until,
 };
 use serde_json::{Value, json};
 
@@ -15,9 +16,8 @@ use super::{
     JOBS, PODS, assert_one_generation, generation, is_running, kill_rank, pods_of,
     shared_directory, shell_job, uids, wait_for_condition, wait_for_log, wait_for_pods,
 };
-use crate::kinds::example;
 
-const IMAGE: &str = "training:local";
+const IMAGE: &str = "python:3";
 const FLAGS: [&str; 2] = ["--lease-seconds=6", "--node-timeout-seconds=2"];
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const ERROR_DURATION: Duration = Duration::from_secs(60);
@@ -39,8 +39,8 @@ impl Lab {
         let cluster = Kubernetes::start()?;
         cluster.apply_generated(&["crds"]);
         cluster.install_chart(&["replicas=0"]);
-        let image = Image::python(super::TORCH_IMAGE, "").named(IMAGE);
-        cluster.load_image(&image.with_file(example("train.py")));
+        let image = Image::python(IMAGE, "");
+        cluster.load_image(&image.with_file(script_path("fit_line.py")));
         let signals = shared_directory(&cluster, "signals");
         Some(Self { proxy: FaultProxy::start(&cluster), cluster, signals })
     }
@@ -51,8 +51,7 @@ impl Lab {
 
     /// Submits a job whose ranks wait for [`Lab::train`], so that it cannot end before the fault.
     fn submit(&self, name: &str) {
-        let script =
-            format!("until [ -e /signals/{name} ]; do sleep 0.2; done; exec python train.py");
+        let script = format!("exec python fit_line.py /signals/{name}");
         let job = shell_job(name, &script).image(IMAGE).each_template(|template| {
             let spec = &mut template["spec"];
             spec["volumes"] = json!([{"name": "signals", "hostPath": {"path": self.signals}}]);
@@ -73,7 +72,7 @@ impl Lab {
         let pods = self.wait_for_generation(name, generation);
         fs::write(self.signals.join(name), "").expect("the file system is writable");
         wait_for_condition(&self.cluster, &format!("{JOBS}/{name}"), "Succeeded");
-        let trained = "rank 0 of 2 on cpu: loss 0.0000";
+        let trained = "rank 0 of 2: y = 3.00 x + 1.00";
         wait_for_log(&self.cluster, &format!("{name}-master-0"), "pytorch", trained);
         assert_eq!(uids(&self.cluster.list(&pods_of(name))), uids(&pods));
         self.cluster.delete(&format!("{JOBS}/{name}")).ok();
