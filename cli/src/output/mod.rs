@@ -22,7 +22,9 @@ use std::io::{self, IsTerminal, Write};
 
 /// Whether stderr is a terminal, so that progress may be drawn.
 pub(crate) fn stderr_is_terminal() -> bool {
-    io::stderr().is_terminal()
+    // A cell of Jupyter gives its commands a terminal, but cannot move the cursor.
+    let is_set = |name: &str| std::env::var_os(name).is_some();
+    io::stderr().is_terminal() && !is_set("JPY_SESSION_NAME") && !is_set("JPY_PARENT_PID")
 }
 
 /// Writes a line to stdout. A closed pipe (`muster get | head`) is not an error.
