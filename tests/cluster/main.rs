@@ -54,6 +54,7 @@ mod submitting;
 mod teams;
 mod telemetry;
 mod torchft;
+mod tour;
 mod training;
 mod troubles;
 mod trust;

@@ -21,7 +21,7 @@ fn it_passes_ruff_and_mypy() {
                  cli/src/commands/pipeline/compile.py coordinator/controllers/src/runs/run_function.py";
     let all = format!(
         "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py tests/scripts/callbacks.py \
-         examples/serving tests/scripts/make_models.py tests/scripts/model_clients.py"
+         examples/serving examples/tour tests/scripts/make_models.py tests/scripts/model_clients.py"
     );
     let script = format!(
         "cd '{ROOT}' && python -m ruff check {all} && python -m ruff format --diff {all} && \
