@@ -2,7 +2,9 @@
 
 use std::process::{Command, Stdio};
 
-use muster_tests::{Instance, Members, Outcome, Role, muster_binary, script_path, until};
+use muster_tests::{
+    Instance, Members, Outcome, Role, free_port, has_programs, muster_binary, script_path, until,
+};
 use serde_json::Value;
 
 pub(crate) fn gateway_url(instance: &Instance) -> String {
@@ -26,6 +28,19 @@ fn requests_are_authorized_limited_scaled_batched_logged_and_combined() {
     let instance = Instance::up();
     let output = script(&instance, "gateway.py").args(["single", &gateway_url(&instance)]).output();
     let _ = Outcome::of(output.unwrap()).ok();
+}
+
+#[test]
+fn the_certificate_names_the_host_of_the_shown_url() {
+    if !has_programs(&["curl"]) {
+        return;
+    }
+    let (listen, url) = (format!("127.0.0.1:{}", free_port()), "https://models.example.com");
+    let instance = Instance::up_with(&["--gateway-listen", &listen, "--gateway-url", url]);
+    let mut curl = Command::new("curl");
+    curl.args(["-fsS", "--noproxy", "*", "--connect-to", &format!("::{listen}"), "--cacert"]);
+    curl.arg(instance.data().join("https/ca.crt")).arg(format!("{url}/serving/healthz"));
+    let _ = Outcome::of(curl.output().unwrap()).ok();
 }
 
 #[test]

@@ -339,7 +339,7 @@ impl Coordinator {
         let is_only_member = driver.read_applied(|state| state.tables().members.len() <= 1);
         let is_only_member = is_only_member && self.config.join.is_none();
         let opened =
-            Trust::open(&self.config.data, cluster, member, &self.gateway.host, is_only_member);
+            Trust::open(&self.config.data, cluster, member, &self.gateway.hosts, is_only_member);
         opened.map(Some).map_err(|error: TrustError| Error::Trust(error.to_string()))
     }
 
@@ -384,7 +384,7 @@ impl Coordinator {
         // If gRPC runs without TLS, the HTTP API has a certificate authority of its own.
         let https = match &trust {
             Some(trust) => trust.clone(),
-            None => Trust::open_https(&self.config.data, &cluster, member, &self.gateway.host)
+            None => Trust::open_https(&self.config.data, &cluster, member, &self.gateway.hosts)
                 .map_err(|error: TrustError| Error::Trust(error.to_string()))?,
         };
         let renewer = https.clone();

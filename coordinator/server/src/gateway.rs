@@ -45,8 +45,8 @@ pub(crate) struct BoundGateway {
     socket: TcpListener,
     /// The port, if the listener is on loopback.
     pub(crate) loopback_port: Option<u16>,
-    /// The host by which clients reach the listener itself.
-    pub(crate) host: String,
+    /// The hosts by which clients reach the listener: its own, and that of `--gateway-url`.
+    pub(crate) hosts: Vec<String>,
     pub(crate) url: String,
 }
 
@@ -66,7 +66,12 @@ impl BoundGateway {
             None if host.contains(':') => format!("https://[{host}]:{}", address.port()),
             None => format!("https://{host}:{}", address.port()),
         };
-        Ok(Self { socket, loopback_port: is_loopback.then_some(address.port()), host, url })
+        let parsed = url.parse::<http::Uri>().unwrap_or_default();
+        let shown = parsed.host().map(|shown| shown.trim_matches(['[', ']']).to_owned());
+        let mut hosts = vec![host];
+        hosts.extend(shown);
+        hosts.dedup();
+        Ok(Self { socket, loopback_port: is_loopback.then_some(address.port()), hosts, url })
     }
 
     /// Starts the gateway and the autoscaler. `identity` is the listener's certificate.

@@ -91,28 +91,28 @@ impl Trust {
         data: &Path,
         cluster: &str,
         member: u64,
-        host: &str,
+        hosts: &[String],
     ) -> Result<Self, Error> {
-        Self::open_in(https_directory(data), cluster, member, host, true)
+        Self::open_in(https_directory(data), cluster, member, hosts, true)
     }
 
     /// Loads the certificate authority, or creates it if there is none and this is the only member.
-    /// The member's certificate is also valid for `host`.
+    /// The member's certificate is also valid for `hosts`.
     pub(crate) fn open(
         data: &Path,
         cluster: &str,
         member: u64,
-        host: &str,
+        hosts: &[String],
         is_alone: bool,
     ) -> Result<Self, Error> {
-        Self::open_in(Self::directory(data), cluster, member, host, is_alone)
+        Self::open_in(Self::directory(data), cluster, member, hosts, is_alone)
     }
 
     fn open_in(
         directory: PathBuf,
         cluster: &str,
         member: u64,
-        host: &str,
+        hosts: &[String],
         is_alone: bool,
     ) -> Result<Self, Error> {
         let now = SystemTime::now();
@@ -126,7 +126,7 @@ impl Trust {
             }
             None => return Err(Error::NoKey(directory.join("ca.key").display().to_string())),
         };
-        let authority = authority.with_host(host);
+        let authority = hosts.iter().fold(authority, |authority, host| authority.with_host(host));
         let identity = certify(&authority, &Subject::Member { id: member })?;
         let trust = Self { authority: Arc::new(authority), identity, directory };
         trust.write_operator()?;
