@@ -361,8 +361,8 @@ pub(crate) struct Node {
     /// [default: DATA_DIR/agent/claims]
     #[arg(long, value_name = "DIR", env = "MUSTER_CLAIMS_DIR")]
     pub(crate) claims_dir: Option<PathBuf>,
-    /// The limit for cached environments, images and folders together, such as 200GB. The least recently used are deleted
-    /// first, and never those in use. [default: 55 % of the file system]
+    /// The limit for cached environments, images, folders and models together, such as 200GB. The least recently used are deleted
+    /// first, and never those in use. [default: 70 % of the file system]
     #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = disk_budget)]
     pub(crate) disk_budget: Option<u64>,
     /// The limit for the log of each replica and start, such as 1GB. A longer log keeps its first MiB and at least half
