@@ -102,17 +102,49 @@ async fn connect(api: &Api) -> Vec<Connection> {
     connections
 }
 
+/// A watch of a gang's pods. It resumes when the server ends it, as a busy server does.
+struct Watch {
+    api: Api,
+    path: String,
+    version: String,
+    connection: Connection,
+}
+
+impl Watch {
+    async fn start(api: &Api, name: &str) -> Self {
+        let path = format!("{PODS}?watch=true&labelSelector=bench%3D{name}&resourceVersion=");
+        let connection = api.connect().await.watch(&format!("{path}0")).await;
+        Self { api: api.clone(), path, version: "0".to_owned(), connection }
+    }
+
+    /// Waits for the next event that contains `marker`, and returns the text after it.
+    async fn event(&mut self, marker: &str) -> String {
+        loop {
+            let Some(event) = self.connection.next_event().await else {
+                let path = format!("{}{}", self.path, self.version);
+                self.connection = self.api.connect().await.watch(&path).await;
+                continue;
+            };
+            let (_, rest) =
+                event.split_once(r#""resourceVersion":""#).unwrap_or_else(|| panic!("{event}"));
+            self.version = rest.chars().take_while(char::is_ascii_digit).collect();
+            if let Some((_, after)) = event.split_once(marker) {
+                return after.to_owned();
+            }
+        }
+    }
+}
+
 /// Waits for `count` events that contain `marker`.
-async fn events(watch: &mut Connection, marker: &str, count: usize) {
+async fn events(watch: &mut Watch, marker: &str, count: usize) {
     for _ in 0..count {
         watch.event(marker).await;
     }
 }
 
 impl Bench<'_> {
-    async fn watch(&self, name: &str) -> Connection {
-        let path = format!("{PODS}?watch=true&resourceVersion=0&labelSelector=bench%3D{name}");
-        self.admin.connect().await.watch(&path).await
+    async fn watch(&self, name: &str) -> Watch {
+        Watch::start(&self.admin, name).await
     }
 
     fn print_memory(&self, situation: &str) {

@@ -160,25 +160,30 @@ impl Connection {
         self
     }
 
-    async fn read_chunk(&mut self) {
-        let length = usize::from_str_radix(self.line().await.trim(), 16).expect("a length");
-        assert_ne!(length, 0, "the watch has ended");
-        let start = self.events.len();
-        self.events.resize(start + length, 0);
-        self.stream.read_exact(&mut self.events[start..]).await.expect("it answers");
-        self.line().await;
+    /// Waits for the next event. Returns `None` if the server has ended the watch.
+    pub async fn next_event(&mut self) -> Option<String> {
+        loop {
+            if let Some(end) = self.events.iter().position(|byte| *byte == b'\n') {
+                let rest = self.events.split_off(end + 1);
+                let line = std::mem::replace(&mut self.events, rest);
+                return Some(String::from_utf8(line).expect("events are text"));
+            }
+            let length = usize::from_str_radix(self.line().await.trim(), 16).expect("a length");
+            if length == 0 {
+                return None;
+            }
+            let start = self.events.len();
+            self.events.resize(start + length, 0);
+            self.stream.read_exact(&mut self.events[start..]).await.expect("it answers");
+            self.line().await;
+        }
     }
 
     /// Waits for the next event that contains `marker`, and returns the text after it.
     pub async fn event(&mut self, marker: &str) -> String {
         loop {
-            let Some(end) = self.events.iter().position(|byte| *byte == b'\n') else {
-                self.read_chunk().await;
-                continue;
-            };
-            let rest = self.events.split_off(end + 1);
-            let line = std::mem::replace(&mut self.events, rest);
-            if let Some((_, after)) = String::from_utf8_lossy(&line).split_once(marker) {
+            let event = self.next_event().await.expect("the watch goes on");
+            if let Some((_, after)) = event.split_once(marker) {
                 return after.to_owned();
             }
         }

@@ -6,6 +6,7 @@
 mod api;
 mod components;
 mod containerd;
+mod control_groups;
 mod faults;
 mod images;
 mod operator;
@@ -198,7 +199,10 @@ impl Kubernetes {
         let warnings = ["get", "events", "--all-namespaces", "--field-selector=type=Warning"];
         let pods = ["get", "pods", "--all-namespaces", "--output=wide"];
         let ranks = ["logs", "--selector=!none", "--all-containers", "--prefix", "--ignore-errors"];
-        for arguments in [&operator[..], &warnings, &ranks, &pods] {
+        // The pods of a large gang would bury the failure.
+        let has_few_pods = !self.get("/api/v1/pods?limit=50").body.contains("\"continue\"");
+        let commands = [&operator[..], &warnings, &ranks, &pods];
+        for arguments in commands.into_iter().take(if has_few_pods { 4 } else { 1 }) {
             let outcome = self.kubectl(&[&["--request-timeout=10s"], arguments].concat());
             eprintln!("kubectl {}\n{}{}", arguments.join(" "), outcome.stdout, outcome.stderr);
         }

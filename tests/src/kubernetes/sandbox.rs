@@ -3,14 +3,14 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::REPORTED_LOG_LINES;
+use super::control_groups::{CGROUP_ROOT, ControlGroups, is_cgroup_v2};
 use crate::binary::Outcome;
 use crate::wait::until;
 
@@ -25,10 +25,8 @@ const PROTECTED_SETTINGS: [&str; 6] = [
     "vm/overcommit_memory",
     "vm/panic_on_oom",
 ];
-const CGROUP_ROOT: &str = "/sys/fs/cgroup";
-/// Where containerd has a directory for each container, named as the container's control group.
+/// Where containerd has a directory for each container.
 const CONTAINER_STATE: &str = "run/containerd/io.containerd.runtime.v2.task/k8s.io";
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Namespaces for the network, mounts, processes, the host name and control groups.
 ///
@@ -37,16 +35,19 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct Sandbox {
     holder: Child,
+    groups: ControlGroups,
 }
 
 impl Sandbox {
     pub(super) fn new(hostname: &str) -> Result<Self, String> {
-        let mut unshare = Command::new("unshare");
+        let groups = ControlGroups::create().map_err(|error| format!("control groups: {error}"))?;
+        let mut unshare = groups.command("unshare");
         unshare.args(["--net", "--mount", "--uts", "--cgroup", "--pid", "--mount-proc"]);
         // The shell reaps orphans while it waits for `cat`.
         unshare.args(["--kill-child", "sh", "-c", "echo ready; cat; exit"]);
         unshare.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut sandbox = Self { holder: unshare.spawn().map_err(|error| error.to_string())? };
+        let holder = unshare.spawn().map_err(|error| error.to_string())?;
+        let mut sandbox = Self { holder, groups };
         let mut line = String::new();
         let output = sandbox.holder.stdout.take().expect("a pipe");
         BufReader::new(output).read_line(&mut line).map_err(|error| error.to_string())?;
@@ -74,14 +75,14 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Mounts the hierarchies again, which makes this process's control groups their roots.
+    /// Mounts the hierarchies again, which makes the cluster's control groups their roots.
     fn mount_control_groups(&self) -> Result<(), String> {
         self.run(&["umount", "--lazy", CGROUP_ROOT])?;
         if is_cgroup_v2() {
             return self.run(&["mount", "-t", "cgroup2", "cgroup2", CGROUP_ROOT]);
         }
         self.run(&["mount", "-t", "tmpfs", "tmpfs", CGROUP_ROOT])?;
-        for ControlGroup { controllers, .. } in own_control_groups() {
+        for controllers in self.groups.hierarchies() {
             let options = format!("{controllers},X-mount.mkdir");
             let target = format!("{CGROUP_ROOT}/{controllers}");
             self.run(&["mount", "-t", "cgroup", "-o", &options, "cgroup", &target])?;
@@ -103,7 +104,7 @@ impl Sandbox {
 
     /// Builds a command that enters all namespaces. It starts in `/`.
     pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = Command::new("nsenter");
+        let mut command = self.groups.command("nsenter");
         command.arg(format!("--target={}", self.holder.id()));
         command.args(["--net", "--mount", "--uts", "--cgroup"]);
         command.arg(format!("--pid={}", self.namespace("pid_for_children"))).arg("--").arg(program);
@@ -128,6 +129,8 @@ impl Sandbox {
             work()
         };
         let result = std::thread::scope(|scope| scope.spawn(enter_and_work).join());
+        // A scope unparks this thread when it ends, which would cut the caller's next pause short.
+        std::thread::park_timeout(std::time::Duration::ZERO);
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
@@ -141,41 +144,9 @@ impl Sandbox {
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
-        let containers = self.containers();
         // Waiting closes the pipe. The holder exits once every other process is gone.
         let _ = self.holder.wait();
-        // Nobody is left to remove the control groups of the containers.
-        let deadline = Instant::now() + CLEANUP_TIMEOUT;
-        for group in own_control_groups() {
-            for container in &containers {
-                let path = group.directory.join("k8s.io").join(container);
-                while fs::remove_dir(&path).is_err() && path.exists() && Instant::now() < deadline {
-                    std::thread::park_timeout(Duration::from_millis(20));
-                }
-            }
-        }
     }
-}
-
-/// The control group of this process in one hierarchy.
-struct ControlGroup {
-    /// Separated by commas, and empty for cgroup v2.
-    controllers: String,
-    directory: PathBuf,
-}
-
-fn is_cgroup_v2() -> bool {
-    Path::new(CGROUP_ROOT).join("cgroup.controllers").exists()
-}
-
-fn own_control_groups() -> Vec<ControlGroup> {
-    let parse = |line: &str| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let is_used = controllers.is_empty() == is_cgroup_v2() && !controllers.starts_with("name=");
-        let directory = format!("{CGROUP_ROOT}/{controllers}{path}").into();
-        is_used.then(|| ControlGroup { controllers: controllers.to_owned(), directory })
-    };
-    fs::read_to_string("/proc/self/cgroup").unwrap_or_default().lines().filter_map(parse).collect()
 }
 
 /// A long-running program in a cluster's namespaces. Dropping it kills it.
