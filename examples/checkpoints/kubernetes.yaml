@@ -34,6 +34,7 @@ spec:
               image: pytorch/pytorch:latest
               imagePullPolicy: IfNotPresent
               command: [python, /script/train.py]
+              args: [--steps=20000]
               # The script writes to `checkpoints` in its working directory.
               workingDir: /data
               env:
