@@ -108,3 +108,29 @@ fn digest(file: &Path) -> Result<String, String> {
     let text = String::from_utf8_lossy(&output.stdout);
     text.split_whitespace().next().map(str::to_owned).ok_or_else(|| "sha256sum has failed".into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_has_its_programs_with_their_libraries() {
+        let dist = std::env::temp_dir().join(format!("muster-image-{}", std::process::id()));
+        let programs = ["/bin/true", "/bin/false"].map(PathBuf::from);
+        let archive =
+            Image { name: "true", programs: &programs, user: "7:7" }.build(&dist).unwrap();
+        let shell = |script: &str| {
+            let output = Command::new("sh").args(["-c", script]).arg(&archive).output().unwrap();
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let files = shell(r#"tar -xOf "$0" layer.tar | tar -t"#);
+        for expected in ["./usr/bin/true\n", "./usr/bin/false\n", "/libc."] {
+            assert!(files.contains(expected), "{expected} is not in {files}");
+        }
+        let config = shell(r#"tar -xOf "$0" config.json"#);
+        let config: serde_json::Value = serde_json::from_str(&config).unwrap();
+        assert_eq!(config["config"]["Entrypoint"][0], "/usr/bin/true");
+        assert_eq!(config["config"]["User"], "7:7");
+        fs::remove_dir_all(dist).unwrap();
+    }
+}
