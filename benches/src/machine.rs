@@ -33,18 +33,18 @@ pub fn resident_bytes(pid: u32) -> u64 {
     kib << 10
 }
 
-/// Returns the CPU time of a process in seconds.
+/// Returns the CPU time of a process in seconds, including that of its threads that have ended.
 ///
 /// # Panics
 /// If the process does not exist.
 #[must_use]
 pub fn cpu_time(pid: u32) -> f64 {
-    let schedule = fs::read_dir(format!("/proc/{pid}/task")).expect("it runs");
-    let nanoseconds = schedule.filter_map(|task| {
-        let text = fs::read_to_string(task.ok()?.path().join("schedstat")).ok()?;
-        text.split(' ').next()?.parse::<u64>().ok()
-    });
-    Duration::from_nanos(nanoseconds.sum()).as_secs_f64()
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
+    let (_, fields) = stat.rsplit_once(") ").expect("it has a name");
+    // `utime` and `stime`, in hundredths of a second.
+    let times = fields.split(' ').skip(11).take(2);
+    let ticks: u64 = times.map(|time| time.parse::<u64>().expect("a number")).sum();
+    Duration::from_millis(ticks * 10).as_secs_f64()
 }
 
 /// Returns the CPU time in seconds of each running process of a program.
