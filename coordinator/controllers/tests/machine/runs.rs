@@ -83,6 +83,12 @@ fn start(spec: &Value) -> (Member, Node) {
     (member, node)
 }
 
+fn upgrade(member: &mut Member) {
+    let announce =
+        AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
+    member.command(Body::AnnounceMember(announce)).into_result().unwrap();
+}
+
 fn status(member: &Member, name: &str) -> RunStatus {
     RunStatus::read(member.status(&run_key(name)))
 }
@@ -145,9 +151,7 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
         [(HostPathKind::Any, true), (HostPathKind::DirectoryOrCreate, false)]
     {
         let (mut member, mut node) = start(&spec);
-        let announce =
-            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
-        member.command(Body::AnnounceMember(announce)).into_result().unwrap();
+        upgrade(&mut member);
         while arguments(&member).len() < 2 {
             assert!(node.advance(&mut member, echo), "{:?}", status(&member, "a"));
             member.settle();
@@ -212,6 +216,7 @@ fn a_run_without_the_cache_renews_it_and_old_results_expire() {
         exit_code: Some(0),
     });
     member.clock_offset += 60_000;
+    upgrade(&mut member);
     for (name, max_age, expected) in [("c", 100, Some("new")), ("d", 50, None)] {
         let mut spec = two_steps();
         spec["maxCacheAgeSeconds"] = max_age.into();
