@@ -15,7 +15,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A long wait polls less often, because a busy machine's pods need the processors.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Long enough for torch to start twice on a busy machine.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(480);
 
 /// An answer of the API server.
 #[derive(Debug)]
