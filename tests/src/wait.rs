@@ -4,7 +4,13 @@ use std::time::{Duration, Instant};
 
 /// The default timeout. Four torch ranks on two busy cores need more than two minutes.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Most polls start a client. Without longer pauses after slow polls, the tests that wait would take
+/// the cores from those that work. Benchmarks are optimized, and keep the precision of short pauses.
+const MAX_POLL_INTERVAL: Duration =
+    if cfg!(debug_assertions) { Duration::from_millis(300) } else { MIN_POLL_INTERVAL };
+/// The length of a pause, as a multiple of the time that the poll took.
+const PAUSE_PER_POLL: u32 = 4;
 
 /// Polls until `poll` returns a value.
 ///
@@ -27,6 +33,7 @@ pub fn until_within<T>(
 ) -> T {
     let deadline = Instant::now() + timeout;
     loop {
+        let polled = Instant::now();
         if let Some(found) = poll() {
             return found;
         }
@@ -34,6 +41,7 @@ pub fn until_within<T>(
             Instant::now() < deadline,
             "timed out after {timeout:?} waiting until {description}"
         );
-        std::thread::park_timeout(POLL_INTERVAL);
+        let pause = polled.elapsed() * PAUSE_PER_POLL;
+        std::thread::park_timeout(pause.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
     }
 }
