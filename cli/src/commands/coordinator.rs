@@ -25,6 +25,7 @@ pub(super) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config 
         advertise: listeners.advertise.clone(),
         pipeline_root: listeners.pipeline_root.clone(),
         artifact_limit: listeners.artifact_limit,
+        on_idle: crate::allocator::release_unused_memory,
         ..Config::new(data)
     }
 }

@@ -77,6 +77,8 @@ pub struct Parts {
     pub stop: CancellationToken,
     /// Released once this member leads or follows.
     pub ready: Latch,
+    /// Called on the Raft thread before it waits.
+    pub on_idle: fn(),
 }
 
 /// Why a member cannot start.
@@ -117,7 +119,7 @@ pub struct Opened {
 pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     let Recovery { disk, boot, state, cluster, member, applied } =
         recovery::open(&config.data, &config.origin)?;
-    let Parts { subscriber, metrics, outbox, stop, ready } = parts;
+    let Parts { subscriber, metrics, outbox, stop, ready, on_idle } = parts;
     let mut consensus = Config::new(MemberId(member));
     consensus.seed = seed(&cluster);
     consensus.max_entry_bytes = MAX_ENTRY_BYTES;
@@ -148,6 +150,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     let (done, ended) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
+        .on_thread_park(on_idle)
         .build()
         .map_err(OpenError::Thread)?;
     let work = move || {

@@ -62,6 +62,9 @@ pub struct Config {
     pub pipeline_root: Option<PathBuf>,
     /// The maximum total size of artifacts in bytes, or `None` for no limit.
     pub artifact_limit: Option<u64>,
+    /// Called on the Raft thread before it waits. That thread allocates the state, and an allocator
+    /// may return memory to the system only from the thread that allocated it.
+    pub on_idle: fn(),
 }
 
 /// How a new member joins a cluster.
@@ -97,6 +100,7 @@ impl Config {
             tls: false,
             pipeline_root: None,
             artifact_limit: None,
+            on_idle: || (),
         }
     }
 

@@ -364,6 +364,7 @@ impl Coordinator {
             outbox: outbox.clone(),
             stop: tasks.token().child_token(),
             ready: readiness.latch(),
+            on_idle: self.config.on_idle,
         };
         let Opened { driver, peers: inbox, cluster, member, snapshots, ended } =
             muster_driver::open(&config, parts).map_err(|error| Error::Store(error.to_string()))?;
