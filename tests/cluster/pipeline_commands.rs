@@ -62,6 +62,8 @@ fn results_are_taken_again_as_long_as_their_files_are_there() {
     assert!(
         instance.muster(&["pipeline", "logs", "second", "train"]).ok().stdout.contains("epoch 1:")
     );
+    let mistyped = instance.muster(&["pipeline", "logs", "second", "trian"]);
+    assert!(mistyped.code == 2 && mistyped.stderr.contains("train"), "{mistyped:?}");
     let lineage = instance.muster(&["pipeline", "lineage", "second"]).ok().stdout;
     assert!(
         lineage.lines().any(|line| line.split_whitespace().eq(["train.model", "preprocess.data"])),

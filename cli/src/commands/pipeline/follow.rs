@@ -102,7 +102,15 @@ fn report_outcome(
     let outputs: Value = serde_json::from_slice(&last.outputs).unwrap_or_default();
     match format {
         Format::Json | Format::Yaml => {
-            let task = |task: &api::PipelineTask| json!({"path": task.path, "name": task.name, "state": task.state, "error": task.error, "job": task.job});
+            let task = |task: &api::PipelineTask| {
+                let earlier = task.earlier_attempts.iter();
+                let earlier =
+                    earlier.map(|attempt| json!({"job": attempt.job, "error": attempt.error}));
+                json!({
+                    "path": task.path, "name": task.name, "state": task.state, "error": task.error,
+                    "job": task.job, "earlierAttempts": earlier.collect::<Vec<_>>(),
+                })
+            };
             let tasks: Vec<Value> = last.tasks.iter().map(task).collect();
             let value = json!({
                 "run": run, "state": last.state, "error": last.error, "outputs": outputs, "tasks": tasks,

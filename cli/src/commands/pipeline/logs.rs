@@ -67,10 +67,7 @@ pub(super) async fn run(global: &Global, args: &PipelineLogs) -> Result<ExitCode
             (Some(number), Some(last)) => {
                 Err(Failure::usage(format!("there is no attempt {number}; the last is {last}")))
             }
-            _ => {
-                report_no_steps(&progress, args);
-                Ok(ExitCode::SUCCESS)
-            }
+            _ => report_no_steps(&progress, args).map(|()| ExitCode::SUCCESS),
         };
     }
     for attempt in &attempts {
@@ -127,15 +124,24 @@ fn is_selected(task: &api::PipelineTask, args: &PipelineLogs) -> bool {
     args.tasks.is_empty() || args.tasks.iter().any(matches)
 }
 
-fn report_no_steps(progress: &api::PipelineRunProgress, args: &PipelineLogs) {
+/// Fails if the run has ended without a task of the given names. Until then, one may still appear.
+fn report_no_steps(
+    progress: &api::PipelineRunProgress,
+    args: &PipelineLogs,
+) -> Result<(), Failure> {
     let started = progress.tasks.iter().filter(|task| !task.job.is_empty());
     let names: BTreeSet<&str> = started.map(|task| &*task.name).collect();
     if names.is_empty() || args.tasks.is_empty() {
         print_message("no step has started");
-    } else {
-        let names = Vec::from_iter(names).join(", ");
-        print_message(format!("no matching step has started; these have: {names}"));
+        return Ok(());
     }
+    let names = Vec::from_iter(names).join(", ");
+    let message = format!("no matching step has started; these have: {names}");
+    if follow::is_over(progress) && !progress.tasks.iter().any(|task| is_selected(task, args)) {
+        return Err(Failure::usage(message));
+    }
+    print_message(message);
+    Ok(())
 }
 
 /// Prints the logs of all selected steps as they are written, each line with the path of its step.
@@ -166,7 +172,7 @@ async fn follow_all(client: &Client, global: &Global, args: &PipelineLogs) -> Re
             }
         }
         if follow::is_over(&progress) && seen_jobs.is_empty() {
-            report_no_steps(&progress, args);
+            report_no_steps(&progress, args)?;
         }
     }
     while let Some(Ok(printed)) = readers.join_next().await {
