@@ -10,7 +10,10 @@ use crate::pipelines::Minio;
 
 /// Runs a scenario with the clients in `programs`, on a node with made-up CPUs and GPUs.
 fn run(programs: &Path, arguments: &[&str]) {
-    let instance = Instance::up_with(&["--capacity", "cpu=16,memory=64Gi,nvidia.com/gpu=4"]);
+    // A transformer's image runs without an engine.
+    let flags =
+        ["--capacity=cpu=16,memory=64Gi,nvidia.com/gpu=4", "--runtime=auto", "--engine=/none"];
+    let instance = Instance::up_with(&flags);
     let config = instance.data().join("kubeconfig");
     std::fs::write(&config, instance.muster(&["kubeconfig"]).ok().stdout)
         .expect("the data directory is writable");
