@@ -10,22 +10,22 @@ const TRAINING_STEPS: u32 = 120;
 const KILLS_PER_RUN: u32 = 12;
 
 /// A seeded random number generator, so that failures can be reproduced.
-struct SeededRng(u64);
+pub(crate) struct SeededRng(pub(crate) u64);
 
 impl SeededRng {
-    fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
     }
 }
 
-fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     let given = std::env::var("MUSTER_CHAOS_SEED").ok().and_then(|text| text.parse().ok());
     given.unwrap_or(20_261_123)
 }
 
-fn cmdline(pid: i32) -> String {
+pub(crate) fn cmdline(pid: i32) -> String {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ")
 }

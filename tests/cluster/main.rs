@@ -49,6 +49,7 @@ mod same_objects;
 mod services;
 mod shared_images;
 mod slots;
+mod soak;
 mod standby;
 mod submitting;
 mod teams;

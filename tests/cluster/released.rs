@@ -162,7 +162,7 @@ fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
 }
 
 /// Returns the binary of an earlier version, which `cargo xtask verify --all` builds.
-fn earlier() -> Option<PathBuf> {
+pub(crate) fn earlier() -> Option<PathBuf> {
     let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
     if binary.is_none() {
         skip!(LongRun, "MUSTER_RELEASED names no binary of an earlier version");

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::binary::{Outcome, muster};
+use crate::binary::{Outcome, command_of, muster_binary};
 use crate::daemon::environments;
 use crate::net::Net;
 use crate::orphans::replica_processes;
@@ -17,7 +17,8 @@ use crate::wait::until;
 
 const COORDINATOR_PORT: u16 = 7450;
 
-/// A cluster in network namespaces. The first machines run coordinators and the rest run agents.
+/// A cluster in network namespaces. The first machines run coordinators, the next ones run agents,
+/// and the last is a workstation.
 #[derive(Debug)]
 pub struct Machines {
     /// The network that connects the machines.
@@ -29,6 +30,8 @@ pub struct Machines {
     /// Extra flags for coordinators started later.
     pub coordinator_flags: Vec<String>,
     agent_flags: Vec<String>,
+    /// The binary of the daemons that are started later.
+    pub binary: PathBuf,
 }
 
 impl Machines {
@@ -47,7 +50,19 @@ impl Machines {
         agents: usize,
         agent_flags: &[&str],
     ) -> Option<Self> {
-        let net = Net::new(coordinators + agents)?;
+        Self::start_with_binary(muster_binary(), coordinators, flags, agents, agent_flags)
+    }
+
+    /// Like [`Machines::start_with`], but the daemons run another binary.
+    #[must_use]
+    pub fn start_with_binary(
+        binary: &Path,
+        coordinators: usize,
+        flags: &[&str],
+        agents: usize,
+        agent_flags: &[&str],
+    ) -> Option<Self> {
+        let net = Net::new(coordinators + agents + 1)?;
         let directory = tempfile::Builder::new().prefix("muster-machines-").tempdir();
         let mut machines = Self {
             net,
@@ -57,6 +72,7 @@ impl Machines {
             daemons: (0..coordinators + agents).map(|_| None).collect(),
             coordinator_flags: flags.iter().map(ToString::to_string).collect(),
             agent_flags: agent_flags.iter().map(ToString::to_string).collect(),
+            binary: binary.to_owned(),
         };
         machines.launch(0);
         until("the first coordinator answers", || {
@@ -90,6 +106,12 @@ impl Machines {
     #[must_use]
     pub fn coordinators(&self) -> std::ops::Range<usize> {
         0..self.coordinators
+    }
+
+    /// Returns the index of the machine that runs no daemon.
+    #[must_use]
+    pub fn workstation(&self) -> usize {
+        self.coordinators + self.agents
     }
 
     /// Returns a machine's data directory.
@@ -139,7 +161,7 @@ impl Machines {
     /// Like [`Machines::launch`], with extra environment variables.
     pub fn launch_with(&mut self, machine: usize, environment: &[(&str, &str)]) {
         let token = self.token_file(machine).to_string_lossy().into_owned();
-        let mut command = self.base_command(machine);
+        let mut command = self.base_command(&self.binary, machine);
         // Otherwise the machine's load would decide whether a test's restart is warm.
         command.env("MUSTER_STANDBY_AFTER", "never").envs(environment.iter().copied());
         if machine < self.coordinators {
@@ -169,8 +191,8 @@ impl Machines {
     }
 
     /// Builds a `muster` command that uses a machine's data directory.
-    fn base_command(&self, machine: usize) -> Command {
-        let mut command = muster();
+    fn base_command(&self, binary: &Path, machine: usize) -> Command {
+        let mut command = command_of(binary);
         command
             .env("MUSTER_DATA_DIR", self.data(machine))
             .env("MUSTER_ENVIRONMENTS", environments());
@@ -180,7 +202,7 @@ impl Machines {
     /// Runs a command on a coordinator's machine, against only that coordinator.
     #[must_use]
     pub fn at(&self, machine: usize, arguments: &[&str]) -> Outcome {
-        let mut command = self.base_command(machine);
+        let mut command = self.base_command(muster_binary(), machine);
         command.args(arguments);
         Outcome::of(self.net.on(machine, &command).output().expect("muster runs"))
     }
@@ -194,10 +216,18 @@ impl Machines {
     /// Runs a command on the given machine, with a client that knows all coordinators.
     #[must_use]
     pub fn muster_on(&self, machine: usize, arguments: &[&str]) -> Outcome {
-        // Agent machines have no user credentials, so use those of the first coordinator.
-        let mut command = self.base_command(if machine < self.coordinators { machine } else { 0 });
-        command.env("MUSTER_SERVER", self.servers()).args(arguments);
-        Outcome::of(self.net.on(machine, &command).output().expect("muster runs"))
+        let mut command = self.client(machine);
+        Outcome::of(self.net.on(machine, command.args(arguments)).output().expect("muster runs"))
+    }
+
+    /// Builds the command of a machine's client that knows all coordinators.
+    #[must_use]
+    pub fn client(&self, machine: usize) -> Command {
+        // Other machines have no user credentials, so use those of the first coordinator.
+        let owner = if machine < self.coordinators { machine } else { 0 };
+        let mut command = self.base_command(muster_binary(), owner);
+        command.env("MUSTER_SERVER", self.servers());
+        command
     }
 
     fn wait_for_voters(&self) {
@@ -290,10 +320,21 @@ impl Machines {
         });
     }
 
+    /// Returns the PID of a machine's daemon.
+    #[must_use]
+    pub fn pid(&self, machine: usize) -> u32 {
+        self.daemons[machine].as_ref().expect("it was started").id()
+    }
+
+    /// Returns whether a machine's daemon has exited.
+    pub fn has_exited(&mut self, machine: usize) -> bool {
+        let child = self.daemons[machine].as_mut().expect("it was started");
+        child.try_wait().expect("the child can be awaited").is_some()
+    }
+
     /// Sends a signal to a machine's daemon.
     pub fn signal(&self, machine: usize, signal: Signal) {
-        let child = self.daemons[machine].as_ref().expect("it was started");
-        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a pid");
+        let pid = i32::try_from(self.pid(machine)).ok().and_then(Pid::from_raw).expect("a pid");
         kill_process(pid, signal).expect("it runs");
     }
 

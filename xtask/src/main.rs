@@ -14,7 +14,7 @@ use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask <task>
   verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, clippy, build, tests;
-           --all runs long-tests in place of tests, then seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
+           --all runs long-tests in place of tests, then soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
   lint     check layers, features, copies of clippy.toml, file sizes, names and leftover debug code
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
   operator-image [--debug]   build only the image of the Kubernetes operator

@@ -52,7 +52,7 @@ const fn part(name: &'static str, runs: Runs, action: Action) -> Part {
 /// Every build selects the whole workspace, as the tests do when they build a binary. A smaller
 /// selection would enable fewer features of shared dependencies, and compile everything again.
 /// The excluded package has only development dependencies, which add no features.
-const PARTS: [Part; 12] = [
+const PARTS: [Part; 13] = [
     part("lint", Runs::Every, Action::Function(|_| super::lint())),
     part("formatting", Runs::Every, Action::Cargo("fmt --all --check")),
     part("clippy", Runs::Every, Action::Cargo("clippy --workspace --all-targets -- -Dwarnings")),
@@ -70,6 +70,12 @@ const PARTS: [Part; 12] = [
         Action::Tests("test --no-fail-fast --workspace --exclude=muster-kube-client-tests --tests"),
     ),
     part("long-tests", Runs::All, Action::LongTests("test --no-fail-fast --workspace --tests")),
+    // It runs alone, because its faults are timed.
+    part(
+        "soak",
+        Runs::All,
+        Action::LongTests("test --workspace --test=cluster -- --ignored --nocapture soak::"),
+    ),
     part("seeded-bugs", Runs::All, Action::Function(|root| sim::mutations(root, &[]))),
     part(
         "seeds",
