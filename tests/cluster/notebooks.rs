@@ -207,3 +207,50 @@ fn clients_work_in_a_cell_without_arguments() {
     lab.expect("!muster -n other get", "M1014");
     instance.wait_for_phase("from-a-cell", "Succeeded");
 }
+
+#[test]
+fn katibs_client_tunes_a_function_from_a_cell() {
+    if !is_long_run("JupyterLab with Katib's client") {
+        return;
+    }
+    let Some(browser) = browser() else { return };
+    let instance = Instance::up();
+    let create =
+        ["create", "--image=jupyter/minimal-notebook", "--packages=kubeflow-katib, kubernetes<36"];
+    let mut lab = Lab::open(&browser, &instance, &create);
+    for line in [
+        "from kubeflow import katib; client = katib.KatibClient()",
+        "def objective(parameters): print('loss=' + parameters['x'])",
+        "client.tune('from-a-cell', objective=objective, base_image='none', parameters={'x': katib.search.categorical(['1', '2'])}, \
+         algorithm_name='grid', objective_metric_name='loss', objective_type='minimize', max_trial_count=2, parallel_trial_count=2)",
+        "client.wait_for_experiment_condition('from-a-cell', polling_interval=1);",
+    ] {
+        let output = lab.run(line);
+        assert!(!output.contains("Traceback"), "{line}: {output}");
+    }
+    let best = "print('best', client.get_optimal_hyperparameters('from-a-cell').parameter_assignments[0].value)";
+    lab.expect(best, "best 1");
+}
+
+#[test]
+fn the_default_images_and_that_of_tensorflow_have_their_libraries() {
+    if !is_long_run("JupyterLab with SciPy, PyTorch and TensorFlow") {
+        return;
+    }
+    let Some(browser) = browser() else { return };
+    let instance = Instance::up_with(&["--capacity", "nvidia.com/gpu=1"]);
+    let tensorflow = format!("--image={}", MINIMAL_IMAGE.replace(':', "-tensorflow:"));
+    let cases: [(&[&str], &str); 3] = [
+        (&["scipy"], "import kfp, kubeflow.trainer, sklearn, numpy; total = numpy.ones(42).sum()"),
+        (&["torch", "--gpus=1"], "import kfp, torchvision, torch; total = torch.ones(42).sum()"),
+        (
+            &["tensorflow", &tensorflow],
+            "import tensorflow as tf; total = tf.reduce_sum(tf.ones(42))",
+        ),
+    ];
+    for (arguments, code) in cases {
+        let mut lab = Lab::open(&browser, &instance, &[&["create"], arguments].concat());
+        lab.expect(&format!("{code}; print(f'total={{int(total)}}')"), "total=42");
+        instance.muster(&["notebook", "delete", arguments[0]]).ok();
+    }
+}
