@@ -1,6 +1,8 @@
 //! `muster-operator crds` and `runtimes`: what a cluster without Kubeflow lacks, generated from the
 //! register of kinds.
 
+mod status_schema;
+
 use std::io::Write as _;
 use std::process::ExitCode;
 
@@ -56,8 +58,7 @@ fn definition(resource: Resource) -> Value {
     let mut version = json!({"name": info.version, "served": true, "storage": true});
     let mut schema = resource.structural_schema();
     if resource.is_job() {
-        schema["properties"]["status"] =
-            json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        schema["properties"]["status"] = status_schema::of(resource);
         add_defaults(&mut schema);
         version["subresources"] = subresources(resource, &schema);
         version["additionalPrinterColumns"] = json!([
