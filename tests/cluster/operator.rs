@@ -115,15 +115,21 @@ fn in_operator_pod(cluster: &Kubernetes, arguments: &[&str]) -> Outcome {
     cluster.kubectl(&[&exec[..], &["muster-operator"], arguments].concat())
 }
 
-/// Applies `examples/checkpoints/kubernetes.yaml` with a volume for its claim. Each generation
-/// reads its number of steps from the returned file.
-fn submit_checkpointing_example(cluster: &Kubernetes) -> PathBuf {
+/// Creates a volume for the claim of `examples/checkpoints/kubernetes.yaml`, and returns its directory.
+fn create_volume(cluster: &Kubernetes) -> PathBuf {
     let data = shared_directory(cluster, "data");
     let spec = json!({
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteMany"], "hostPath": {"path": data},
     });
     let volume = json!({"metadata": {"name": "data"}, "spec": spec});
     cluster.post("/api/v1/persistentvolumes", &volume).ok();
+    data
+}
+
+/// Applies `examples/checkpoints/kubernetes.yaml`. Each generation reads its number of steps from the
+/// returned file.
+fn submit_checkpointing_example(cluster: &Kubernetes) -> PathBuf {
+    let data = create_volume(cluster);
     let script = example("checkpoints/train.py");
     cluster.kubectl(&["create", "configmap", "train-script", "--from-file", &script]).ok();
 

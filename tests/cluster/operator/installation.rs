@@ -5,11 +5,15 @@ use std::path::Path;
 use std::process::Command;
 
 use muster_tests::{
-    Kubernetes, OPERATOR_NAMESPACE, Outcome, chart, is_long_run, kubernetes_programs, skip, until,
+    Image, Kubernetes, OPERATOR_NAMESPACE, Outcome, chart, is_long_run, kubernetes_programs, skip,
+    until,
 };
 use serde_json::{Value, json};
 
-use super::{JOBS, PODS, condition, in_operator_pod, shell_job, wait_for_condition};
+use super::{
+    JOBS, PODS, TORCH_IMAGE, condition, create_volume, in_operator_pod, last_number, shell_job,
+    wait_for_condition,
+};
 
 const KUSTOMIZE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kustomize");
 const REGENERATE: &str =
@@ -109,6 +113,24 @@ pub(super) fn assert_bad_input_is_refused(cluster: &Kubernetes) {
     let job = wait_for_condition(cluster, &format!("{JOBS}/banana"), "Failed");
     let failed = condition(&job, "Failed").expect("it has failed");
     assert!(text(&failed["message"]).contains("spec.nprocPerNode"), "{failed}");
+}
+
+#[test]
+fn the_readme_leads_from_helm_to_a_training_that_resumes() {
+    if !is_long_run("the README's commands for Kubernetes") {
+        return;
+    }
+    let Some(cluster) = Kubernetes::start() else { return };
+    cluster.load_operator_image();
+    cluster.load_image(&Image::python(TORCH_IMAGE, ""));
+    create_volume(&cluster);
+    let programs = kubernetes_programs().expect("the cluster is made of them");
+    let mut shell = cluster.command("sh");
+    shell.args(["-ec", &crate::readme::block("helm install").replace("REGISTRY/", "")]);
+    shell.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
+    shell.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    let printed = Outcome::of(shell.output().expect("a shell")).ok().stdout;
+    assert!(last_number(&printed, "rank 0 (pid 1) starts at step ") > 1000, "{printed}");
 }
 
 #[test]
