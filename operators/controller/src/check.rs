@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
 use muster_kinds::Resource;
-use muster_operator_core::{VOLCANO, api_path};
+use muster_operator_core::{VOLCANO, api_path, items};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -93,10 +93,6 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<ExitCode, Error> {
     }
     let has_problem = findings.iter().any(|finding| finding.level == Level::Problem);
     Ok(if has_problem { ExitCode::FAILURE } else { ExitCode::SUCCESS })
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 fn text(value: &Value) -> &str {

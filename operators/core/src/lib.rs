@@ -38,7 +38,7 @@ pub use job::{Job, kinds};
 pub use ledger::Ledger;
 pub use nodes::{NodeFault, Nodes};
 pub use plan::{InvalidJob, Plan};
-pub use pod::{GATE, OPERATOR_LABEL, Pod, controller_of};
+pub use pod::{GATE, OPERATOR_LABEL, Pod, controller_of, items};
 pub use pod_group::VOLCANO;
 pub use pod_template::JOB_NAME_LABEL;
 pub use reconcile::reconcile;

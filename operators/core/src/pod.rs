@@ -84,7 +84,8 @@ pub fn controller_of(object: &Value) -> Option<&str> {
     owners.find(|owner| owner["controller"] == true)?["uid"].as_str()
 }
 
-pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+/// Returns the items of a JSON list, or none.
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 

@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 pub const CONTAINER: &str = "muster";
 
 const PROGRAM: &str = "muster-sidecar";
-const PORT: u16 = 23_457;
+const SIDECAR_PORT: u16 = 23_457;
 const VOLUME: &str = "muster-sidecar";
 const DIRECTORY: &str = "/.muster";
 /// The user of the operator's image.
-const USER: u32 = 65_532;
+const SIDECAR_UID: u32 = 65_532;
 const DEFAULT_GRACE_SECONDS: u64 = 30;
 const STARTUP_TIMEOUT_SECONDS: u32 = 120;
 
@@ -73,11 +73,11 @@ fn container(spec: &Value, main: &Value, replica: &Replica<'_>) -> Value {
         "restartPolicy": "Always",
         "command": [PROGRAM, "serve", config(spec, main, replica).to_string()],
         "env": [{"name": "MUSTER_SIDECAR_KEY", "value": replica.key}],
-        "ports": [{"containerPort": PORT}],
+        "ports": [{"containerPort": SIDECAR_PORT}],
         "volumeMounts": [{"name": VOLUME, "mountPath": DIRECTORY}],
         // The program starts once the module and the sockets exist.
         "startupProbe": {
-            "tcpSocket": {"port": PORT},
+            "tcpSocket": {"port": SIDECAR_PORT},
             "periodSeconds": 1,
             "failureThreshold": STARTUP_TIMEOUT_SECONDS,
         },
@@ -95,7 +95,7 @@ fn container(spec: &Value, main: &Value, replica: &Replica<'_>) -> Value {
     }
     // Any other user will do, and some clusters assign their own.
     if spec["securityContext"]["runAsUser"] == 0 {
-        sidecar["securityContext"]["runAsUser"] = USER.into();
+        sidecar["securityContext"]["runAsUser"] = SIDECAR_UID.into();
     }
     for Need { resource, request, limit } in NEEDS {
         let is_limited = !main["resources"]["limits"][resource].is_null();
@@ -123,8 +123,8 @@ fn config(spec: &Value, main: &Value, replica: &Replica<'_>) -> Value {
         "generation": replica.generation,
         "rank": replica.rank,
         "roles": roles,
-        "port": PORT,
-        "leader": format!("{}:{PORT}", replica.leader_host),
+        "port": SIDECAR_PORT,
+        "leader": format!("{}:{SIDECAR_PORT}", replica.leader_host),
         "grace": Millis::from_secs(grace),
         "store": store_port.map(|port| json!({"port": port, "world_size": world_size})),
     })
@@ -147,7 +147,7 @@ fn connect(main: &mut Value, replica: &Replica<'_>) {
         set_variable(main, name, value);
     }
     if main["lifecycle"]["preStop"].is_null() {
-        main["lifecycle"]["preStop"] = json!({"httpGet": {"path": "/saved", "port": PORT}});
+        main["lifecycle"]["preStop"] = json!({"httpGet": {"path": "/saved", "port": SIDECAR_PORT}});
     }
 }
 

@@ -1,8 +1,10 @@
 //! An in-memory member that runs controllers.
 
 use muster_controllers::{Answer, Controller, Manager, Task};
-use muster_model::{ObjectKey, Timestamp, Uid};
-use muster_state::{Body, Command, DeleteObject, Index, Policy, PutObject, Reply, State, decide};
+use muster_model::{MemberId, ObjectKey, Timestamp, Uid};
+use muster_state::{
+    AnnounceMember, Body, Command, DeleteObject, Index, Policy, PutObject, Reply, State, decide,
+};
 use serde_json::Value;
 
 /// The only member of a cluster, without storage.
@@ -31,10 +33,19 @@ impl Member {
             clock_offset: 0,
             reply: Answer::Unavailable("no service".into()),
         };
-        let (id, address) = (muster_model::MemberId(1), "a:1".into());
-        let announce = muster_state::AnnounceMember { id, address, version: "0.2.0".into() };
-        member.command(Body::AnnounceMember(announce)).into_result().expect("it is the first");
+        member.announce("0.2.0");
         member
+    }
+
+    /// Enables the features of the current version.
+    pub(crate) fn upgrade(&mut self) {
+        self.announce("0.3.0");
+    }
+
+    fn announce(&mut self, version: &str) {
+        let announce =
+            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: version.into() };
+        self.command(Body::AnnounceMember(announce)).into_result().expect("it is the only member");
     }
 
     pub(crate) fn now(&self) -> Timestamp {

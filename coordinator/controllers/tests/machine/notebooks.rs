@@ -2,8 +2,8 @@
 
 use muster_controllers::{Activity, Answer, Notebooks};
 use muster_kinds::notebook::{DEFAULT_IMAGE, NOTEBOOKS, STOPPED_ANNOTATION, is_stopped};
-use muster_model::{MemberId, ObjectKey, Uid};
-use muster_state::{AnnounceMember, Body, PutObject, ReplicaReport, ReportReplicas, Reported};
+use muster_model::{ObjectKey, Uid};
+use muster_state::{Body, PutObject, ReplicaReport, ReportReplicas, Reported};
 use serde_json::{Value, json};
 
 use crate::member::{Member, key};
@@ -20,9 +20,7 @@ struct Cluster {
 impl Cluster {
     fn with_notebook() -> Self {
         let mut member = Member::new(vec![Box::new(Notebooks)]);
-        let announce =
-            AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
-        member.command(Body::AnnounceMember(announce)).into_result().unwrap();
+        member.upgrade();
         let node = Node::register(&mut member);
         let mut cluster = Self { member, node, notebook: key(NOTEBOOKS, "team", "lab") };
         cluster.annotate(&cluster.notebook.clone(), json!({}));

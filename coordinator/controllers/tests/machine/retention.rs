@@ -3,8 +3,8 @@
 use muster_controllers::{Answer, Runs};
 use muster_kinds::pipeline::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
-use muster_model::{JobName, MemberId, Millis, Uid};
-use muster_state::{AnnounceMember, Apply, Body, CreateJob, Job};
+use muster_model::{JobName, Millis, Uid};
+use muster_state::{Apply, Body, CreateJob, Job};
 use serde_json::json;
 
 use crate::member::{Member, key};
@@ -16,9 +16,7 @@ const DAY: u64 = 86_400_000;
 /// Returns a cluster in which the run `a` has succeeded, and the job of its first step.
 fn with_finished_run() -> (Member, Node, Job) {
     let mut member = Member::new(vec![Box::new(Runs::new("/artifacts".into()))]);
-    let announce =
-        AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
-    member.command(Body::AnnounceMember(announce)).into_result().unwrap();
+    member.upgrade();
     let mut node = Node::register(&mut member);
     member.apply(&key(RUNS, "default", "a"), &two_steps());
     node.finish(&mut member, echo);

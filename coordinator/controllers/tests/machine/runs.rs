@@ -3,13 +3,10 @@
 use muster_controllers::{Answer, Controller, Manager, Runs, run_progress};
 use muster_kinds::pipeline::{RUNS, RunStatus, state};
 use muster_model::{
-    Exit, ExitStatus, HostPathKind, MemberId, ObjectKey, Rank, ReplicaId, StartFailure, Uid,
-    VolumeSource,
+    Exit, ExitStatus, HostPathKind, ObjectKey, Rank, ReplicaId, StartFailure, Uid, VolumeSource,
 };
 use muster_pipelines::TaskState;
-use muster_state::{
-    AnnounceMember, Body, Job, PutObject, Quota, ReplicaReport, ReportReplicas, Reported,
-};
+use muster_state::{Body, Job, PutObject, Quota, ReplicaReport, ReportReplicas, Reported};
 use serde_json::{Value, json};
 
 use crate::member::{Member, key};
@@ -83,12 +80,6 @@ fn start(spec: &Value) -> (Member, Node) {
     (member, node)
 }
 
-fn upgrade(member: &mut Member) {
-    let announce =
-        AnnounceMember { id: MemberId(1), address: "a:1".into(), version: "0.3.0".into() };
-    member.command(Body::AnnounceMember(announce)).into_result().unwrap();
-}
-
 fn status(member: &Member, name: &str) -> RunStatus {
     RunStatus::read(member.status(&run_key(name)))
 }
@@ -151,7 +142,7 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
         [(HostPathKind::Any, true), (HostPathKind::DirectoryOrCreate, false)]
     {
         let (mut member, mut node) = start(&spec);
-        upgrade(&mut member);
+        member.upgrade();
         while arguments(&member).len() < 2 {
             assert!(node.advance(&mut member, echo), "{:?}", status(&member, "a"));
             member.settle();
@@ -216,7 +207,7 @@ fn a_run_without_the_cache_renews_it_and_old_results_expire() {
         exit_code: Some(0),
     });
     member.clock_offset += 60_000;
-    upgrade(&mut member);
+    member.upgrade();
     for (name, max_age, expected) in [("c", 100, Some("new")), ("d", 50, None)] {
         let mut spec = two_steps();
         spec["maxCacheAgeSeconds"] = max_age.into();

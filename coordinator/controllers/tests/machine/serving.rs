@@ -16,8 +16,8 @@ use muster_model::{
     Placement, ReplicaPhase, Resources, Uid, UserName,
 };
 use muster_state::{
-    Accepted, AnnounceGateway, AnnounceMember, Body, Job, Order, PutObject, Quota, RegisterNode,
-    ReplicaReport, ReportReplicas, Reported, Scale,
+    Accepted, AnnounceGateway, Body, Job, Order, PutObject, Quota, RegisterNode, ReplicaReport,
+    ReportReplicas, Reported, Scale,
 };
 use serde_json::{Value, json};
 
@@ -61,10 +61,8 @@ fn model_of(job: &Job) -> &str {
 impl World {
     fn new(changes_leader: bool) -> Self {
         let mut member = Member::new(controllers());
-        let id = MemberId(1);
-        let announce = AnnounceMember { id, address: "a:1".into(), version: "0.3.0".into() };
-        member.command(Body::AnnounceMember(announce)).into_result().unwrap();
-        let gateway = AnnounceGateway { member: id, url: "http://gateway".into() };
+        member.upgrade();
+        let gateway = AnnounceGateway { member: MemberId(1), url: "http://gateway".into() };
         member.command(Body::AnnounceGateway(gateway)).into_result().unwrap();
         let register = RegisterNode {
             name: NodeName::new("n").unwrap(),

@@ -10,8 +10,8 @@ use super::operator::Operator;
 use super::{mpi, pytorch};
 use crate::{Grace, NodeFault};
 
-const SEEDS: u64 = 16;
-const STEPS: usize = 2_000;
+const SEED_COUNT: u64 = 16;
+const STEPS_PER_SEED: usize = 2_000;
 const JOBS: [&str; 3] = ["a", "b", "m"];
 
 /// SplitMix64.
@@ -157,25 +157,25 @@ impl Simulation {
 #[test]
 fn no_rank_runs_twice_and_every_job_succeeds_after_the_faults() {
     let mut restarts = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..SEED_COUNT {
         // Shown only if the test fails; the last line has the seed.
         println!("seed {seed}");
         let mut simulation = Simulation::new(seed);
-        (0..STEPS).for_each(|_| simulation.step());
+        (0..STEPS_PER_SEED).for_each(|_| simulation.step());
         simulation.recover();
         let jobs = simulation.cluster.current().jobs.values();
         restarts += jobs.map(|job| u64::from(job.ledger.as_ref().unwrap().restarts)).sum::<u64>();
     }
-    assert!(restarts > SEEDS, "the histories are too calm: {restarts} restarts");
+    assert!(restarts > SEED_COUNT, "the histories are too calm: {restarts} restarts");
 }
 
 #[test]
 #[should_panic = "two generations run"]
 fn without_gates_the_simulation_finds_two_generations() {
-    for seed in 0..SEEDS {
+    for seed in 0..SEED_COUNT {
         println!("seed {seed}");
         let mut simulation = Simulation::new(seed);
         simulation.cluster.drops_gates = true;
-        (0..STEPS).for_each(|_| simulation.step());
+        (0..STEPS_PER_SEED).for_each(|_| simulation.step());
     }
 }
