@@ -27,8 +27,8 @@ struct Bench<'a> {
     cluster: &'a Kubernetes,
     /// Submits jobs, writes the status of pods, and watches.
     admin: Api,
-    /// The connections of the bare client.
-    client: Vec<Connection>,
+    /// The bare client.
+    client: Api,
     operator: u32,
 }
 
@@ -57,10 +57,19 @@ fn pod_name(job: &str, rank: usize) -> String {
     }
 }
 
-/// Returns requests for the pods of a gang that the operator does not know, with the spec of `model`.
+/// Returns requests for the pods of a gang that the operator does not know, and that are otherwise like `model`.
 fn copies(model: &Value, name: &str, count: usize) -> Vec<Call> {
+    let mut labels = model["metadata"]["labels"].clone();
+    labels["bench"] = name.into();
+    // The operator watches the pods that have this label.
+    labels.as_object_mut().expect("it has labels").remove("training.kubeflow.org/operator-name");
     let create = |rank| {
-        let metadata = json!({"name": pod_name(name, rank), "labels": {"bench": name}});
+        let metadata = json!({
+            "name": pod_name(name, rank),
+            "labels": labels,
+            "annotations": model["metadata"]["annotations"],
+            "ownerReferences": model["metadata"]["ownerReferences"],
+        });
         let body = json!({"metadata": metadata, "spec": model["spec"]}).to_string();
         Call { method: "POST", path: PODS.to_owned(), body }
     };
@@ -94,9 +103,10 @@ async fn send_all(connections: &mut Vec<Connection>, calls: Vec<Call>) {
     connections.extend(tasks.join_all().await);
 }
 
-async fn connect(api: &Api) -> Vec<Connection> {
+/// The server closes idle connections, so callers open only as many as they use, just before that.
+async fn connect(api: &Api, count: usize) -> Vec<Connection> {
     let mut connections = Vec::new();
-    for _ in 0..CONCURRENT_REQUESTS {
+    for _ in 0..count {
         connections.push(api.connect().await);
     }
     connections
@@ -153,7 +163,7 @@ impl Bench<'_> {
     }
 
     /// Creates large jobs, whose pods stay. So the last one leaves the operator with 10,000.
-    async fn creation(&mut self) {
+    async fn creation(&self) {
         let replicas = if is_measurement() { 1_000 } else { 10 };
         // No scheduler has this name, so none competes for the processors.
         let fields = json!({"schedulerName": "none"});
@@ -176,9 +186,10 @@ impl Bench<'_> {
             let model = self.cluster.get(&format!("{PODS}/{}", pod_name(&name, 1))).ok();
             let name = format!("bare-{round}");
             let (mut watch, calls) = (self.watch(&name).await, copies(&model, &name, replicas));
+            let mut client = connect(&self.client, CONCURRENT_REQUESTS).await;
             let started = Instant::now();
             let seen = events(&mut watch, r#""type":"ADDED""#, replicas);
-            tokio::join!(send_all(&mut self.client, calls), seen);
+            tokio::join!(send_all(&mut client, calls), seen);
             theirs.add(started.elapsed());
         }
         compare(&format!("{replicas} pods are created"), &ours, PEER, &theirs);
@@ -195,7 +206,7 @@ impl Bench<'_> {
         for name in names {
             self.cluster.post(JOBS, &job(name, GANG_SIZE, &fields)).ok();
         }
-        let mut kubelet = connect(&self.admin).await;
+        let mut kubelet = connect(&self.admin, GANG_SIZE).await;
         for name in names {
             let pods: Vec<String> = (0..GANG_SIZE).map(|rank| pod_name(name, rank)).collect();
             for pod in &pods {
@@ -211,7 +222,8 @@ impl Bench<'_> {
     }
 
     /// Fails the last rank of a gang, and returns the time until all other pods are terminating.
-    async fn fail(&mut self, name: &str, by_client: bool) -> Duration {
+    /// The bare client deletes them if it is given, and the operator otherwise.
+    async fn fail(&self, name: &str, client: Option<&mut Vec<Connection>>) -> Duration {
         let (mut watch, mut kubelet) = (self.watch(name).await, self.admin.connect().await);
         events(&mut watch, r#""type":"ADDED""#, GANG_SIZE).await;
         let failed = pod_name(name, GANG_SIZE - 1);
@@ -227,9 +239,9 @@ impl Bench<'_> {
 
         let started = Instant::now();
         kubelet.request(failure.method, &failure.path, &failure.body).await;
-        if by_client {
+        if let Some(client) = client {
             watch.event(r#""phase":"Failed""#).await;
-            send_all(&mut self.client, deletions).await;
+            send_all(client, deletions).await;
         }
         while !others.is_empty() {
             let event = watch.event(r#""metadata":{"name":""#).await;
@@ -240,16 +252,17 @@ impl Bench<'_> {
         started.elapsed()
     }
 
-    async fn reaction(&mut self) {
+    async fn reaction(&self) {
         self.cluster.add_simulated_nodes(10);
         let names: Vec<String> = (0..rounds(100)).map(|round| format!("gang-{round}")).collect();
         let model = self.start_gangs(&names).await;
+        let mut client = connect(&self.client, GANG_SIZE).await;
         let (mut ours, mut theirs) = (Samples::default(), Samples::default());
         for name in &names {
-            ours.add(self.fail(name, false).await);
+            ours.add(self.fail(name, None).await);
             let name = format!("bare-{name}");
-            send_all(&mut self.client, copies(&model, &name, GANG_SIZE)).await;
-            theirs.add(self.fail(&name, true).await);
+            send_all(&mut client, copies(&model, &name, GANG_SIZE)).await;
+            theirs.add(self.fail(&name, Some(&mut client)).await);
         }
         let what = format!("from a rank's failure to the deletion of a gang of {GANG_SIZE}");
         compare(&what, &ours, PEER, &theirs);
@@ -277,9 +290,9 @@ fn main() {
         );
         cluster.wait_for(&lease, |lease| lease.code == 200);
         let measure = || async {
-            let client = connect(&Api::of_kubernetes(&cluster, &cluster.operator_token())).await;
+            let client = Api::of_kubernetes(&cluster, &cluster.operator_token());
             let admin = Api::of_kubernetes(&cluster, cluster.token());
-            let mut bench = Bench { cluster: &cluster, admin, client, operator };
+            let bench = Bench { cluster: &cluster, admin, client, operator };
             // By now, all its watches are open.
             tokio::time::sleep(Duration::from_secs(2)).await;
             bench.print_memory("without jobs");

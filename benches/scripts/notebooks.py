@@ -6,6 +6,7 @@ notebooks.py ROUNDS TOKEN_FILE CLUSTER_FOLDER MUSTER [ARGUMENT...]
 import http.client
 import json
 import os
+import random
 import secrets
 import socket
 import subprocess
@@ -20,7 +21,7 @@ from urllib.parse import urlsplit
 ROUNDS, MUSTER = int(sys.argv[1]), sys.argv[4:]
 TOKEN_FILE, CLUSTER_FOLDER = map(Path, sys.argv[2:4])
 IMAGE = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter"
-REQUESTS = 1000
+REQUESTS = 3000
 
 
 class Server:
@@ -131,9 +132,12 @@ def measure(port: int, token: str) -> dict[str, list[float]]:
         "hub_latency": theirs,
         "hub_direct": without_proxy(theirs, name),
     }
+    # In a fixed order, the first of a server's two requests would always find the caches cold.
+    order, shuffler = list(servers), random.Random(0)
     for _ in range(REQUESTS + 1):
-        for key, server in servers.items():
-            samples[key].append(server.latency())
+        shuffler.shuffle(order)
+        for key in order:
+            samples[key].append(servers[key].latency())
     return {key: values[1:] for key, values in samples.items()}
 
 
