@@ -9,8 +9,8 @@ use futures_util::{StreamExt as _, stream};
 use muster_model::annotations::OPERATOR_STATE;
 use muster_model::{ConditionType, Generation, JobKind, Rank, Severity, Uid};
 use muster_operator_core::{
-    Action, GATE, Grace, Job, Ledger, NodeFault, OPERATOR_LABEL, Plan, Pod, Refusal, RefusalKind,
-    api_path, controller_of,
+    Action, Dependents, GATE, Grace, Job, Ledger, NodeFault, OPERATOR_LABEL, Plan, Pod, Refusal,
+    RefusalKind, api_path, controller_of,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -69,9 +69,10 @@ impl Execution<'_> {
                     self.record(ledger).await?;
                     Ok(())
                 }
-                Action::CreateDependents => {
-                    self.create_dependents().await.inspect_err(|_| are_dependents_missing = true)
-                }
+                Action::CreateDependents(selection) => self
+                    .create_dependents(*selection)
+                    .await
+                    .inspect_err(|_| are_dependents_missing = true),
                 Action::CreatePod(_) if are_dependents_missing => Ok(()),
                 Action::CreatePod(_) | Action::ReleasePod(_) | Action::DeletePod { .. } => {
                     self.change_pods(batch, &earlier).await
@@ -194,14 +195,15 @@ impl Execution<'_> {
         ApiError::Status { code: ApiError::CONFLICT, message }
     }
 
-    async fn create_dependents(&mut self) -> Result<(), ApiError> {
-        let generation = self.generation();
-        let Some(plan) = self.plan.filter(|_| self.memo.prepared != Some(generation)) else {
+    async fn create_dependents(&mut self, selection: Dependents) -> Result<(), ApiError> {
+        let wanted = Some((selection, self.generation()));
+        let Some(plan) = self.plan.filter(|_| self.memo.prepared != wanted) else {
             return Ok(());
         };
-        let result = dependents::create(self.controller, &self.job, &plan.dependents()).await;
+        let result =
+            dependents::create(self.controller, &self.job, &plan.dependents(selection)).await;
         result.map_err(|error| self.note(error))?;
-        self.memo.prepared = Some(generation);
+        self.memo.prepared = wanted;
         Ok(())
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use muster_model::{Generation, Uid};
 use muster_operator_core::{
-    Action, InvalidJob, JOB_NAME_LABEL, Job, OPERATOR_LABEL, Observation, Outcome, Plan, Pod,
-    Predecessor, Refusal, api_path, controller_of, reconcile,
+    Action, Dependents, InvalidJob, JOB_NAME_LABEL, Job, OPERATOR_LABEL, Observation, Outcome,
+    Plan, Pod, Predecessor, Refusal, api_path, controller_of, reconcile,
 };
 use muster_service::Backoff;
 use serde_json::{Value, json};
@@ -26,8 +26,8 @@ pub(crate) struct Memo {
     plan: Option<Arc<Result<Plan, InvalidJob>>>,
     backoff: Backoff,
     pub(crate) refusal: Option<Refusal>,
-    /// The generation whose dependents exist.
-    pub(crate) prepared: Option<Generation>,
+    /// The dependents that were last made sure of, and for which generation.
+    pub(crate) prepared: Option<(Dependents, Generation)>,
     /// The successful requests whose effect the cache does not show yet.
     pub(crate) sent: HashMap<PodRequest, Instant>,
     pub(crate) status: Option<WrittenStatus>,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use muster_model::{ConditionType, Generation, Rank, Timestamp};
 use serde_json::Value;
 
+use crate::dependents::Dependents;
 use crate::job::Job;
 use crate::ledger::Ledger;
 use crate::nodes::Nodes;
@@ -107,8 +108,8 @@ pub enum Action {
     /// Store the ledger, provided that the job is unchanged and no earlier action has failed. If it is not stored, the
     /// remaining actions are void.
     Record(Box<Ledger>),
-    /// Make sure that [`Plan::dependents`] exist. If they do not, no pod is created.
-    CreateDependents,
+    /// Make sure that these [`Plan::dependents`] exist. If they do not, no pod is created.
+    CreateDependents(Dependents),
     /// Create [`Plan::pod`].
     CreatePod(Rank),
     /// Remove the operator's scheduling gate from the pod with this uid.

@@ -28,7 +28,7 @@ pub fn api_path(api_version: &str, namespace: Option<&str>, plural: &str) -> Str
     }
 }
 
-/// An object that must exist before the job's pods.
+/// An object that must exist before the job's pods run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Dependent {
     /// The path to which the object is posted.
@@ -36,6 +36,14 @@ pub struct Dependent {
     pub name: String,
     pub object: Value,
     pub if_exists: IfExists,
+}
+
+/// A selection of a job's dependents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dependents {
+    All,
+    /// All but the Service that selects every pod.
+    WithoutSubdomain,
 }
 
 /// What to do if an object of the name exists.
@@ -70,17 +78,17 @@ impl Dependent {
 }
 
 impl Plan {
-    /// All objects that must exist before the job's pods.
+    /// The objects that must exist before the job's pods run.
     #[must_use]
-    pub fn dependents(&self) -> Vec<Dependent> {
-        let mut dependents = self.services();
+    pub fn dependents(&self, selection: Dependents) -> Vec<Dependent> {
+        let mut dependents = self.services(selection);
         dependents.extend(self.pod_group());
         dependents.extend(self.mpi_dependents());
         dependents.extend(self.claims());
         dependents
     }
 
-    pub(crate) fn services(&self) -> Vec<Dependent> {
+    pub(crate) fn services(&self, selection: Dependents) -> Vec<Dependent> {
         let service = |name: &str, selector: Value, ports: Vec<Value>| {
             let object = json!({
                 "apiVersion": "v1",
@@ -103,8 +111,7 @@ impl Plan {
         let own = (0..self.own_services()).map(Rank).map(|rank| {
             service(&self.pod_name(rank), selector(rank, &REPLICA_LABELS), self.service_ports(rank))
         });
-        let shared = self
-            .has_subdomain()
+        let shared = (selection == Dependents::All && self.has_subdomain())
             .then(|| service(&self.job.name, selector(Rank(0), &REPLICA_LABELS[..2]), Vec::new()));
         own.chain(shared).collect()
     }

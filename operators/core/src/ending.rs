@@ -4,6 +4,7 @@ use muster_kinds::RoleCounts;
 use muster_model::{CleanPodPolicy, ConditionType};
 
 use crate::action::{Action, Grace, Observation, Outcome};
+use crate::dependents::Dependents;
 use crate::gang::Gang;
 use crate::ledger::{End, Ledger, Phase};
 use crate::plan::{InvalidJob, Plan};
@@ -66,7 +67,9 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
     };
     outcome.delete(seen.pods.iter().filter(|pod| is_removed(pod)), grace);
     if !is_clean {
-        let services = plan.filter(|_| policy != CleanPodPolicy::None).map(Plan::services);
+        let services = plan
+            .filter(|_| policy != CleanPodPolicy::None)
+            .map(|plan| plan.services(Dependents::All));
         let objects =
             plan.and_then(Plan::pod_group).into_iter().chain(services.into_iter().flatten());
         outcome.actions.extend(objects.map(|object| Action::DeleteObject { path: object.path() }));

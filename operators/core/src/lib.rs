@@ -33,7 +33,7 @@ mod tests;
 mod turns;
 
 pub use action::{Action, Grace, Observation, Outcome, Predecessor, Refusal, RefusalKind};
-pub use dependents::{Dependent, IfExists, api_path};
+pub use dependents::{Dependent, Dependents, IfExists, api_path};
 pub use job::{Job, kinds};
 pub use ledger::Ledger;
 pub use nodes::{NodeFault, Nodes};

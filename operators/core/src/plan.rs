@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::action::Grace;
 use crate::job::{Job, TRAIN_JOB};
 use crate::mpi::Transport;
-use crate::pod::{Pod, items};
+use crate::pod::{Pod, items, nonempty};
 use crate::pod_group::Placement;
 use crate::pod_template;
 use crate::settings::Settings;
@@ -182,6 +182,15 @@ impl Plan {
     pub(crate) fn has_subdomain(&self) -> bool {
         self.own_services() < self.gang.size()
             && !matches!(self.transport, Some(Transport::Exec { .. }))
+    }
+
+    /// Whether that Service is created just before the last pod. Kubernetes looks at all pods of a Service whenever one is
+    /// added, which doubles the time for a large gang. Pods without a gate would start without their names.
+    pub(crate) fn has_late_subdomain(&self) -> bool {
+        let is_gated = |template: &Value| nonempty(&template["spec"]["nodeName"]).is_none();
+        self.has_subdomain()
+            && self.gang.size() > MAX_SIZE_WITH_OWN_SERVICES
+            && self.templates.iter().all(is_gated)
     }
 
     /// The DNS name by which other ranks reach a rank.

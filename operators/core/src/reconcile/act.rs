@@ -4,6 +4,7 @@ use muster_model::{Millis, Rank, Verdict};
 
 use super::{Reconciler, node_fault};
 use crate::action::{Action, Grace, Predecessor};
+use crate::dependents::Dependents;
 use crate::ending;
 use crate::gang::Gang;
 use crate::ledger::{End, Phase, Stop};
@@ -105,11 +106,18 @@ impl<'a> Reconciler<'a> {
             self.warn_about_hindrance(gang);
         }
         let vacant = wanted.into_iter().filter(|rank| gang.is_vacant(*rank));
-        let creations: Vec<Action> = vacant.map(Action::CreatePod).collect();
+        let mut creations: Vec<Action> = vacant.map(Action::CreatePod).collect();
         if creations.is_empty() {
             return None;
         }
-        self.outcome.actions.push(Action::CreateDependents);
+        let dependents = if plan.has_late_subdomain() && creations.len() > 1 {
+            // The gang is released once it is complete, so one pod waits for the Service.
+            creations.pop();
+            Dependents::WithoutSubdomain
+        } else {
+            Dependents::All
+        };
+        self.outcome.actions.push(Action::CreateDependents(dependents));
         self.outcome.actions.extend(creations);
         let message = self.refusal()?.message.clone();
         self.outcome.warn("FailedCreatePod", message.clone());

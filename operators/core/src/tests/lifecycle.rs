@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::cluster::Cluster;
 use super::operator::Operator;
 use super::{manifest, mpi, pytorch};
-use crate::{Action, Grace, Ledger, NodeFault, Plan, Predecessor, Settings};
+use crate::{Action, Dependents, Grace, Ledger, NodeFault, Plan, Predecessor, Settings};
 
 const PEER_LOSS: &str = "RuntimeError: Connection closed by peer";
 
@@ -253,4 +253,20 @@ fn an_invalid_job_fails_with_all_its_errors_unless_it_runs_or_is_anothers() {
     cluster.edit_job("j", |job| job["spec"]["runPolicy"] = json!({"backoffLimit": -3}));
     operator.run(&mut cluster);
     assert_eq!((cluster.pods.len(), operator.warnings("InvalidSpec").len()), (3, 1));
+}
+
+#[test]
+fn the_service_of_a_large_gang_precedes_only_its_last_pod_unless_pods_have_no_gate() {
+    let pods_before_service = |job: Value| {
+        let (cluster, operator) = started(job);
+        assert_eq!(cluster.pods.len(), 41);
+        let log = operator.log.iter();
+        let earlier =
+            log.take_while(|action| **action != Action::CreateDependents(Dependents::All));
+        earlier.filter(|action| matches!(action, Action::CreatePod(_))).count()
+    };
+    let mut job = pytorch("j", 40);
+    assert_eq!(pods_before_service(job.clone()), 40);
+    job["spec"]["pytorchReplicaSpecs"]["Master"]["template"]["spec"]["nodeName"] = json!("node");
+    assert_eq!(pods_before_service(job), 0);
 }

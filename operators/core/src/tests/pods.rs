@@ -5,7 +5,7 @@ use muster_model::{Generation, Rank, Timestamp};
 use serde_json::{Value, json};
 
 use super::{manifest, mpi, pytorch, replicas};
-use crate::{GATE, InvalidJob, Job, Ledger, Plan, Settings, kinds};
+use crate::{Dependents, GATE, InvalidJob, Job, Ledger, Plan, Settings, kinds};
 
 fn plan_with(
     manifest: &Value,
@@ -31,7 +31,7 @@ fn variable<'p>(pod: &'p Value, name: &str) -> Option<&'p str> {
 }
 
 fn dependents(plan: &Plan) -> Vec<String> {
-    let dependents = plan.dependents().into_iter();
+    let dependents = plan.dependents(Dependents::All).into_iter();
     dependents
         .map(|dependent| {
             format!("{} {}", dependent.object["kind"].as_str().unwrap(), dependent.name)
@@ -152,7 +152,7 @@ fn a_launcher_may_enter_only_its_own_workers() {
     assert_eq!(variable(&pod(&ssh, 0), "OMPI_MCA_plm_rsh_agent"), None);
 
     let exec = plan(&mpi("v1", "j", 2));
-    let objects = exec.dependents();
+    let objects = exec.dependents(Dependents::All);
     assert_eq!(objects[0].object["data"]["hostfile"], "j-worker-0 slots=1\nj-worker-1 slots=1\n");
     assert_eq!(objects[1].object["rules"][1]["resourceNames"], json!(["j-worker-0", "j-worker-1"]));
     assert_eq!(pod(&exec, 0)["spec"]["serviceAccountName"], "j-launcher");
@@ -237,7 +237,7 @@ fn no_value_in_any_field_makes_the_plan_or_the_pod_panic() {
                     assert!(
                         pod(&plan, 0).is_object()
                             && pod(&plan, 1).is_object()
-                            && !plan.dependents().is_empty()
+                            && !plan.dependents(Dependents::All).is_empty()
                     );
                 }
             }
