@@ -88,6 +88,9 @@ async fn create_one(
     };
     let is_usable = match controller_of(&existing) {
         Some(owner) => owner == job.uid.0,
+        None if *if_exists == IfExists::UseIfSameSelector => {
+            existing["spec"]["selector"] == object["spec"]["selector"]
+        }
         None => *if_exists == IfExists::Use,
     };
     match if_exists {
@@ -97,6 +100,6 @@ async fn create_one(
         IfExists::Patch(patch) => {
             api.patch(&dependent.path(), Patch::Merge, patch).await.map(drop).map_err(refused)
         }
-        IfExists::Use | IfExists::KeepSshKey => Ok(()),
+        IfExists::Use | IfExists::UseIfSameSelector | IfExists::KeepSshKey => Ok(()),
     }
 }

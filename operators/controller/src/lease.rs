@@ -81,9 +81,15 @@ impl<'a> Lease<'a> {
                 sleep(interval).await;
                 self.try_take().await
             };
-            if let Ok(Ok(false)) | Err(_) = timeout_at(deadline, renewal).await {
-                return tracing::warn!("lost the Lease; the pods run on");
-            }
+            let cause = match timeout_at(deadline, renewal).await {
+                Ok(Ok(true) | Err(_)) => continue,
+                Ok(Ok(false)) => "another operator has taken it".to_owned(),
+                Err(_) => format!(
+                    "the API server has not renewed it for {:?}; see --lease-seconds",
+                    self.validity()
+                ),
+            };
+            return tracing::warn!("lost the Lease, because {cause}; the pods run on");
         }
     }
 

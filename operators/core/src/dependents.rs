@@ -51,6 +51,8 @@ pub enum Dependents {
 pub enum IfExists {
     /// Use it, unless something other than the job controls it.
     Use,
+    /// Like `Use`, for a Service. One that selects other pods would give a rank's name to them.
+    UseIfSameSelector,
     /// Apply this merge patch. The job must control the object.
     Patch(Value),
     /// Use it without reading it. The object is a Secret, to which the caller adds a new key pair as `ssh-privatekey`
@@ -101,7 +103,7 @@ impl Plan {
                     "ports": ports,
                 },
             });
-            Dependent::new(&self.job, name, object, IfExists::Use)
+            Dependent::new(&self.job, name, object, IfExists::UseIfSameSelector)
         };
         let selector = |rank: Rank, keys: &[&str]| {
             let mut labels = self.labels(rank);

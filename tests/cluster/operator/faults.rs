@@ -152,6 +152,7 @@ fn gangs_train_through_errors_quotas_deleted_pods_and_a_lost_node() {
     let _operator = lab.operator("operator");
     quota_for_half_a_gang(&lab);
     foreign_pod_then_deleted_pod(&lab);
+    foreign_service(&lab);
     minute_of_errors(&lab);
     lost_node(&mut lab);
 }
@@ -189,6 +190,18 @@ fn foreign_pod_then_deleted_pod(lab: &Lab) {
     lab.wait_for_generation("meddled", 1);
     lab.cluster.delete(&path).ok();
     lab.train("meddled", 2);
+}
+
+fn foreign_service(lab: &Lab) {
+    let services = "/api/v1/namespaces/default/services";
+    let spec = json!({"selector": {"app": "other"}, "ports": [{"port": 80}]});
+    lab.cluster.post(services, &json!({"metadata": {"name": "named-master-0"}, "spec": spec})).ok();
+    lab.submit("named");
+    let job = format!("{JOBS}/named");
+    lab.cluster.wait_for(&job, |job| job.body.contains("Service named-master-0 exists"));
+    assert_eq!(lab.cluster.list(&pods_of("named")).len(), 0);
+    lab.cluster.delete(&format!("{services}/named-master-0")).ok();
+    lab.train("named", 1);
 }
 
 fn minute_of_errors(lab: &Lab) {
