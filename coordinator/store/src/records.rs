@@ -12,8 +12,8 @@
 //! - The log does not depend on it: it is compacted up to snapshots only.
 //!
 //! sled reports some corruption by panicking. Panics are caught around every call and treated as corruption;
-//! the panic hook still prints its message. There is no flush thread: the caller should call
-//! [`RecordStore::flush`] after each snapshot and before the process ends.
+//! the panic hook still prints its message. The caller should call [`RecordStore::flush`] after each snapshot and
+//! before the process ends.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,12 +26,18 @@ use thiserror::Error as ThisError;
 use crate::files::{is_full, sync_dir};
 use crate::types::{ClusterId, Index};
 
+mod database;
 mod keys;
 
+use database::Database;
 use keys::{Stamp, record_key, split_key};
 
 /// sled's cache size in bytes. It can be small, because records are only read at start.
 const CACHE_BYTES: u64 = 8 << 20;
+
+/// How often sled's flush thread runs. It also moves the last live pages out of old segments, which writes alone
+/// do too slowly to keep the file from growing. It runs rarely, because its fsync competes with that of the log.
+const CLEANUP_INTERVAL_MILLIS: u64 = 10_000;
 
 /// Records per batch while rebuilding.
 const REBUILD_BATCH: usize = 1000;
@@ -164,7 +170,7 @@ pub struct RebuildTarget {
 /// The applied records of one member.
 #[derive(Debug)]
 pub struct RecordStore {
-    db: sled::Db,
+    db: Database,
     dir: PathBuf,
     cluster: ClusterId,
 }
@@ -275,7 +281,7 @@ impl RecordStore {
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(CACHE_BYTES)
-            .flush_every_ms(None)
+            .flush_every_ms(Some(CLEANUP_INTERVAL_MILLIS))
             .mode(sled::Mode::LowSpace);
         let mut attempts = LOCK_ATTEMPTS;
         loop {
@@ -285,7 +291,9 @@ impl RecordStore {
                     // sled does not report when its threads have closed the files.
                     std::thread::park_timeout(LOCK_RETRY_INTERVAL);
                 }
-                result => return Ok(Self { db: result?, dir: dir.to_owned(), cluster }),
+                result => {
+                    return Ok(Self { db: Database::new(result?), dir: dir.to_owned(), cluster });
+                }
             }
         }
     }
