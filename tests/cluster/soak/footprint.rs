@@ -35,8 +35,11 @@ impl Footprint {
             add(format!("files{machine}"), files as f64, 32.0);
         }
         for machine in machines.coordinators() {
+            let log = used_mib(&machines.data(machine).join("coordinator/log/wal"));
             // The log grows and shrinks by segments of 16 MiB.
-            add(format!("disk{machine}"), used_mib(&machines.data(machine)), 16.0);
+            add(format!("log{machine}"), log, 17.0);
+            // The usage ledger grows until it has 50,000 attempts, in the records and in two snapshots.
+            add(format!("disk{machine}"), used_mib(&machines.data(machine)) - log, 4.0);
         }
         for machine in machines.agents() {
             add(format!("disk{machine}"), used_mib(&machines.data(machine)), 4.0);
