@@ -224,7 +224,9 @@ class Caller:
 def start_service():
     server = str(Path(__file__).with_name("echo_server.py"))
     predictor = {"minReplicas": 2, "containers": [container("kserve-container", "python3", server)]}
-    apply("vision", "serving.kserve.io/v1beta1", "InferenceService", "echo", {"predictor": predictor})
+    apply(
+        "vision", "serving.kserve.io/v1beta1", "InferenceService", "echo", {"predictor": predictor}
+    )
     wait("vision", "isvc/echo", "Ready")
     return Caller("vision")
 
@@ -238,7 +240,8 @@ def predict(caller):
 
 
 def start_notebook():
-    script = f"flock -n . python3 -m http.server 8888 2>/dev/null; [ $? != 1 ] || echo notebook >> {FOLDER}/twice"
+    server = "flock -n . python3 -m http.server 8888 2>/dev/null"
+    script = f"{server}; [ $? != 1 ] || echo notebook >> {FOLDER}/twice"
     spec = {"template": {"spec": {"containers": [container("lab", "sh", "-c", script)]}}}
     annotations = {"notebooks.kubeflow.org/http-rewrite-uri": "/"}
     apply("speech", "kubeflow.org/v1", "Notebook", "lab", spec, annotations=annotations)
@@ -270,9 +273,11 @@ def check_ledger():
 
     records = read("usage", "--records", "--since", "all")["items"]
     records = [record for record in records if record["namespace"] in OWNERS]
-    attempts, hours, changes = defaultdict(list), Counter(), Counter()
+    attempts, hours = defaultdict(list), Counter()
     for record in records:
-        assert record["reason"] != "Running" and record["user"] == OWNERS[record["namespace"]], record
+        assert record["reason"] != "Running" and record["user"] == OWNERS[record["namespace"]], (
+            record
+        )
         attempts[record["job"]].append(record)
         hours[record["namespace"]] += record["gpuHours"]
     for name in jobs:
@@ -287,11 +292,16 @@ def check_ledger():
             assert record["gpuHours"] * 3600 <= held + 1, record
     rows = read("usage", "--by", "namespace", "--since", "all")["items"]
     totals = {row["namespace"]: row["gpuHours"] for row in rows}
-    assert all(abs(totals[team] - hours[team]) < 0.01 * hours[team] for team in OWNERS), (totals, hours)
+    assert all(abs(totals[team] - hours[team]) < 0.01 * hours[team] for team in OWNERS), (
+        totals,
+        hours,
+    )
     reasons = Counter(record["reason"] for record in records)
     print("attempts:", dict(reasons), "GPU hours:", dict(hours))
     assert reasons["Preempted"] > 0
-    span = moment(max(record["end"] for record in records)) - moment(min(record["start"] for record in records))
+    span = moment(max(record["end"] for record in records)) - moment(
+        min(record["start"] for record in records)
+    )
     assert sum(hours.values()) * 3600 <= GPUS_PER_TEAM * len(OWNERS) * (span.total_seconds() + 1)
 
 
@@ -310,7 +320,13 @@ def main():
     twice = FOLDER / "twice"
     create_teams()
     service, notebook = start_service(), start_notebook()
-    work = [[borrow]] * 4 + [[reclaim], [tune], [run_pipeline], [predict, service], [read_note, notebook]]
+    work = [[borrow]] * 4 + [
+        [reclaim],
+        [tune],
+        [run_pipeline],
+        [predict, service],
+        [read_note, notebook],
+    ]
     threads = [threading.Thread(target=repeat, args=arguments, daemon=True) for arguments in work]
     for thread in threads:
         thread.start()
