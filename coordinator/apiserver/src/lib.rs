@@ -31,8 +31,8 @@ pub use pending::{PendingReasons, Reader, outlook_text, wait_text};
 pub use random::name_suffix;
 pub use rest::{
     Feed, ObjectChange, ObjectUpdate, ObjectWatch, ReceivedRequest, RestContext, authenticate,
-    body, forward, require, respond, response, serve, serve_forwarded_exec, user, with_middleware,
-    write_error_status,
+    body, compression, forward, require, respond, response, serve, serve_forwarded_exec, user,
+    with_middleware, write_error_status,
 };
 pub use write::{
     Change, Deletion, MUSTER_MANAGER, Outcome, Patch, Propagation, Refusal, UnknownFields, Write,

@@ -6,7 +6,7 @@ use axum::extract::Request;
 use http::HeaderValue;
 use muster_apimachinery::ApiStatus;
 use muster_apiserver::response::{self, HttpResponse};
-use muster_apiserver::{Caller, audit};
+use muster_apiserver::{Caller, audit, compression};
 use serde_json::json;
 
 use super::browser::{Admitted, BrowserGuard};
@@ -54,6 +54,9 @@ const FILES: &[(&str, &str)] = embedded![
     "vendor/lit-html.LICENSE",
 ];
 
+/// A smaller file fits into one packet anyway.
+const MIN_COMPRESSED_BYTES: u64 = 1024;
+
 /// The content security policy: only the page's own files may run, and only lit-html may turn text
 /// into elements.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
@@ -87,7 +90,7 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     let (head, body) = request.into_parts();
     let is_frame = head.uri.path() == FRAME_PATH;
     let response = match guard.admit(from, &head).await {
-        Ok(Admitted::File) => file(head.uri.path()),
+        Ok(Admitted::File) => file(&head).await,
         Ok(Admitted::Session(session)) => {
             // Only the owner of the data directory can create a login link.
             audit::caller(&Caller::Owner);
@@ -108,8 +111,8 @@ pub(super) async fn serve<F: Future<Output = Result<HttpResponse>>>(
     response
 }
 
-fn file(path: &str) -> Result<HttpResponse> {
-    let name = path.strip_prefix("/assets/").unwrap_or("index.html");
+async fn file(request: &http::request::Parts) -> Result<HttpResponse> {
+    let name = request.uri.path().strip_prefix("/assets/").unwrap_or("index.html");
     let (_, text) = FILES
         .iter()
         .find(|(file_name, _)| *file_name == name)
@@ -121,7 +124,11 @@ fn file(path: &str) -> Result<HttpResponse> {
         Some("svg") => "image/svg+xml",
         _ => "text/plain; charset=utf-8",
     };
-    Ok(response::bytes(200, content_type, text.as_bytes().to_vec()))
+    let response = response::bytes(200, content_type, text.as_bytes().to_vec());
+    match compression::is_accepted(&request.headers) {
+        true => compression::gzip(response, MIN_COMPRESSED_BYTES).await,
+        false => Ok(response),
+    }
 }
 
 #[cfg(test)]

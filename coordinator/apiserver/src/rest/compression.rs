@@ -11,11 +11,12 @@ use muster_apimachinery::{ApiStatus, StatusReason};
 
 use super::response::HttpResponse;
 
-/// Smaller responses are not worth compressing. `kube-apiserver` uses the same threshold.
-const MIN_COMPRESSED_BYTES: u64 = 128 * 1024;
+/// Smaller responses of an API are not worth compressing. `kube-apiserver` uses the same threshold.
+pub(super) const MIN_API_BYTES: u64 = 128 * 1024;
 
 /// Returns whether `Accept-Encoding` lists gzip with a non-zero weight.
-pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
+#[must_use]
+pub fn is_accepted(headers: &HeaderMap) -> bool {
     let lists = headers.get_all(header::ACCEPT_ENCODING).into_iter();
     lists.filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(',')).any(|coding| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, ""));
@@ -24,8 +25,12 @@ pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
     })
 }
 
-pub(super) async fn gzip(response: HttpResponse) -> Result<HttpResponse, ApiStatus> {
-    if response.body().size_hint().exact().is_none_or(|size| size < MIN_COMPRESSED_BYTES) {
+/// Compresses a response that is known to have at least `min_bytes`.
+///
+/// # Errors
+/// If its body cannot be read.
+pub async fn gzip(response: HttpResponse, min_bytes: u64) -> Result<HttpResponse, ApiStatus> {
+    if response.body().size_hint().exact().is_none_or(|size| size < min_bytes) {
         return Ok(response);
     }
     let (mut head, body) = response.into_parts();

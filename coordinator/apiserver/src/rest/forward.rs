@@ -150,7 +150,9 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
         response
     });
     let response = match response.await {
-        Ok(response) if accepts_gzip => compression::gzip(response).await,
+        Ok(response) if accepts_gzip => {
+            compression::gzip(response, compression::MIN_API_BYTES).await
+        }
         other => other,
     };
     let response = response.unwrap_or_else(|status| response::error(&status));

@@ -20,7 +20,11 @@ pub async fn with_middleware<F: Future<Output = Result<HttpResponse, ApiStatus>>
     let span = debug_span!("request", otel.name = %method, otel.kind = "server", url.path = path);
     let response = async {
         let response = handler(request).await?;
-        if accepts_gzip { compression::gzip(response).await } else { Ok(response) }
+        if accepts_gzip {
+            compression::gzip(response, compression::MIN_API_BYTES).await
+        } else {
+            Ok(response)
+        }
     };
     response.instrument(span).await.inspect_err(|status| {
         tracing::debug!(%method, path, code = status.code(), message = %status.message, "refused");

@@ -8,7 +8,7 @@ mod access;
 mod archive;
 mod authentication;
 pub mod body;
-mod compression;
+pub mod compression;
 mod context;
 mod dispatch;
 mod eviction;
