@@ -126,8 +126,8 @@ fn create_volume(cluster: &Kubernetes) -> PathBuf {
     data
 }
 
-/// Applies `examples/checkpoints/kubernetes.yaml`. Each generation reads its number of steps from the
-/// returned file.
+/// Applies `examples/checkpoints/kubernetes.yaml`. Returns the file from which each generation reads
+/// its number of steps.
 fn submit_checkpointing_example(cluster: &Kubernetes) -> PathBuf {
     let data = create_volume(cluster);
     let script = example("checkpoints/train.py");

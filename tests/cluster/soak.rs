@@ -8,7 +8,9 @@ use std::fs;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use muster_tests::{Job, Machines, has_programs, muster_binary, script_path, until, until_within};
+use muster_tests::{
+    Job, Machines, has_programs, muster_binary, script_path, skip, until, until_within,
+};
 
 use self::faults::Faults;
 use self::footprint::Footprint;
@@ -89,15 +91,15 @@ fn upgrade(machines: &mut Machines) {
 }
 
 #[test]
-#[ignore = "it needs the machine to itself: cargo xtask verify soak"]
 fn work_is_done_once_and_the_footprint_levels_off_through_an_upgrade_and_faults() {
+    let Ok(seconds) = std::env::var("MUSTER_SOAK_SECONDS") else {
+        return skip!(LongRun, "the soak test runs alone: cargo xtask verify soak");
+    };
+    let duration = Duration::from_secs(seconds.parse().expect("MUSTER_SOAK_SECONDS is a number"));
     let Some(earlier) = earlier() else { return };
     if !has_programs(&["flock"]) {
         return;
     }
-    let duration = std::env::var("MUSTER_SOAK_SECONDS").map_or(FULL_DURATION, |seconds| {
-        Duration::from_secs(seconds.parse().expect("MUSTER_SOAK_SECONDS is a number"))
-    });
     let artifacts = tempfile::tempdir().expect("a temporary directory");
     let flags = ["--lease", "4", "--pipeline-root", &artifacts.path().to_string_lossy()];
     let agent_flags = ["--cut-off-after", "10s", "--capacity", "cpu=16,nvidia.com/gpu=4"];

@@ -16,6 +16,8 @@ const WAITING_JOBS: &str = "1150";
 /// The torch versions whose clients are tested against our store: the last with the old protocol,
 /// the first with the current one, one in between, and the newest.
 const TORCH_VERSIONS: &str = "2.1.2,2.2.2,2.6.0,2.15.0";
+/// The length of the soak test, unless `MUSTER_SOAK_SECONDS` is set.
+const SOAK_SECONDS: &str = "1800";
 /// The seeds that the optimised simulator runs.
 const SEED_RANGE: &str = "0..3000";
 
@@ -36,6 +38,8 @@ enum Action {
     Tests(&'static str),
     /// Like `Tests`, with the settings that enable the long tests.
     LongTests(&'static str),
+    /// Like `LongTests`, with the variable that enables the soak test.
+    Soak(&'static str),
     Function(fn(&Path) -> Findings),
 }
 
@@ -71,11 +75,7 @@ const PARTS: [Part; 13] = [
     ),
     part("long-tests", Runs::All, Action::LongTests("test --no-fail-fast --workspace --tests")),
     // It runs alone, because its faults are timed.
-    part(
-        "soak",
-        Runs::All,
-        Action::LongTests("test --workspace --test=cluster -- --ignored --nocapture soak::"),
-    ),
+    part("soak", Runs::All, Action::Soak("test --workspace --test=cluster -- --nocapture soak::")),
     part("seeded-bugs", Runs::All, Action::Function(|root| sim::mutations(root, &[]))),
     part(
         "seeds",
@@ -118,15 +118,22 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
         }
         command
     };
+    let run_long = |command: &mut Command| match long_settings(root) {
+        Ok(settings) => run(command.envs(settings)),
+        Err(error) => vec![error],
+    };
     let mut findings = Vec::new();
     for part in parts {
         findings = timed(part.name, || match part.action {
             Action::Cargo(line) => run(&mut cargo(root, line)),
             Action::Tests(line) => run(&mut tests(line)),
-            Action::LongTests(line) => match long_settings(root) {
-                Ok(settings) => run(tests(line).envs(settings)),
-                Err(error) => vec![error],
-            },
+            Action::LongTests(line) => run_long(&mut tests(line)),
+            Action::Soak(line) => {
+                let seconds = std::env::var_os("MUSTER_SOAK_SECONDS");
+                run_long(
+                    tests(line).env("MUSTER_SOAK_SECONDS", seconds.unwrap_or(SOAK_SECONDS.into())),
+                )
+            }
             Action::Function(check) => check(root),
         });
         if !findings.is_empty() {
