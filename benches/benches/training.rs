@@ -1,7 +1,8 @@
 //! Measures the time from submission to the first all-reduce and to completion, for two ranks of a
 //! small training in a warm environment. It compares `muster run`, `torchrun --standalone`, and two
-//! processes started by hand with rank 0 first. It also measures how long after its last rank's
-//! exit a job is Succeeded.
+//! processes started by hand with rank 0 first. Muster's runs are repeated ones with default
+//! settings, and cold ones, as the first run of a command is. It also measures how long after its
+//! last rank's exit a job is Succeeded.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -107,37 +108,38 @@ fn main() {
     let cluster = Cluster::start(1, "");
     println!("| last rank's exit to the end of `muster run` | {} | |", last_exit(&cluster));
 
-    let job = Job::new("hello", 1, &["python", SCRIPT]).image("pytorch/pytorch:latest");
-    let path = job.clone().write(cluster.path()).to_string_lossy().into_owned();
-    let run = || vec![timed(&mut cluster.muster(&["run", "--rm", &path])).1];
+    let job = |name| Job::new(name, 1, &["python", SCRIPT]).image("pytorch/pytorch:latest");
+    let repeated = job("repeated").write(cluster.path());
+    let annotations = serde_json::json!({"muster.dev/warm": "false"});
+    let cold = job("cold")
+        .each_template(|template| template["metadata"]["annotations"] = annotations.clone())
+        .write(cluster.path());
+    let run =
+        |path: &Path| vec![timed(&mut cluster.muster(&["run", "--rm", &path.to_string_lossy()])).1];
     // Makes the environment where it is missing, and brings it into the page cache.
-    let bin = bin(&run()[0]);
+    let bin = bin(&run(&repeated)[0]);
     let peer = Peer::find("torchrun", || {
         let code = "import torch; print('torch', torch.__version__)";
         let output = Command::new(bin.join("python")).args(["-c", code]).output().ok()?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     });
     println!("beside: {}", version("python3", "--version").unwrap_or_default());
-    let [mut ours, mut launcher, mut hand] = [(); 3].map(|()| Times::default());
-    for _ in 0..rounds(11) {
-        ours.measure(run);
+    let [mut ours, mut first, mut launcher, mut hand] = [(); 4].map(|()| Times::default());
+    // The second run prepares the standby.
+    run(&repeated);
+    for _ in 0..rounds(7) {
+        first.measure(|| run(&cold));
+        ours.measure(|| run(&repeated));
         if peer.is_present() {
             hand.measure(|| by_hand(&bin));
             launcher.measure(|| torchrun(&bin));
         }
     }
-    for (name, theirs) in [("by hand", &hand), ("torchrun", &launcher)] {
-        compare("call to first all-reduce", &ours.all_reduce, name, &theirs.all_reduce);
-        compare("call to done", &ours.done, name, &theirs.done);
+    for (kind, ours) in [("repeated", &ours), ("cold", &first)] {
+        for (name, theirs) in [("by hand", &hand), ("torchrun", &launcher)] {
+            let first_all_reduce = format!("{kind}: call to first all-reduce");
+            compare(&first_all_reduce, &ours.all_reduce, name, &theirs.all_reduce);
+            compare(&format!("{kind}: call to done"), &ours.done, name, &theirs.done);
+        }
     }
-    let annotations = serde_json::json!({"muster.dev/warm": "true"});
-    let job =
-        job.each_template(|template| template["metadata"]["annotations"] = annotations.clone());
-    assert_eq!(job.write(cluster.path()), Path::new(&path));
-    // Starts the fork server.
-    run();
-    let mut warm = Times::default();
-    (0..rounds(11)).for_each(|_| warm.measure(run));
-    compare("warm: call to first all-reduce", &warm.all_reduce, "not warm", &ours.all_reduce);
-    compare("warm: call to done", &warm.done, "not warm", &ours.done);
 }

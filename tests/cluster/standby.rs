@@ -1,4 +1,4 @@
-//! Restarts are warm without an annotation, and a program cannot tell them from a fresh start.
+//! Restarts and repeated runs are warm without an annotation, and a program cannot tell them from a fresh start.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,9 +16,9 @@ PID, VERSION = os.getpid(), 1
 /// Like Lightning, this package reads the rank when it is imported.
 const SECOND_PACKAGE: &str = "import os\nPID, RANK = os.getpid(), os.environ['RANK']\n";
 
-fn start_instance() -> Instance {
+fn start_instance(standby_after_seconds: &str) -> Instance {
     let mut instance = Instance::new();
-    instance.environment.push(("MUSTER_STANDBY_AFTER".into(), "0".into()));
+    instance.environment.push(("MUSTER_STANDBY_AFTER".into(), standby_after_seconds.into()));
     instance.start(Role::Up);
     instance.wait_until_ready();
     instance
@@ -55,28 +55,52 @@ fn report(folder: &Path, generation: u32, rank: u32) -> Report {
     Report { pid: next(), imports: next(), seen: next() }
 }
 
+/// A user's folder and virtual environment, with the packages that `standby.py` imports.
+struct Project {
+    folder: PathBuf,
+    environment: PathBuf,
+    packages: PathBuf,
+}
+
+impl Project {
+    fn create(instance: &Instance) -> Self {
+        let (folder, environment) = (instance.data().join("project"), instance.data().join("venv"));
+        fs::create_dir(&folder).expect("the file system is writable");
+        let mut venv = Command::new("python3");
+        let created = venv.args(["-m", "venv", "--without-pip"]).arg(&environment).output();
+        Outcome::of(created.expect("Python is installed")).ok();
+        let mut versions = fs::read_dir(environment.join("lib")).expect("it was created").flatten();
+        let packages = versions.next().expect("one version").path().join("site-packages");
+        fs::write(packages.join("slow_first.py"), FIRST_PACKAGE).expect("it is writable");
+        fs::write(packages.join("slow_second.py"), SECOND_PACKAGE).expect("it is writable");
+        Self { folder, environment, packages }
+    }
+
+    fn submit(&self, instance: &Instance, name: &str, argument: &str) {
+        let mut run = instance.command(&["run", "--detach", "--name", name, "--nproc-per-node=2"]);
+        run.args(["--", "python", &script_path("standby.py"), argument]);
+        run.env("VIRTUAL_ENV", &self.environment).current_dir(&self.folder);
+        Outcome::of(run.output().expect("muster starts")).ok();
+    }
+
+    fn upgrade_first_package(&self) {
+        fs::write(self.packages.join("slow_first.py"), FIRST_PACKAGE.replace(", 1\n", ", 22\n"))
+            .expect("it is writable");
+    }
+}
+
 #[test]
 fn a_restart_in_the_users_environment_is_warm_until_a_package_changes() {
-    let instance = start_instance();
-    let (folder, environment) = (instance.data().join("project"), instance.data().join("venv"));
-    fs::create_dir(&folder).expect("the file system is writable");
-    let created =
-        Command::new("python3").args(["-m", "venv", "--without-pip"]).arg(&environment).output();
-    Outcome::of(created.expect("Python is installed")).ok();
-    let mut versions = fs::read_dir(environment.join("lib")).expect("it was created").flatten();
-    let packages = versions.next().expect("one version").path().join("site-packages");
-    fs::write(packages.join("slow_first.py"), FIRST_PACKAGE).expect("it is writable");
-    fs::write(packages.join("slow_second.py"), SECOND_PACKAGE).expect("it is writable");
-    let script = script_path("standby.py");
-    let mut run = instance.command(&["run", "--detach", "--name", "train", "--nproc-per-node=2"]);
-    run.args(["--", "python", &script, "a b"]).env("VIRTUAL_ENV", &environment);
-    Outcome::of(run.current_dir(&folder).output().expect("muster starts")).ok();
+    let instance = start_instance("0");
+    let project = Project::create(&instance);
+    let folder = &project.folder;
+    project.submit(&instance, "train", "a b");
 
-    let cold = [0, 1].map(|rank| report(&folder, 1, rank));
+    let cold = [0, 1].map(|rank| report(folder, 1, rank));
     assert_eq!(cold[0].imports, "cold cold 1");
     wait_for_standby(&instance);
     kill(&cold[1].pid);
-    let warm = [0, 1].map(|rank| report(&folder, 2, rank));
+    let warm = [0, 1].map(|rank| report(folder, 2, rank));
     for (warm, cold) in warm.iter().zip(&cold) {
         assert_eq!(warm.imports, "warm cold 1", "{}", instance.logs());
         assert_eq!(warm.seen, cold.seen);
@@ -84,19 +108,54 @@ fn a_restart_in_the_users_environment_is_warm_until_a_package_changes() {
     instance.wait_for_logs("train", "first package says hello", 2);
     assert_eq!(server_files(instance.data(), ".sock").len(), 1);
 
-    fs::write(packages.join("slow_first.py"), FIRST_PACKAGE.replace(", 1\n", ", 22\n"))
-        .expect("it is writable");
+    project.upgrade_first_package();
     kill(&warm[0].pid);
-    let changed = report(&folder, 3, 1);
+    let changed = report(folder, 3, 1);
     // The standby may have been replaced in time, but must not serve the old version.
     assert!(changed.imports.ends_with(" cold 22"), "{}", changed.imports);
     assert_eq!(changed.seen, cold[1].seen);
 
     fs::write(folder.join("stop"), "").expect("it is writable");
     instance.wait_for_phase("train", "Succeeded");
-    until("the standby has ended with its job", || {
-        server_files(instance.data(), ".sock").is_empty().then_some(())
-    });
+}
+
+#[test]
+fn a_command_that_is_run_again_starts_warm_until_a_package_changes() {
+    let instance = start_instance("3600");
+    let project = Project::create(&instance);
+    let folder = &project.folder;
+    let run = |name: &str, argument: &str, meanwhile: &dyn Fn()| {
+        project.submit(&instance, name, argument);
+        let [first, _] = [0, 1].map(|rank| report(folder, 1, rank));
+        meanwhile();
+        fs::write(folder.join("stop"), "").expect("it is writable");
+        instance.wait_for_phase(name, "Succeeded");
+        for file in ["stop", "seen-1-0", "seen-1-1"] {
+            fs::remove_file(folder.join(file)).expect("it was written");
+        }
+        first
+    };
+    let ready_since = || {
+        let file = server_files(instance.data(), ".ready").pop()?;
+        file.metadata().and_then(|metadata| metadata.modified()).ok()
+    };
+
+    let first = run("first", "a", &|| {});
+    assert_eq!(server_files(instance.data(), ".sock").len(), 0, "a single short run costs nothing");
+    let second = run("second", "a", &|| wait_for_standby(&instance));
+    let third = run("third", "a", &|| {});
+    assert_eq!([&first.imports, &second.imports], ["cold cold 1"; 2]);
+    assert_eq!(third.imports, "warm cold 1", "{}", instance.logs());
+    assert_eq!(third.seen, first.seen);
+    assert_eq!(run("other-arguments", "b", &|| {}).imports, "cold cold 1");
+
+    let stale = ready_since();
+    project.upgrade_first_package();
+    let is_replaced = || ready_since().filter(|since| Some(*since) != stale).map(drop);
+    let upgraded = run("upgraded", "a", &|| until("the standby is replaced", is_replaced));
+    assert!(upgraded.imports.ends_with(" cold 22"), "{}", upgraded.imports);
+    assert_eq!(run("again", "a", &|| {}).imports, "warm cold 22");
+    assert_eq!(server_files(instance.data(), ".sock").len(), 1);
 }
 
 #[test]
@@ -111,7 +170,7 @@ fn torch_restarts_with_its_lazy_imports_in_a_shared_environment() {
     if !is_long_run("torch from a standby") {
         return;
     }
-    let instance = start_instance();
+    let instance = start_instance("0");
     let program = "import os, sys, time, torch
 lazy = 'torch._dynamo' in sys.modules
 torch.distributed.init_process_group('gloo')

@@ -18,6 +18,7 @@ mod shared;
 mod shim_link;
 mod stacks;
 mod standby;
+mod standby_pool;
 mod sweep;
 mod trial_folder;
 mod usage;

@@ -345,7 +345,7 @@ fn try_create_replica(
         isolation::plan(shared, &mut launch, &environments, chosen, helpers)?;
     }
     if shared.config.isolates_users {
-        shared.fork_servers.stop_standbys_on_gpus_of(&launch);
+        shared.fork_servers.standbys.lock().stop_on_gpus_of(&launch, &shared.data);
     }
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");

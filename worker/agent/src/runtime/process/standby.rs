@@ -1,8 +1,8 @@
 //! Standbys: fork servers that have run the leading imports of a job's program, so that its
-//! restarts are warm without an annotation (`docs/warm-starts.md`).
+//! restarts and repeated runs are warm without an annotation (`docs/warm-starts.md`).
 //!
-//! A job starts as it would without a standby. Once it has run for a while, its Python process is
-//! looked up in `/proc` and described to the standby, so short jobs cost nothing.
+//! A job starts as it would without a standby. Once it has run for a while, or at once if it repeats
+//! an earlier job, its Python process is looked up in `/proc` and described to the standby.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_agent_core::launch::{candidates, path_of};
-use muster_environments::User;
 use muster_model::annotations::WARM;
 use muster_model::{JobId, RestartPolicy};
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -25,8 +24,8 @@ use muster_shim::record::{self, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess};
 use muster_shim::warm::Invocation;
 use tracing::warn;
 
-use super::directory;
 use super::shared::{Key, Shared};
+use super::standby_pool::{Program, Standby};
 use super::warm::{Server, main_index, server_confinement, servers_folder};
 
 const STANDBYS: TaskKind =
@@ -38,24 +37,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica is inspected at doubling intervals up to this one, because a shell may start Python
 /// late.
 const MAX_INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a standby outlives its job's replicas on this node, to bridge a short backoff.
+/// How long a standby counts as needed after its job has left this node, to bridge a short backoff.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The fork server of one job on this node.
-#[derive(Debug)]
-pub(super) struct Standby {
-    pub(super) server: Server,
-    /// The name by which the job calls Python, such as `python3`.
-    pub(super) name: String,
-    /// The folder whose `bin` has that Python, unless each replica has its own layer.
-    pub(super) prefix: Option<PathBuf>,
-    /// See [`search_path`].
-    pub(super) search_path: Vec<String>,
-    /// The minor numbers of the GPU cards that it can open, if it is confined.
-    pub(super) cards: Vec<u32>,
-    _users: Vec<User>,
-}
 
 /// A job with replicas on this node.
 #[derive(Debug)]
@@ -67,6 +51,8 @@ struct WatchedJob {
     /// The process that was last described to the standby.
     described_pid: Option<i32>,
     last_seen: Instant,
+    /// Whether the job repeats an earlier one, so that a later one is likely.
+    is_repetition: bool,
 }
 
 /// Starts the task that starts and stops standbys, unless the agent's environment turns them off.
@@ -78,7 +64,8 @@ pub(super) fn spawn(shared: &Arc<Shared>) {
         let mut jobs = BTreeMap::new();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if jobs.is_empty() && shared.replicas().is_empty() {
+            let has_standbys = !shared.fork_servers.standbys.lock().by_job.is_empty();
+            if jobs.is_empty() && !has_standbys && shared.replicas().is_empty() {
                 continue;
             }
             let shared = Arc::clone(&shared);
@@ -112,13 +99,19 @@ fn poll(shared: &Shared, jobs: &mut BTreeMap<JobId, WatchedJob>, delay: Duration
     for (key, path) in shared.directories() {
         first_replicas.entry(key.0.job).or_insert((key, path));
     }
+    let present: BTreeSet<JobId> = shared.replicas().keys().map(|(id, _)| id.job).collect();
     for (id, (replica, path)) in first_replicas {
-        let new = || WatchedJob {
-            replica,
-            next_inspection: now + delay,
-            interval: POLL_INTERVAL,
-            described_pid: None,
-            last_seen: now,
+        let new = || {
+            let standbys = shared.fork_servers.standbys.lock();
+            let is_repetition = standbys.needs_early_standby(id, |job| present.contains(job));
+            WatchedJob {
+                replica,
+                next_inspection: if is_repetition { now } else { now + delay },
+                interval: POLL_INTERVAL,
+                described_pid: None,
+                last_seen: now,
+                is_repetition,
+            }
         };
         let job = jobs.entry(id).or_insert_with(new);
         if job.replica != replica {
@@ -127,32 +120,35 @@ fn poll(shared: &Shared, jobs: &mut BTreeMap<JobId, WatchedJob>, delay: Duration
         if job.next_inspection <= now {
             job.next_inspection = now + job.interval;
             job.interval = (job.interval * 2).min(MAX_INSPECTION_INTERVAL);
-            if let Err(error) = inspect(shared, job, &path) {
+            if let Err(error) = inspect(shared, job, &path, &present) {
                 warn!(replica = %replica.0, %error, "no standby");
             }
         }
     }
-    let present: BTreeSet<JobId> = shared.replicas().keys().map(|(id, _)| id.job).collect();
     jobs.retain(|id, job| {
         if present.contains(id) {
             job.last_seen = now;
         }
         now < job.last_seen + RESTART_GRACE_PERIOD
     });
-    let mut standbys = shared.fork_servers.standbys.lock();
-    standbys.retain(|id, standby| jobs.contains_key(id) && standby.server.is_running());
+    shared.fork_servers.standbys.lock().prune(|id| jobs.contains_key(id));
 }
 
 /// Describes the replica's Python process to the job's standby, which is started if necessary.
-fn inspect(shared: &Shared, job: &mut WatchedJob, replica: &Path) -> io::Result<()> {
+fn inspect(
+    shared: &Shared,
+    job: &mut WatchedJob,
+    replica: &Path,
+    present: &BTreeSet<JobId>,
+) -> io::Result<()> {
     let (Some(launch), Some(shim)) = (
         record::read::<Launch>(replica, LAUNCH_FILE)?,
         record::read::<ShimProcess>(replica, SHIM_FILE)?,
     ) else {
         return Ok(());
     };
-    // A service has other replicas, and a standby for each would double its memory.
-    if !wants_standby(&launch) || launch.spec.role.pod.is_service() {
+    let starts_again = job.is_repetition || launch.spec.role.restart != RestartPolicy::Never;
+    if !starts_again || !can_use_standby(&launch) {
         return Ok(());
     }
     let descendants = processes::descendants(shim.pid);
@@ -169,13 +165,20 @@ fn inspect(shared: &Shared, job: &mut WatchedJob, replica: &Path) -> io::Result<
 
     let address =
         |standby: &Standby| (standby.server.folder.clone(), standby.server.socket.clone());
-    let (folder, name) = match shared.fork_servers.standbys.lock().entry(launch.spec.id.job) {
-        Entry::Occupied(entry) => address(entry.get()),
-        Entry::Vacant(entry) => address(entry.insert(start(shared, &launch, replica, &process)?)),
+    let (folder, name) = {
+        let (id, program) = (launch.spec.id.job, Program::of(&launch, &shared.data));
+        let mut standbys = shared.fork_servers.standbys.lock();
+        standbys.inherit(id, &program, |job| present.contains(job));
+        match standbys.by_job.entry(id) {
+            Entry::Occupied(entry) => address(entry.get()),
+            Entry::Vacant(entry) => {
+                address(entry.insert(start(shared, &launch, replica, &process)?))
+            }
+        }
     };
     // The request holds the job's variables, and the job may have got another account since.
     if folder != servers_folder(&launch, &shared.data) {
-        shared.fork_servers.standbys.lock().remove(&launch.spec.id.job);
+        shared.fork_servers.standbys.lock().by_job.remove(&launch.spec.id.job);
         job.described_pid = None;
         return Ok(());
     }
@@ -184,11 +187,12 @@ fn inspect(shared: &Shared, job: &mut WatchedJob, replica: &Path) -> io::Result<
     stream.write_all(format!("{request}\n").as_bytes())
 }
 
-/// Whether the job can restart, runs the node's Python, and has made no choice about warm starts.
-pub(super) fn wants_standby(launch: &Launch) -> bool {
-    let (role, plan) = (&launch.spec.role, &launch.containers[main_index(launch)]);
-    role.restart != RestartPolicy::Never
-        && !role.pod.annotations.contains_key(WARM)
+/// Whether the job runs the node's Python, and has made no choice about warm starts.
+pub(super) fn can_use_standby(launch: &Launch) -> bool {
+    let (pod, plan) = (&launch.spec.role.pod, &launch.containers[main_index(launch)]);
+    // A service has other replicas, and a standby for each would double its memory.
+    !pod.is_service()
+        && !pod.annotations.contains_key(WARM)
         && plan.engine.is_none()
         && plan.image.is_none()
 }
@@ -224,18 +228,11 @@ fn start(
         _users: users.collect::<Result<_, _>>().map_err(io::Error::other)?,
         name: name.to_string_lossy().into_owned(),
         prefix: process.python.ancestors().nth(2).filter(|_| !is_layer).map(Path::to_owned),
-        search_path: search_path(launch),
+        program: Program::of(launch, &shared.data),
+        last_used: Instant::now(),
         cards: confinement.map(|confinement| confinement.cards).unwrap_or_default(),
         server,
     })
-}
-
-/// Returns the folders that the main container's environment adds to `PATH`, except those of the
-/// replica itself. Replicas for which they are equal run the same Python.
-pub(super) fn search_path(launch: &Launch) -> Vec<String> {
-    let replica = directory::name(&launch.spec);
-    let folders = &launch.containers[main_index(launch)].toolbox.path_prefix;
-    folders.iter().filter(|folder| !folder.contains(&replica)).cloned().collect()
 }
 
 /// A Python that the main container found through its `PATH`, where a wrapper can replace it.

@@ -1,5 +1,5 @@
 //! Fork servers: Python processes with preloaded modules, for pods with the annotation
-//! `muster.dev/warm` and for the restarts of other jobs ([`super::standby`]).
+//! `muster.dev/warm` and for the restarts and repeated runs of other jobs ([`super::standby`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
 use muster_environments::{Environment, User};
+use muster_model::Namespace;
 use muster_model::annotations::WarmStart;
-use muster_model::{JobId, Namespace};
 use muster_privileges::{Confinement, ownership, spawn_group};
 use muster_shim::BINARY_VARIABLE;
 use muster_shim::machine::{random, socket};
@@ -24,7 +24,8 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::directory::{self, DataDirectory};
 use super::prepare::Environments;
-use super::standby::{self, Standby};
+use super::standby;
+use super::standby_pool::{Program, StandbyPool};
 use crate::runtime::images::Source;
 
 /// The folder in the data directory with the servers' program and sockets.
@@ -120,7 +121,7 @@ struct Offer {
 #[derive(Debug, Default)]
 pub(super) struct ForkServers {
     shared: Mutex<BTreeMap<Key, SharedServer>>,
-    pub(super) standbys: Mutex<BTreeMap<JobId, Standby>>,
+    pub(super) standbys: Mutex<StandbyPool>,
     /// The folders to which this agent has written the server's program.
     installed: Mutex<BTreeSet<PathBuf>>,
 }
@@ -143,6 +144,12 @@ pub(super) fn servers_folder(launch: &Launch, data: &DataDirectory) -> PathBuf {
     }
 }
 
+/// Returns the groups of the account as which a replica runs, if the node isolates users.
+pub(super) fn account_groups(launch: &Launch) -> Vec<u32> {
+    let isolation = launch.isolation.iter();
+    isolation.flat_map(|isolation| isolation.confinement.account.groups.clone()).collect()
+}
+
 /// Returns how a server that is started for a replica is confined. It can open the replica's GPUs.
 pub(super) fn server_confinement(launch: &Launch, data: &DataDirectory) -> Option<Confinement> {
     let mut confinement = launch.isolation.as_ref()?.confinement.clone();
@@ -153,16 +160,8 @@ pub(super) fn server_confinement(launch: &Launch, data: &DataDirectory) -> Optio
 }
 
 impl ForkServers {
-    /// Stops the standbys of other jobs that can open one of a new replica's GPUs.
-    pub(super) fn stop_standbys_on_gpus_of(&self, launch: &Launch) {
-        let cards = launch.minors(&launch.gpus());
-        self.standbys.lock().retain(|job, standby| {
-            *job == launch.spec.id.job || !standby.cards.iter().any(|card| cards.contains(card))
-        });
-    }
-
     /// Prepends a warm-starting `python` to the main container's `PATH`, if the pod requests a warm
-    /// start and runs in a shared environment, or if its job's standby is ready.
+    /// start and runs in a shared environment, or if a standby for its program is ready.
     pub(super) fn offer(
         &self,
         launch: &mut Launch,
@@ -185,9 +184,7 @@ impl ForkServers {
                 let key = Key {
                     namespace: launch.spec.job.namespace.clone(),
                     folder: servers_folder(launch, data),
-                    groups: (launch.isolation.iter())
-                        .flat_map(|isolation| isolation.confinement.account.groups.clone())
-                        .collect(),
+                    groups: account_groups(launch),
                     environment: environment.path.clone(),
                     modules: modules.replace(',', " "),
                 };
@@ -237,16 +234,13 @@ impl ForkServers {
     }
 
     fn standby_offer(&self, launch: &Launch, data: &DataDirectory) -> Option<Offer> {
-        let standbys = self.standbys.lock();
-        let standby = standbys.get(&launch.spec.id.job)?;
-        // The job may have got another account since.
-        let server =
-            Some(&standby.server).filter(|server| server.folder == servers_folder(launch, data))?;
-        // Another role of the job may use another Python.
-        let is_same_python = standby.search_path == standby::search_path(launch);
-        let is_ready = server.folder.join(Server::ready_file(&server.socket)).exists();
-        (is_ready && is_same_python && standby::wants_standby(launch)).then(|| Offer {
-            socket: server.socket.clone(),
+        if !standby::can_use_standby(launch) {
+            return None;
+        }
+        let mut standbys = self.standbys.lock();
+        let standby = standbys.use_for(launch.spec.id.job, &Program::of(launch, data))?;
+        Some(Offer {
+            socket: standby.server.socket.clone(),
             names: vec![standby.name.clone()],
             prefix: standby.prefix.clone(),
             timeout: Some(STANDBY_TIMEOUT),

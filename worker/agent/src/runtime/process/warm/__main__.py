@@ -1,7 +1,7 @@
 """A fork server (docs/adr/0024-warm-starts.md). Its standard input is its listening socket.
 
     python muster-warm serve MODULE...          serves all jobs that name these modules
-    python muster-warm standby READY_FILE JOB   serves the restarts of one job
+    python muster-warm standby READY_FILE JOB   serves the starts of one program
     python muster-warm import                   is an importer of either server
 
 Modules read environment variables when they are imported, so `serve` keeps one importer for each

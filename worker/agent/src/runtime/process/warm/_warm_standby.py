@@ -1,4 +1,4 @@
-"""The standby of one job: an importer with the leading imports of the program that it runs."""
+"""A standby: an importer with the leading imports of the program that a job runs."""
 
 from __future__ import annotations
 
