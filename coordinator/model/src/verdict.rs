@@ -121,9 +121,13 @@ pub enum ReachedLimit {
 }
 
 impl ReachedLimit {
-    /// The clause that follows the description of the failure.
+    /// The clause that follows the description of the failure of a job of this kind.
     #[must_use]
-    pub fn describe(self, origin: JobOrigin) -> String {
+    pub fn describe(self, origin: JobOrigin, kind: &str) -> String {
+        let field = match kind {
+            "TrainJob" => "failurePolicy.maxRestarts in the runtime",
+            _ => "runPolicy.backoffLimit",
+        };
         let setting = origin.choose("backoffLimit", "--max-restarts");
         match self {
             Self::BackoffLimit(0) => origin
@@ -140,7 +144,7 @@ impl ReachedLimit {
             }
             Self::ConsecutiveFailures(streak) => format!(
                 "the program has failed {streak} times in a row. Set {} to allow more",
-                origin.choose("runPolicy.backoffLimit", "--max-restarts")
+                origin.choose(field, "--max-restarts")
             ),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Cause, ConditionType, Exit, ExitStatus, JobId, JobOrigin, Millis, NodeId, NodeName,
+    AfterStop, Cause, ConditionType, Exit, ExitStatus, JobId, JobOrigin, Millis, NodeId, NodeName,
     PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy, Severity, Slot, Victim,
 };
 
@@ -158,9 +158,13 @@ pub(crate) fn taint_not_tolerated(draft: &Draft<'_>, job: JobId) -> String {
 }
 
 /// Records an eviction and returns its message.
-pub(crate) fn evicted(draft: &mut Draft<'_>, job: JobId, reason: &str) -> String {
+pub(crate) fn evicted(draft: &mut Draft<'_>, job: JobId, reason: &str, next: AfterStop) -> String {
+    let then = match next {
+        AfterStop::Resize => "keeps its other nodes, which have its checkpoints",
+        _ => "waits to be scheduled again",
+    };
     let message = format!(
-        "Evicted: {reason}. The whole gang stops and waits to be scheduled again; this does not count as a failure."
+        "Evicted: {reason}. The whole gang stops and {then}; this does not count as a failure."
     );
     draft.event(job, Severity::Warning, "Evicted".into(), message.clone());
     message
@@ -275,7 +279,8 @@ pub(crate) fn limit_reached(
     failure: &Failure,
     limit: ReachedLimit,
 ) -> String {
-    format!("{}; {}.", describe_failure(draft, job, failure), limit.describe(origin(draft, job)))
+    let limit = limit.describe(origin(draft, job), &draft.expect_job(job).key.kind.0);
+    format!("{}; {limit}.", describe_failure(draft, job, failure))
 }
 
 pub(crate) fn repeated_fault(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {

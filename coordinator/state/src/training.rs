@@ -149,6 +149,11 @@ pub(crate) fn max_shrinkage(draft: &Draft<'_>, job: JobId) -> u32 {
     }
 }
 
+/// Whether the job's checkpoints are on the own disks of the nodes that wrote them.
+pub(crate) fn has_local_checkpoints(draft: &Draft<'_>, job: JobId) -> bool {
+    draft.training(job).is_some_and(|training| training.holders.is_some())
+}
+
 /// Requests the checkpoint that [`max_shrinkage`] waits for.
 pub(crate) fn request_checkpoint_to_shrink(draft: &mut Draft<'_>, job: JobId) {
     edit(draft, job, |edit| {

@@ -2,11 +2,10 @@
 //! coordinator uses.
 
 use muster_model::{
-    Cause, ExitStatus, Failure, JobOrigin, Rank, ReachedLimit, RestartHistory, RestartLimits,
-    RestartPolicy, Streaks, Verdict, repeats_at_startup,
+    Cause, ExitStatus, Failure, JobOrigin, Rank, RestartHistory, RestartLimits, RestartPolicy,
+    Streaks, Verdict, repeats_at_startup,
 };
 
-use crate::job::TRAIN_JOB;
 use crate::ledger::{Blame, LastFailure, Ledger, Phase};
 use crate::plan::Plan;
 use crate::pod::{ContainerExit, Pod, PodPhase};
@@ -114,18 +113,6 @@ impl Inquiry<'_> {
         format!("Pod {} (rank {rank})", self.plan.pod_name(rank))
     }
 
-    fn describe(&self, limit: ReachedLimit) -> String {
-        match limit {
-            // A TrainJob has no `runPolicy`.
-            ReachedLimit::ConsecutiveFailures(streak) if self.plan.job.kind() == TRAIN_JOB => {
-                format!(
-                    "the program has failed {streak} times in a row. Set failurePolicy.maxRestarts in the runtime to allow more"
-                )
-            }
-            _ => limit.describe(JobOrigin::Manifest),
-        }
-    }
-
     /// Decides what follows from the failure of the current generation, which was noticed at `ledger.since`.
     pub(crate) fn judge(&self, blame: &Blame) -> Judgement {
         let (ledger, limits) = (self.ledger, RestartLimits::default());
@@ -156,7 +143,7 @@ impl Inquiry<'_> {
             (Verdict::Restart, _) if blame.is_eviction => None,
             (Verdict::Restart, _) => limits
                 .reached(self.plan.gang.run_policy.backoff_limit, history)
-                .map(|limit| self.describe(limit)),
+                .map(|limit| limit.describe(JobOrigin::Manifest, self.plan.job.kind())),
         };
         let verdict = if reason.is_some() { Verdict::Fail } else { Verdict::Restart };
         let consequence = reason.unwrap_or_else(|| {

@@ -1,5 +1,6 @@
 //! Eviction: a whole gang leaves its nodes and is queued again. This does not count as a failure,
-//! and neither do the exits of its ranks while they stop.
+//! and neither do the exits of its ranks while they stop. A gang whose checkpoints are on its nodes'
+//! own disks leaves only the nodes that it must, and is repaired.
 //!
 //! A gang is evicted when an operator drains one of its nodes, or by the timer for a `NoExecute`
 //! taint, which fires immediately or after `tolerationSeconds`. The timer is derived from the
@@ -12,10 +13,10 @@ use muster_model::{
     RoleIndex, TaintEffect, Timestamp,
 };
 
-use super::{array, set_condition, set_job_phase, stop};
+use super::{array, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
-use crate::messages;
 use crate::record::{Gang, Node, TimerKind};
+use crate::{messages, training};
 
 /// Returns when a `NoExecute` taint evicts a gang, if ever. `places` pairs the rules of each role
 /// with the nodes that it uses.
@@ -94,18 +95,20 @@ pub(crate) fn evict_from_tainted(draft: &mut Draft<'_>, job: JobId) {
     array::evict(draft, &ids, &reason, None);
 }
 
-/// Evicts a gang from all its nodes. For a gang that is already stopping, this can only shorten the
+/// Evicts a gang from its nodes. For a gang that is already stopping, this can only shorten the
 /// grace period. A pending failure is still evaluated, and the gang does not restart on a node that
 /// it may not use.
 pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, reason: String, grace: Option<Millis>) {
     match draft.expect_gang(job).phase {
         GangPhase::Waiting | GangPhase::Released => {}
         GangPhase::Preparing | GangPhase::Running | GangPhase::Backoff { .. } => {
-            let message = messages::evicted(draft, job, &reason);
+            let keeps_nodes = must_keep_other_nodes(draft, job);
+            let next = if keeps_nodes { AfterStop::Resize } else { AfterStop::Requeue };
+            let message = messages::evicted(draft, job, &reason, next);
             set_job_phase(draft, job, JobPhase::Restarting);
             set_condition(draft, job, ConditionType::Restarting, true, message);
             set_grace(draft, job, grace);
-            stop(draft, job, AfterStop::Requeue);
+            stop(draft, job, next);
         }
         // The job has succeeded, so its remaining ranks only need to be stopped.
         GangPhase::Draining { .. } => {
@@ -114,6 +117,14 @@ pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, reason: String, grace: Op
         }
         GangPhase::Stopping { .. } => shorten_grace(draft, job, grace),
     }
+}
+
+/// Whether only some replicas have to move, and the nodes of the others have the checkpoints. The
+/// queue could give the gang other nodes, on which it could not resume.
+fn must_keep_other_nodes(draft: &Draft<'_>, job: JobId) -> bool {
+    let ids = draft.replica_ids(job);
+    let staying = ids.iter().filter(|id| placement::may_stay(draft, **id)).count();
+    training::has_local_checkpoints(draft, job) && (1..ids.len()).contains(&staying)
 }
 
 /// Overrides the grace period of a gang that is stopping or about to stop.

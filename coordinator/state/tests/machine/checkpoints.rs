@@ -159,6 +159,51 @@ fn death_by_the_early_signal_is_no_reason_for_a_restart() {
     }
 }
 
+fn save_on_own_disks(world: &mut World, job: JobId) {
+    let generation = world.state.gang(job).expect("it is there").generation;
+    let checkpoint = CheckpointId::new(generation, TrainingStep(1));
+    let report = TrainingReport {
+        settings: TrainingSettings { replicate: true, ..TrainingSettings::default() },
+        saved: Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) }),
+        ..TrainingReport::default()
+    };
+    let replicas: Vec<_> =
+        world.state.replicas_of(job).map(|(id, replica)| (id, replica.clone())).collect();
+    for (id, replica) in replicas {
+        world.report(replica.node, id, replica.fence, Reported::Training(Box::new(report.clone())));
+    }
+    assert_eq!(kept(world, job), [1]);
+}
+
+#[test]
+fn a_drained_gang_keeps_the_other_node_with_its_checkpoints_even_if_that_is_a_spare() {
+    for taints in [&[][..], &["muster.dev/spare:NoSchedule"]] {
+        let mut world = World::with_scheduler(&[1; 4], "0.3.0");
+        // An earlier job occupies the nodes that the scheduler prefers.
+        world.submit("earlier", &Shape::ddp(1));
+        world.settle();
+        let job = world.submit("ddp", &Shape::ddp(1));
+        world.settle();
+        world.delete("earlier").expect("it may");
+        world.settle();
+        let nodes = |world: &World| -> Vec<_> {
+            world.state.replicas_of(job).map(|(_, replica)| replica.node).collect()
+        };
+        let before = nodes(&world);
+        save_on_own_disks(&mut world, job);
+        if !taints.is_empty() {
+            world.taint(before[1], taints).expect("it is there");
+        }
+
+        world.cordon(before[0], true).expect("it is there");
+        world.evict(job, before[0], None).expect("it may");
+        world.settle();
+        let after = nodes(&world);
+        assert_eq!(world.gang_phase(job), GangPhase::Running);
+        assert!(after[0] != before[0] && after[1] == before[1], "{before:?} became {after:?}");
+    }
+}
+
 #[test]
 fn a_gang_returns_to_the_node_that_has_its_checkpoints() {
     let mut world = World::with_nodes(&[1, 1]);
@@ -168,14 +213,7 @@ fn a_gang_returns_to_the_node_that_has_its_checkpoints() {
     let job = world.submit("ddp", &Shape::ddp(0));
     world.settle();
     let holder = node_of(&world, job);
-    let generation = world.state.gang(job).expect("it is there").generation;
-    let checkpoint = CheckpointId::new(generation, TrainingStep(1));
-    let report = TrainingReport {
-        settings: TrainingSettings { replicate: true, ..TrainingSettings::default() },
-        saved: Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) }),
-        ..TrainingReport::default()
-    };
-    report_from(&mut world, job, 0..1, &Reported::Training(Box::new(report)));
+    save_on_own_disks(&mut world, job);
     world.suspend("ddp", true).expect("it may");
     world.settle();
     let other = world.submit("other", &Shape::ddp(0));
