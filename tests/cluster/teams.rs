@@ -117,6 +117,22 @@ fn a_team_gets_its_namespace_roles_and_queue_and_loses_them_again() {
 }
 
 #[test]
+fn members_get_gpus_within_the_quota_without_asking() {
+    let instance = cluster(&["ada"]);
+    instance.muster(&["team", "create", "vision", "--owner", "ada", "--gpus", "2"]).ok();
+    wait_for_role(&instance, "ada", "admin");
+    let run = |flags: &[&str]| {
+        let program = ["--image", "busybox", "--", "sh", "-c", "echo gpus=$CUDA_VISIBLE_DEVICES."];
+        as_user(&instance, "ada", &[&["run", "--rm"], flags, &program].concat()).ok()
+    };
+    let plain = run(&[]);
+    assert!(plain.stderr.contains("GPUs: 1, the default of the queue"), "{plain:#?}");
+    assert!(plain.stdout.contains("gpus=0."), "{plain:#?}");
+    let two = run(&["--nproc-per-node", "2"]);
+    assert!(two.stdout.contains("gpus=0,1."), "{two:#?}");
+}
+
+#[test]
 fn a_profile_restores_its_objects_and_leaves_an_older_namespace_behind() {
     let instance = cluster(&["bob"]);
     let admin = |arguments: &[&str]| instance.muster(&[arguments, &["-n", "vision"]].concat());

@@ -34,7 +34,6 @@ impl KnownNames {
         };
         let mut known = Self::default();
         if flags.gpus.is_none()
-            && flags.nproc_per_node.is_none()
             && let Ok(queue) = get("localqueues", flags.queue.as_deref().unwrap_or("default")).await
         {
             let queue: Value = serde_json::from_slice(&queue.json).unwrap_or_default();

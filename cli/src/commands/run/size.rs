@@ -79,6 +79,8 @@ pub(super) enum DefaultGpus<'a> {
     OfQueue(&'a str),
     OnePerIndex,
     OnePerTrial,
+    /// The nodes are unknown, but the queue hands out GPUs. This has the number of processes.
+    OnePerProcess(u32),
     WholeNodes,
     /// No node is ready, or the user may not list nodes.
     UnknownNodes,
@@ -86,8 +88,13 @@ pub(super) enum DefaultGpus<'a> {
 
 impl<'a> DefaultGpus<'a> {
     pub(super) fn of(flags: &Program, of_queue: Option<&'a str>, cluster_nodes: &[Node]) -> Self {
+        let processes = flags.nproc_per_node.as_deref();
+        let count = processes.and_then(|text| text.parse().ok());
+        let count = count.filter(|count| (1..=MAX_COUNT).contains(count));
         match of_queue {
-            _ if flags.gpus.is_some() || flags.nproc_per_node.is_some() => Self::None,
+            _ if flags.gpus.is_some() => Self::None,
+            _ if processes.is_some() && !cluster_nodes.is_empty() => Self::None,
+            Some(gpus) if gpus != "0" => count.map_or(Self::OfQueue(gpus), Self::OnePerProcess),
             Some(gpus) => Self::OfQueue(gpus),
             None if flags.array.is_some() && cluster_nodes.iter().any(|node| node.gpus > 0) => {
                 Self::OnePerIndex
@@ -108,6 +115,7 @@ impl<'a> DefaultGpus<'a> {
         let gpus = match self {
             Self::OfQueue(gpus) => Some(gpus.to_owned()),
             Self::OnePerIndex | Self::OnePerTrial => Some("1".to_owned()),
+            Self::OnePerProcess(count) => Some(count.to_string()),
             Self::None | Self::WholeNodes | Self::UnknownNodes => flags.gpus.clone(),
         };
         Program { gpus, ..flags.clone() }
@@ -119,8 +127,11 @@ impl<'a> DefaultGpus<'a> {
             Self::OfQueue(gpus) => format!("{gpus}, the default of the queue"),
             Self::OnePerIndex => "1 for each index".to_owned(),
             Self::OnePerTrial => "1 for each trial".to_owned(),
+            Self::OnePerProcess(_) => "1 for each process".to_owned(),
             Self::WholeNodes if gpus > 1 => format!("all {gpus} of each node"),
-            Self::UnknownNodes => "none, because you can see no node that is ready".to_owned(),
+            Self::UnknownNodes => {
+                "none, because no node is ready or you may not list nodes".to_owned()
+            }
             Self::None | Self::WholeNodes => return None,
         };
         Some(format!("GPUs: {taken}; --gpus sets another number"))

@@ -2,6 +2,7 @@
 
 use muster_kinds::is_quota_key;
 use muster_kinds::queues::Team;
+use muster_model::annotations::DEFAULT_GPUS;
 use muster_model::{AccessRole, Namespace, Quantity};
 use serde_json::{Value, json};
 
@@ -87,11 +88,17 @@ fn count(quantity: &Value) -> Option<u64> {
 fn queue(namespace: &Namespace, gpus: u64) -> impl Iterator<Item = Part> {
     let team =
         Team { name: namespace.to_string(), namespace: namespace.to_string(), ..Team::default() };
-    team.with_gpus(gpus).manifests().into_iter().map(|manifest| match manifest["kind"].as_str() {
-        Some("ClusterQueue") => Part::owned(manifest, &["spec", "resourceGroups"]),
-        Some("LocalQueue") => Part::owned(manifest, &["spec", "clusterQueue"]),
-        // All teams share the flavor.
-        _ => Part { manifest, is_owned: false, managed_field: &[] },
+    team.with_gpus(gpus).manifests().into_iter().map(move |mut manifest| {
+        match manifest["kind"].as_str() {
+            Some("ClusterQueue") => Part::owned(manifest, &["spec", "resourceGroups"]),
+            Some("LocalQueue") => {
+                // A whole node may exceed the quota, and members cannot see the size of the nodes.
+                manifest["metadata"]["annotations"][DEFAULT_GPUS] = gpus.min(1).to_string().into();
+                Part::owned(manifest, &["spec", "clusterQueue"])
+            }
+            // All teams share the flavor.
+            _ => Part { manifest, is_owned: false, managed_field: &[] },
+        }
     })
 }
 
