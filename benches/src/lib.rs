@@ -16,6 +16,7 @@ pub use cluster::{Cluster, timed};
 pub use etcd::{Etcd, Keys};
 pub use experiment::Experiment;
 pub use https::{Api, Connection};
-pub use machine::{cpu_time, cpu_times, describe_machine, resident_bytes, version};
+pub use machine::{cpu_time, cpu_times, describe_machine, version};
+pub use muster_tests::resident_bytes;
 pub use peer::Peer;
 pub use samples::{Samples, compare, is_measurement, rounds};

@@ -21,18 +21,6 @@ pub fn describe_machine() -> String {
     format!("{model}, {cores} cores, {gib} GiB, Linux {}, load {load}", kernel.trim())
 }
 
-/// The resident memory of a process in bytes.
-///
-/// # Panics
-/// When it does not run.
-#[must_use]
-pub fn resident_bytes(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
-    kib << 10
-}
-
 /// Returns the CPU time of a process in seconds, including that of its threads that have ended.
 ///
 /// # Panics

@@ -2,42 +2,24 @@
 
 use std::time::{Duration, Instant};
 
-use muster_tests::{Instance, Job, Role, replica_processes, script_path, until, until_within};
+use muster_tests::{
+    Instance, Job, Role, SeededRng, command_line, replica_processes, script_path, until,
+    until_within,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Each step takes 100 ms.
 const TRAINING_STEPS: u32 = 120;
 const KILLS_PER_RUN: u32 = 12;
 
-/// A seeded random number generator, so that failures can be reproduced.
-pub(crate) struct SeededRng(pub(crate) u64);
-
-impl SeededRng {
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
-    }
-}
-
-pub(crate) fn seed() -> u64 {
-    let given = std::env::var("MUSTER_CHAOS_SEED").ok().and_then(|text| text.parse().ok());
-    given.unwrap_or(20_261_123)
-}
-
-pub(crate) fn cmdline(pid: i32) -> String {
-    let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).replace('\0', " ")
-}
-
 /// Kills a random shim if `shims` is set, and otherwise another replica process.
 fn kill_a_process(instance: &Instance, rng: &mut SeededRng, shims: bool) -> Option<String> {
     let pids: Vec<i32> = replica_processes(instance.data())
         .into_iter()
-        .filter(|pid| cmdline(*pid).contains(" shim ") == shims)
+        .filter(|pid| command_line(*pid).contains(" shim ") == shims)
         .collect();
     let pid = *pids.get(usize::try_from(rng.below(pids.len().max(1) as u64)).ok()?)?;
-    let name = cmdline(pid);
+    let name = command_line(pid);
     kill_process(Pid::from_raw(pid)?, Signal::KILL).ok()?;
     Some(format!("{pid} {name}"))
 }
@@ -49,9 +31,7 @@ fn step(instance: &Instance) -> u32 {
 
 #[test]
 fn a_job_trains_to_its_end_whatever_is_killed() {
-    let seed = seed();
-    println!("MUSTER_CHAOS_SEED={seed}");
-    let mut rng = SeededRng(seed);
+    let mut rng = SeededRng::from_environment();
     let mut instance = Instance::up_separately();
     instance.muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
     let folder = instance.data().to_string_lossy().into_owned();
@@ -90,7 +70,7 @@ fn a_job_trains_to_its_end_whatever_is_killed() {
             .job("chaos")
             .filter(|job| matches!(job["phase"].as_str(), Some("Succeeded" | "Failed")))
     });
-    let context = format!("seed {seed}\n{}\n{end:#}\n{}", history.join("\n"), instance.logs());
+    let context = format!("{}\n{end:#}\n{}", history.join("\n"), instance.logs());
     assert_eq!(end["phase"], "Succeeded", "{context}");
     assert_eq!(step(&instance), TRAINING_STEPS, "{context}");
     until("nothing is left", || replica_processes(instance.data()).is_empty().then_some(()));

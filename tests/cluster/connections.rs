@@ -14,7 +14,7 @@ use muster_proto::v1::change_request::Change;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_proto::v1::muster_client::MusterClient;
 use muster_proto::{MAX_MESSAGE_BYTES, SESSION_PROTOCOL, v1 as wire};
-use muster_tests::{Instance, Job, Role, is_long_run, until};
+use muster_tests::{Instance, Job, Role, is_long_run, resident_bytes, until};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -62,12 +62,6 @@ fn is_closed(mut stream: &TcpStream) -> bool {
     }
 }
 
-pub(crate) fn resident_kib(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
-    line.trim().trim_end_matches(" kB").parse().expect("a number")
-}
-
 #[test]
 fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
     const CONNECTIONS_PER_KIND: usize = 900;
@@ -76,7 +70,7 @@ fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
     let mut instance = Instance::up();
     let (grpc, http) = (instance.server().replace("http://", ""), instance.http());
     let pid = instance.daemon(Role::Up).pid();
-    let before = resident_kib(pid);
+    let before = resident_bytes(pid);
     let many = |address: &str, bytes: &[u8]| -> Vec<TcpStream> {
         (0..CONNECTIONS_PER_KIND).map(|_| connect(address, bytes)).collect()
     };
@@ -96,7 +90,7 @@ fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
     let job = Job::shell("meanwhile", 0, "true").write(instance.data());
     instance.muster(&["run", &job.to_string_lossy()]).ok();
     assert_eq!(instance.get_http("/readyz").as_deref(), Some("ok\n"));
-    let grown = resident_kib(pid).saturating_sub(before);
+    let grown = resident_bytes(pid).saturating_sub(before) >> 10;
     assert!(grown < 128 << 10, "{grown} KiB for {} connections", 4 * CONNECTIONS_PER_KIND);
     for (what, streams) in [("silent", &silent[0]), ("silent", &silent[1]), ("slow", &slow[0])] {
         until(&format!("the {what} ones are closed"), || {
@@ -207,14 +201,6 @@ fn an_agent_that_is_gone_before_it_is_answered_leaves_no_node_that_counts_as_rea
     until("its lease ends", || shown(&instance, &gone).filter(|line| line.contains("Unreachable")));
 }
 
-/// Returns the resident memory of a process in MiB.
-fn resident_mib(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
-    kib / 1024
-}
-
 #[test]
 fn watchers_that_do_not_read_are_told_to_begin_anew_and_cost_little_memory() {
     if !is_long_run("a quarter of a gigabyte of changes") {
@@ -222,7 +208,7 @@ fn watchers_that_do_not_read_are_told_to_begin_anew_and_cost_little_memory() {
     }
     let Some(mut clients) = Clients::of(Instance::up()) else { return };
     clients.python("slow");
-    let used = resident_mib(clients.instance.daemon(Role::Up).pid());
+    let used = resident_bytes(clients.instance.daemon(Role::Up).pid()) >> 20;
     assert!(used < 1500, "{used} MiB");
 }
 

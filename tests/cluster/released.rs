@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Instance, Job, Members, Outcome, Role, muster, skip, until};
+use muster_tests::{Instance, Job, Members, Outcome, Role, muster, released_binary, skip, until};
 use serde_json::Value;
 
 use crate::slots::{
@@ -161,18 +161,9 @@ fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
     assert_eq!(missing, [""; 0], "{missing:#?}");
 }
 
-/// Returns the binary of an earlier version, which `cargo xtask verify --all` builds.
-pub(crate) fn earlier() -> Option<PathBuf> {
-    let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
-    if binary.is_none() {
-        skip!(LongRun, "MUSTER_RELEASED names no binary of an earlier version");
-    }
-    binary
-}
-
 #[test]
 fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
-    let Some(earlier) = earlier() else { return };
+    let Some(earlier) = released_binary() else { return };
     let mut members = Members::start_with_binary(3, Some(&earlier));
     let data = members.agent.data().to_path_buf();
     let (count, gate) = (data.join("count"), data.join("gate"));
@@ -224,7 +215,7 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
 
 #[test]
 fn jobs_are_placed_and_repaired_during_an_upgrade_and_preempted_after_it() {
-    let Some(earlier) = earlier() else { return };
+    let Some(earlier) = released_binary() else { return };
     let mut members = Members::start_with_binary(3, Some(&earlier));
     offer_slots(&mut members.agent, 2);
     let agent = &members.agent;
@@ -282,7 +273,7 @@ fn jobs_are_placed_and_repaired_during_an_upgrade_and_preempted_after_it() {
 
 #[test]
 fn logs_and_programs_work_when_only_the_agent_or_only_the_coordinator_is_upgraded() {
-    let Some(earlier) = earlier() else { return };
+    let Some(earlier) = released_binary() else { return };
     for is_agent_upgraded in [true, false] {
         let mut members = Members::start_with_binary(1, Some(&earlier));
         let (instance, role) = match is_agent_upgraded {

@@ -9,13 +9,12 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use muster_tests::{
-    Job, Machines, has_programs, muster_binary, script_path, skip, until, until_within,
+    Job, Machines, has_programs, muster_binary, released_binary, script_path, skip, until,
+    until_within,
 };
 
 use self::faults::Faults;
 use self::footprint::Footprint;
-use crate::chaos::seed;
-use crate::released::earlier;
 
 const FULL_DURATION: Duration = Duration::from_secs(30 * 60);
 const FAULT_INTERVAL: Duration = Duration::from_secs(20);
@@ -96,7 +95,7 @@ fn work_is_done_once_and_the_footprint_levels_off_through_an_upgrade_and_faults(
         return skip!(LongRun, "the soak test runs alone: cargo xtask verify soak");
     };
     let duration = Duration::from_secs(seconds.parse().expect("MUSTER_SOAK_SECONDS is a number"));
-    let Some(earlier) = earlier() else { return };
+    let Some(earlier) = released_binary() else { return };
     if !has_programs(&["flock"]) {
         return;
     }
@@ -110,8 +109,7 @@ fn work_is_done_once_and_the_footprint_levels_off_through_an_upgrade_and_faults(
     upgrade(&mut machines);
 
     let mut users = Users::start(&machines);
-    println!("MUSTER_CHAOS_SEED={}", seed());
-    let (mut faults, mut footprints) = (Faults::new(seed()), Vec::new());
+    let (mut faults, mut footprints) = (Faults::new(), Vec::new());
     let start = Instant::now();
     while start.elapsed() < duration {
         let begun = Instant::now();

@@ -16,6 +16,16 @@ pub fn muster_binary() -> &'static PathBuf {
     })
 }
 
+/// Returns the binary of the last release, which `cargo xtask verify --all` builds, or records a skip.
+#[must_use]
+pub fn released_binary() -> Option<PathBuf> {
+    let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
+    if binary.is_none() {
+        crate::skip!(LongRun, "MUSTER_RELEASED names no binary of an earlier version");
+    }
+    binary
+}
+
 /// The programs in the image of the Kubernetes operator.
 #[derive(Debug)]
 pub struct OperatorBinaries {

@@ -18,10 +18,14 @@ mod net;
 mod orphans;
 mod podman;
 mod port;
+mod process;
+mod random;
 mod skip;
 mod wait;
 
-pub use binary::{OperatorBinaries, Outcome, muster, muster_binary, operator_binaries};
+pub use binary::{
+    OperatorBinaries, Outcome, muster, muster_binary, operator_binaries, released_binary,
+};
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;
 pub use conda::{cache, conda_programs};
@@ -39,5 +43,7 @@ pub use net::{DelayGuard, Net};
 pub use orphans::{MARKER_ENV_VAR, replica_processes};
 pub use podman::{PODMAN_IMAGE, Podman};
 pub use port::free_port;
+pub use process::{command_line, resident_bytes};
+pub use random::SeededRng;
 pub use skip::{SkipCause, has_programs, is_long_run, record_skip};
 pub use wait::{until, until_within};

@@ -6,7 +6,9 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Gpus, Instance, Job, Outcome, Role, environments, is_long_run, skip, until};
+use muster_tests::{
+    Gpus, Instance, Job, Outcome, Role, environments, is_long_run, released_binary, until,
+};
 use serde_json::{Value, json};
 
 const WHEEL_LIBRARY: &str = "site-packages/nvidia/nccl/lib/libnccl.so.2";
@@ -293,9 +295,7 @@ fn the_real_nccl_loads_from_its_wheel_and_says_why_it_cannot_start() {
 
 #[test]
 fn nodes_are_checked_while_agents_and_the_leader_differ_in_version() {
-    let Some(released) = std::env::var_os("MUSTER_RELEASED") else {
-        return skip!(LongRun, "MUSTER_RELEASED names no binary of an earlier version");
-    };
+    let Some(released) = released_binary() else { return };
     let old = || {
         let mut node = Node::new(1);
         node.instance.binary = Some(released.clone().into());

@@ -2,11 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use muster_tests::Machines;
+use muster_tests::{Machines, SeededRng, command_line};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{SURVIVORS, pause_until};
-use crate::chaos::{SeededRng, cmdline};
 
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 /// Longer than the agents' `--cut-off-after`, so that a node's gangs start elsewhere.
@@ -46,8 +45,8 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { rng: SeededRng(seed), remaining: Vec::new() }
+    pub(super) fn new() -> Self {
+        Self { rng: SeededRng::from_environment(), remaining: Vec::new() }
     }
 
     fn draw<T>(&mut self, choices: impl IntoIterator<Item = T>) -> Option<T> {
@@ -92,7 +91,7 @@ impl Faults {
             Fault::KillShim | Fault::KillProgram => {
                 let mut pids = machines.replica_processes(machine);
                 pids.retain(|pid| {
-                    cmdline(*pid).contains(" shim ") == matches!(fault, Fault::KillShim)
+                    command_line(*pid).contains(" shim ") == matches!(fault, Fault::KillShim)
                 });
                 self.draw(pids).into_iter().for_each(kill);
             }

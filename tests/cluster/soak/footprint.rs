@@ -5,10 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Machines, Outcome};
+use muster_tests::{Machines, Outcome, resident_bytes};
 
 use super::SURVIVORS;
-use crate::connections::resident_kib;
 
 /// How much higher than in the middle third of the run a figure may peak in the last third. One that
 /// grows steadily from zero is 1.5 times as high.
@@ -30,7 +29,7 @@ impl Footprint {
         let mut add = |name, value, tolerance| figures.push(Figure { name, value, tolerance });
         for machine in SURVIVORS {
             let pid = machines.pid(machine);
-            add(format!("memory{machine}"), resident_kib(pid) as f64 / 1024.0, 4.0);
+            add(format!("memory{machine}"), resident_bytes(pid) as f64 / f64::from(1 << 20), 4.0);
             let files = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count();
             add(format!("files{machine}"), files as f64, 32.0);
         }
