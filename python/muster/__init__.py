@@ -142,8 +142,14 @@ def restartable(train: _Function) -> _Function:
 def step(number: int, **values: SupportsFloat) -> None:
     """Reports a finished step. `muster describe` shows the values, such as `loss=`."""
     _require_session().step(
-        _validate_step(number), {name: f"{float(value):.6g}" for name, value in values.items()}
+        _validate_step(number), {name: _format_value(value) for name, value in values.items()}
     )
+
+
+def _format_value(value: SupportsFloat) -> str:
+    # torch warns if a tensor that is part of a graph is converted.
+    detach = getattr(value, "detach", None)
+    return f"{float(detach() if detach else value):.6g}"
 
 
 def should_save() -> bool:
