@@ -81,7 +81,8 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     let folder = folder.to_owned();
     let copying = read_archive(&client, request, move |archive| unpack(archive, &folder, u64::MAX));
     let copied = Spinner::show_during(&message, copying).await??.files;
-    print_message(format!("{copied} files copied to {}", to.display()));
+    let noun = if copied == 1 { "file" } else { "files" };
+    print_message(format!("{copied} {noun} copied to {}", to.display()));
     Ok(ExitCode::SUCCESS)
 }
 

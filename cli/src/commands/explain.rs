@@ -149,7 +149,8 @@ fn print_outlook(summary: &api::JobSummary, ahead: &[api::JobAhead]) {
             age(left)
         )
     });
-    let unknown = "unknown; an estimate needs time limits (--time) on the jobs before it";
+    let unknown =
+        "unknown; an estimate needs nodes that fit, and time limits (--time) on the jobs before it";
     field("Estimated start:", start.as_deref().unwrap_or(unknown));
 }
 

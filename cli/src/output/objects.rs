@@ -13,14 +13,21 @@ fn parse(item: &api::Object) -> Value {
     serde_json::from_slice(&item.json).unwrap_or(Value::Null)
 }
 
-/// Prints objects. In table formats, each run of objects of one type gets its own table.
+/// Prints objects. In table formats, each type of object gets its own table.
 pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result<(), Failure> {
     match options.format {
         Format::Table | Format::Wide => {
             if items.is_empty() {
                 super::print_message("nothing found");
             }
-            for (index, table) in items.chunk_by(are_in_one_table).enumerate() {
+            let mut tables: Vec<Vec<api::Object>> = Vec::new();
+            for item in items {
+                match tables.iter_mut().find(|table| are_in_one_table(&table[0], item)) {
+                    Some(table) => table.push(item.clone()),
+                    None => tables.push(vec![item.clone()]),
+                }
+            }
+            for (index, table) in tables.iter().enumerate() {
                 if index > 0 {
                     super::line("");
                 }

@@ -30,7 +30,8 @@ pub enum Error {
     Prefix(&'static str, &'static str),
     /// It has too few or too many parts.
     #[error(
-        "the token is cut short or has extra text: it must have four parts, separated by dots; copy all of it again"
+        "the token is cut short or has extra text: it must have four parts, separated by dots; copy all of it again. \
+         The token of a service account works only over HTTP"
     )]
     Parts,
     /// One part is invalid.

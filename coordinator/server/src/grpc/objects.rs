@@ -67,7 +67,7 @@ impl ObjectType {
         }
         let suggestion = Resource::similar(text)
             .map(|resource| format!("; did you mean {}?", resource.info().plural))
-            .unwrap_or_default();
+            .unwrap_or_else(|| format!("; for a job, write `job {text}`."));
         let message = format!(
             "there is no resource {text:?}{suggestion} `kubectl api-resources` lists all, with the configuration that \
              `muster kubeconfig` prints"
@@ -352,7 +352,10 @@ impl ApiContext {
         let object_type = ObjectType::named(kind)?;
         let kinds = object_type.job_kinds();
         if kinds.is_empty() {
-            return Err(Status::invalid_argument("this operation applies only to jobs"));
+            let message = format!(
+                "this operation applies only to jobs; `muster describe {kind}/{name}` shows the object's status and events"
+            );
+            return Err(Status::invalid_argument(message));
         }
         let name = JobName::new(name).map_err(|error| {
             with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, format!("name: {error}"))
