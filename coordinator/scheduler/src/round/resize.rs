@@ -1,6 +1,6 @@
 //! Repairs gangs, and gives elastic gangs the room that no waiting job can use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_model::{Action, Demand, PlacedReplica, Placement, Rank, RoleIndex, Slot, Timestamp};
 
@@ -43,6 +43,18 @@ impl<'c> Round<'c> {
             }
         }
         repaired
+    }
+
+    /// Returns what the gangs under repair will take from the quotas besides the slots that they keep.
+    pub(super) fn claims_of_lost_slots(&self) -> Vec<Claim> {
+        let claim = |(job, resize): (&Job, &Resize)| {
+            let Demand::Repair { replaceable, .. } = job.view.demand else { return None };
+            let kept: BTreeSet<Rank> = job.view.placed.iter().map(|replica| replica.rank).collect();
+            let lost = (0..replaceable).filter(|rank| !kept.contains(&Rank(*rank)));
+            let request = job.request(lost.map(|rank| resize.shape.role_of(rank as usize)));
+            Some(self.quotas.part(&resize.claim, &request))
+        };
+        self.resizing().filter_map(claim).collect()
     }
 
     fn resizing(&self) -> impl Iterator<Item = (&'c Job, &'c Resize)> + use<'c> {
