@@ -4,7 +4,7 @@ use muster_model::{AfterStop, CleanPodPolicy, ConditionType, GangPhase, JobId, J
 
 use super::settle::settle;
 use super::{
-    evict, placement, replica, set_condition, set_gang_phase, set_job_phase, stop, timers,
+    array, evict, placement, replica, set_condition, set_gang_phase, set_job_phase, stop, timers,
     write_condition,
 };
 use crate::dependencies;
@@ -117,6 +117,8 @@ pub(super) fn release(draft: &mut Draft<'_>, job: JobId) {
     let policy = draft.expect_job(job).gang.run_policy.clean_pod_policy;
     match (draft.expect_status(job).phase, policy) {
         (JobPhase::Succeeded | JobPhase::Failed, CleanPodPolicy::None) => {}
+        // An array needs the records of all its indexes if it is resumed.
+        _ if array::is_array(draft, job) => {}
         (JobPhase::Succeeded | JobPhase::Failed, CleanPodPolicy::Running) => {
             for id in draft.replica_ids(job) {
                 let stopped = draft

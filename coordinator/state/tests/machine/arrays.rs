@@ -1,8 +1,9 @@
 //! Arrays, whose indexes start, stop and fail one by one.
 
 use muster_model::{
-    Action, Admission, ArrayPolicy, ConditionType, ExitStatus, JobId, JobPhase, Millis, Naming,
-    NodeId, Nomination, PreemptionCause, Rank, ReplicaId, ResourceName, RunPolicy, Victim,
+    Action, Admission, ArrayPolicy, CleanPodPolicy, ConditionType, ExitStatus, JobId, JobPhase,
+    Millis, Naming, NodeId, Nomination, PreemptionCause, Rank, ReplicaId, ResourceName, RunPolicy,
+    Victim,
 };
 use muster_state::{Apply, Body, Effect};
 
@@ -67,6 +68,16 @@ fn a_failed_index_runs_again_alone_until_the_job_reaches_its_backoff_limit() {
     end(&mut world, job, 0, 3);
     assert_eq!((world.phase(job), running(&world, job)), (Some(JobPhase::Failed), vec![]));
     assert!(world.message(job, ConditionType::Failed).contains("backoffLimit (2)"));
+}
+
+#[test]
+fn a_failed_array_keeps_the_records_of_its_stopped_indexes() {
+    let (backoff_limit, clean_pod_policy) = (Some(0), CleanPodPolicy::Running);
+    let run_policy = RunPolicy { backoff_limit, clean_pod_policy, ..RunPolicy::default() };
+    let (mut world, job) = start(&[2], &Shape { run_policy, ..Shape::array(4, 2) });
+    end(&mut world, job, 1, 3);
+    assert_eq!(world.phase(job), Some(JobPhase::Failed));
+    assert_eq!(world.state.replicas_of(job).count(), 2);
 }
 
 #[test]
