@@ -127,7 +127,9 @@ impl Trial<'_> {
     /// Places the whole gang on the best node that fits it, if there is one.
     fn fit_on_one_node(&mut self) -> Option<Vec<Slot>> {
         let roles = self.active_roles();
-        let is_spread = |role: &usize| self.shape.roles()[*role].spread && self.replicas[*role] > 1;
+        let is_spread = |role: &usize| {
+            self.shape.roles()[*role].spread && (self.replicas[*role] > 1 || roles.len() > 1)
+        };
         if roles.iter().any(is_spread) {
             return None;
         }
@@ -342,6 +344,11 @@ impl Trial<'_> {
             let only_avoided = candidates.iter().all(|node| node.is_avoided);
             let mut round = candidates.clone();
             round.retain(|node| only_avoided || !node.is_avoided);
+            // The nodes of the gang's other roles come after those that it does not use yet.
+            let is_unused = |node: &Candidate| !self.changed.contains_key(&node.row);
+            if round.iter().any(is_unused) {
+                round.retain(is_unused);
+            }
             self.keep_best(role, &mut round, 1, replicas - slots.len());
             round.iter().for_each(|node| self.place(role, node.row, 1, slots));
             candidates.retain(|node| self.candidate(role, node.row).is_some());

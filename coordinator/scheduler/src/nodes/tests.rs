@@ -105,6 +105,18 @@ fn spread_replicas_share_a_node_only_if_there_is_no_other() {
 }
 
 #[test]
+fn spread_roles_avoid_each_others_nodes() {
+    for workers in [1, 2] {
+        let spread = |name, replicas| RoleView { spread: true, ..role(name, replicas, cpu(1)) };
+        let roles = [spread("Master", 1), spread("Worker", workers)];
+        let mut nodes = sized([8, 8, 8].map(cpu)).start(&roles);
+        nodes.sort_unstable();
+        nodes.dedup();
+        assert_eq!(nodes.len(), 1 + workers as usize);
+    }
+}
+
+#[test]
 fn a_gang_goes_to_the_smallest_node_that_holds_all_of_it() {
     let roles = [role("Master", 1, cpu(1)), role("Worker", 3, cpu(1))];
     assert_eq!(sized([16, 4, 8].map(cpu)).start(&roles), [1, 1, 1, 1]);
