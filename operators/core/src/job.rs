@@ -111,7 +111,7 @@ impl Job {
         &self.status.stored
     }
 
-    /// Whether [`crate::reconcile`] needs the job's plan. It does not once the job has ended and been cleaned up.
+    /// Whether [`crate::reconcile()`] needs the job's plan. It does not once the job has ended and been cleaned up.
     #[must_use]
     pub fn needs_plan(&self) -> bool {
         let is_settled = match self.ledger.as_ref().map(|ledger| &ledger.phase) {

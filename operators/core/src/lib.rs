@@ -1,6 +1,6 @@
 //! L1: the decisions of the Kubernetes operator.
 //!
-//! [`reconcile`] maps a job, its pods, the unhealthy nodes and the time to a list of actions. It remembers nothing: what
+//! [`reconcile()`] maps a job, its pods, the unhealthy nodes and the time to a list of actions. It remembers nothing: what
 //! must outlast the process is in the job's [`Ledger`], an annotation that is written before the actions that follow
 //! from it.
 //!

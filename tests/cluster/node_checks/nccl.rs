@@ -298,7 +298,7 @@ fn nodes_are_checked_while_agents_and_the_leader_differ_in_version() {
     let Some(released) = released_binary() else { return };
     let old = || {
         let mut node = Node::new(1);
-        node.instance.binary = Some(released.clone().into());
+        node.instance.binary = Some(released.clone());
         node
     };
     let cluster = Cluster::start([old(), Node::new(1), Node::new(1)]);

@@ -1,7 +1,7 @@
 //! Makes the TCP ports of a service's replica private, without a network namespace and without root.
 //!
 //! The replica keeps its node's network, but the shim performs its calls of bind(2) and connect(2). Each port that the
-//! replica binds is replaced by a free one on loopback, and its own connections follow. A [`Guard`] on the listening socket
+//! replica binds is replaced by a free one on loopback, and its own connections follow. A `Guard` on the listening socket
 //! drops the packets of others. A replica without a TCP endpoint binds real ports, and only its connections to upstreams
 //! are redirected. See `docs/adr/0034-services.md`.
 

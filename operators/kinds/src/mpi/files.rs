@@ -20,7 +20,7 @@ pub(super) struct Hosts {
     pub(super) domain: String,
     /// Whether the Launcher is the first host.
     pub(super) launcher: bool,
-    /// Whether the Launcher is the first host that [`DISCOVER`] prints.
+    /// Whether the Launcher is the first host that [`DISCOVER_SCRIPT`] prints.
     pub(super) launcher_is_discovered: bool,
 }
 

@@ -41,7 +41,7 @@ pub(super) struct FencingAgreement {
     /// Whether an agreement exists.
     #[serde(default)]
     known: bool,
-    /// See [`FencingPromise::Stops`], in milliseconds; `None` is [`FencingPromise::Nothing`].
+    /// See [`FencingPromise::StopAfter`], in milliseconds; `None` is [`FencingPromise::Nothing`].
     #[serde(default)]
     cut_off: Option<u64>,
     /// The HOST:PORT addresses of the members to probe for a leader.
