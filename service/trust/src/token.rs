@@ -31,7 +31,7 @@ pub enum Error {
     /// It has too few or too many parts.
     #[error(
         "the token is cut short or has extra text: it must have four parts, separated by dots; copy all of it again. \
-         The token of a service account works only over HTTP"
+         The token of a service account works only with the HTTP APIs"
     )]
     Parts,
     /// One part is invalid.
