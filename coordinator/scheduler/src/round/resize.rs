@@ -47,14 +47,15 @@ impl<'c> Round<'c> {
 
     /// Returns what the gangs under repair will take from the quotas besides the slots that they keep.
     pub(super) fn claims_of_lost_slots(&self) -> Vec<Claim> {
-        let claim = |(job, resize): (&Job, &Resize)| {
-            let Demand::Repair { replaceable, .. } = job.view.demand else { return None };
+        let mut claims = Vec::new();
+        for (job, resize) in self.resizing() {
+            let Demand::Repair { replaceable, .. } = job.view.demand else { continue };
             let kept: BTreeSet<Rank> = job.view.placed.iter().map(|replica| replica.rank).collect();
             let lost = (0..replaceable).filter(|rank| !kept.contains(&Rank(*rank)));
             let request = job.request(lost.map(|rank| resize.shape.role_of(rank as usize)));
-            Some(self.quotas.part(&resize.claim, &request))
-        };
-        self.resizing().filter_map(claim).collect()
+            claims.push(self.quotas.part(&resize.claim, &request));
+        }
+        claims
     }
 
     fn resizing(&self) -> impl Iterator<Item = (&'c Job, &'c Resize)> + use<'c> {

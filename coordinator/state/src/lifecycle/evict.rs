@@ -122,9 +122,12 @@ pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, reason: String, grace: Op
 /// Whether only some replicas have to move, and the nodes of the others have the checkpoints. The
 /// queue could give the gang other nodes, on which it could not resume.
 fn must_keep_other_nodes(draft: &Draft<'_>, job: JobId) -> bool {
+    if !training::has_local_checkpoints(draft, job) {
+        return false;
+    }
     let ids = draft.replica_ids(job);
     let staying = ids.iter().filter(|id| placement::may_stay(draft, **id)).count();
-    training::has_local_checkpoints(draft, job) && (1..ids.len()).contains(&staying)
+    (1..ids.len()).contains(&staying)
 }
 
 /// Overrides the grace period of a gang that is stopping or about to stop.
