@@ -1,5 +1,6 @@
 //! Katib experiments with real trials that print their metrics.
 
+mod reconnection;
 mod results;
 
 use std::collections::BTreeSet;

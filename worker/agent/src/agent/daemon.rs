@@ -120,6 +120,8 @@ pub struct Agent {
     /// The open session, and the time at which its first message was sent.
     session: Option<(mpsc::Sender<wire::AgentMessage>, Millis)>,
     lease: Duration,
+    /// Whether the coordinator of this session has sent its `Welcome`.
+    is_welcomed: bool,
     /// Whether the coordinator of this session supports step outputs.
     accepts_outputs: bool,
     /// The chunks received so far of an incomplete batch of orders.
@@ -354,6 +356,7 @@ impl Agent {
             tasks,
             session: None,
             lease: INITIAL_LEASE,
+            is_welcomed: false,
             accepts_outputs: false,
             pending_orders: wire::Orders::default(),
             data: config.data,
@@ -469,7 +472,7 @@ impl Agent {
             LinkEvent::Up(session, sent) => {
                 // A session that began with an outdated capacity is ended at once.
                 self.session = (sent > self.capacity_changed_at).then_some((session, sent));
-                self.accepts_outputs = false;
+                self.is_welcomed = false;
             }
             LinkEvent::Down => {
                 self.session = None;
@@ -629,6 +632,7 @@ impl Agent {
 
     async fn handle_welcome(&mut self, welcome: wire::Welcome) {
         self.lease = Duration::from_millis(welcome.lease_ms.max(100));
+        self.is_welcomed = true;
         self.accepts_outputs = welcome.accepts_outputs;
         // A coordinator that does not acknowledge heartbeats does not support self-fencing either.
         let promise = if welcome.answers { self.promise } else { FencingPromise::Nothing };
@@ -699,8 +703,10 @@ impl Agent {
         reports
     }
 
+    /// Sends reports, but none before the full state, which answers the `Welcome`. Otherwise an exit
+    /// could overtake metrics or outputs that the coordinator has missed, and it would ignore them.
     async fn report(&mut self, reports: Vec<wire::Report>) {
-        if !reports.is_empty() {
+        if self.is_welcomed && !reports.is_empty() {
             self.send(ToCoordinator::Reports(wire::Reports { reports })).await;
         }
     }
