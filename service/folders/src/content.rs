@@ -1,9 +1,11 @@
 //! Splits files into parts of equal size, so that only the changed parts of a large file
 //! are transferred.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use muster_blobs::{Digest, Hasher};
 
@@ -11,6 +13,9 @@ use muster_blobs::{Digest, Hasher};
 const PART_BYTES: u64 = 4 << 20;
 /// The size of the read buffer. It must divide [`PART_BYTES`].
 const BUFFER_BYTES: usize = 256 << 10;
+/// A file whose status changed more than this many seconds after its stamp may have been rewritten
+/// by a program that restores modification times.
+const MAX_STAMP_DELAY_SECONDS: i64 = 2;
 
 /// The size of a file and the digests of its parts.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -62,6 +67,35 @@ impl Content {
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
+    }
+
+    /// Marks a new file as having this content, so that [`Self::is_in`] need not read it. The stamp
+    /// is the fraction of a second in the modification time, which any write replaces.
+    pub(crate) fn stamp(&self, path: &Path) -> io::Result<()> {
+        let file = File::open(path)?;
+        // The previous second keeps the time out of the future.
+        let second = u64::try_from(file.metadata()?.ctime() - 1).unwrap_or_default();
+        file.set_modified(UNIX_EPOCH + Duration::new(second, self.stamp_nanoseconds()))
+    }
+
+    /// Returns whether a file has this content.
+    pub(crate) fn is_in(&self, path: &Path) -> bool {
+        std::fs::metadata(path).is_ok_and(|file| {
+            file.len() == self.size
+                && (self.has_stamp(&file) || Self::of_file(path).is_ok_and(|read| read == *self))
+        })
+    }
+
+    fn has_stamp(&self, file: &Metadata) -> bool {
+        file.mtime_nsec() == i64::from(self.stamp_nanoseconds())
+            && file.ctime().saturating_sub(file.mtime()) <= MAX_STAMP_DELAY_SECONDS
+    }
+
+    /// The result is odd, so that a file system with coarser times never shows a stamp.
+    fn stamp_nanoseconds(&self) -> u32 {
+        let bytes = self.digests.iter().flat_map(|digest| digest.to_bytes());
+        let hash = bytes.fold(0, |hash, byte| (hash * 257 + u64::from(byte)) % 1_000_000_000);
+        hash as u32 | 1
     }
 
     pub(crate) fn digests(&self) -> &[Digest] {

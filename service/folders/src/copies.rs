@@ -190,6 +190,8 @@ impl Store {
         if copied != content.size() {
             return Err(Error::io(to)(io::Error::other("a part of it is missing")));
         }
+        // A file without a stamp only takes longer to compare.
+        let _ = content.stamp(to);
         fs::set_permissions(to, Permissions::from_mode(*mode)).map_err(Error::io(to))
     }
 

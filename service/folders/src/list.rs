@@ -135,10 +135,7 @@ impl List {
             Some(EntryKind::Link(to)) => {
                 std::fs::read_link(disk_path).is_ok_and(|actual| actual == **to)
             }
-            Some(EntryKind::File { content, .. }) => {
-                std::fs::metadata(disk_path).is_ok_and(|file| file.len() == content.size())
-                    && Content::of_file(disk_path).is_ok_and(|actual| actual == *content)
-            }
+            Some(EntryKind::File { content, .. }) => content.is_in(disk_path),
         }
     }
 

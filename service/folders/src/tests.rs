@@ -157,6 +157,26 @@ fn a_copy_follows_its_folder_and_keeps_what_was_written() {
 }
 
 #[test]
+fn a_file_of_a_copy_counts_as_written_only_if_its_content_differs() {
+    let fixture = Fixture::new();
+    for path in ["untouched", "rewritten", "same", "swapped"] {
+        fixture.write(path, "1");
+    }
+    fixture.write("other", "2");
+    let scan = fixture.scan().unwrap();
+    fixture.send(&scan).unwrap();
+    let copy = fixture.unpack(&scan, "copy");
+    fs::write(copy.join("rewritten"), "2").unwrap();
+    fs::write(copy.join("same"), "1").unwrap();
+    // A renamed file keeps its size and its modification time.
+    fs::rename(copy.join("other"), copy.join("swapped")).unwrap();
+
+    let list = fixture.store.list(scan.digest).unwrap().unwrap();
+    let has = |path: &str| list.has(Path::new(path), &copy.join(path));
+    assert_eq!(["untouched", "same", "rewritten", "swapped"].map(has), [true, true, false, false]);
+}
+
+#[test]
 fn a_copy_that_was_made_ahead_is_the_folder_and_nothing_else() {
     let fixture = Fixture::new();
     fixture.write("train.py", "1");
