@@ -140,8 +140,11 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
             break;
         }
     }
-    findings.extend(report_skips(&skips));
-    findings
+    // The file does not exist if no test was skipped.
+    let records = std::fs::read_to_string(&skips).unwrap_or_default();
+    let _ = std::fs::remove_file(&skips);
+    // After a failure, the long list of skips would push its cause out of sight.
+    if findings.is_empty() { report_skips(&records) } else { findings }
 }
 
 /// Returns the parts that the command line names.
@@ -185,11 +188,8 @@ fn long_settings(root: &Path) -> Result<Vec<(&'static str, OsString)>, String> {
 }
 
 /// Lists the skipped tests. In CI, a skip caused by a missing package is a finding.
-fn report_skips(file: &Path) -> Findings {
-    // The file does not exist if no test was skipped.
-    let records = std::fs::read_to_string(file).unwrap_or_default();
-    let _ = std::fs::remove_file(file);
-    let skips = Skips::parse(&records);
+fn report_skips(records: &str) -> Findings {
+    let skips = Skips::parse(records);
     print!("xtask verify: {}", skips.report());
     let is_ci = std::env::var("CI").is_ok_and(|value| !matches!(&*value, "" | "0" | "false"));
     if is_ci { skips.preventable() } else { Vec::new() }
