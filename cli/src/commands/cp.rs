@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use crate::args::{Copy, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{Spinner, print_message};
+use crate::output::{Spinner, counted, print_message};
 
 /// How many received pieces may wait to be written.
 const CHANNEL_CAPACITY: usize = 16;
@@ -81,8 +81,7 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     let folder = folder.to_owned();
     let copying = read_archive(&client, request, move |archive| unpack(archive, &folder, u64::MAX));
     let copied = Spinner::show_during(&message, copying).await??.files;
-    let noun = if copied == 1 { "file" } else { "files" };
-    print_message(format!("{copied} {noun} copied to {}", to.display()));
+    print_message(format!("{} copied to {}", counted(copied, "file"), to.display()));
     Ok(ExitCode::SUCCESS)
 }
 

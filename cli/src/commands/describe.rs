@@ -9,7 +9,9 @@ use super::{experiment, inference, pipeline, training};
 use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TableOptions, TextTable, age, line, print_rows, print_value, table_of};
+use crate::output::{
+    TableOptions, TextTable, age, counted, line, print_rows, print_value, table_of,
+};
 
 pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
     let target = args.target()?;
@@ -131,7 +133,8 @@ fn print_job(object: &Value, summary: &api::JobSummary, replicas: &[api::Replica
         print_field("", text);
     }
     print_field("Attempt:", &summary.attempt.to_string());
-    print_field("Generation:", &format!("{} ({} restarts)", summary.generation, summary.restarts));
+    let restarts = counted(summary.restarts as usize, "restart");
+    print_field("Generation:", &format!("{} ({restarts})", summary.generation));
     print_conditions(object);
     print_roles(summary);
     if !replicas.is_empty() {

@@ -11,7 +11,7 @@ use super::inference;
 use crate::args::{Explain, Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TextTable, line, print_rows, print_value};
+use crate::output::{TextTable, counted, line, print_rows, print_value};
 use crate::target::Target;
 
 /// The pages of `docs/errors`, compiled in.
@@ -90,13 +90,13 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         return Ok(ExitCode::SUCCESS);
     }
     line(format!(
-        "{} {} is {} (gang: {}, generation {}, {} restarts)",
+        "{} {} is {} (gang: {}, generation {}, {})",
         reference.kind,
         reference.name,
         if summary.deleting { "Deleting" } else { &summary.phase },
         summary.gang_phase,
         summary.generation,
-        summary.restarts
+        counted(summary.restarts as usize, "restart")
     ));
     if !summary.detail.is_empty() {
         line(format!("  {}", summary.detail));

@@ -21,7 +21,7 @@ use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::output::{SPINNER_DELAY, Spinner, print_message, stderr_is_terminal};
+use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, stderr_is_terminal};
 
 /// The limits for an uploaded folder. Larger data belongs on a volume.
 const FOLDER_LIMITS: Limits = Limits { bytes: 4_000_000_000, entries: 100_000 };
@@ -291,8 +291,8 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
     } else {
         format!("{} sent", format_size(sent as u64))
     };
-    let noun = if scan.files == 1 { "file" } else { "files" };
-    let mut text = format!("folder: a copy of {directory}, {} {noun}, {transfer}", scan.files);
+    let files = counted(scan.files, "file");
+    let mut text = format!("folder: a copy of {directory}, {files}, {transfer}");
     if !scan.left_out.is_empty() {
         let more = match scan.left_out.len().saturating_sub(MAX_NAMES_SHOWN) {
             0 => String::new(),

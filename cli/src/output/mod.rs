@@ -20,6 +20,11 @@ pub(crate) use tables::{TableOptions, TextTable, print_rows, print_table, table_
 
 use std::io::{self, IsTerminal, Write};
 
+/// Returns a number with its noun, such as `1 file` or `2 files`.
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Whether stderr is a terminal, so that progress may be drawn.
 pub(crate) fn stderr_is_terminal() -> bool {
     // A cell of Jupyter gives its commands a terminal, but cannot move the cursor.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use muster_agent::agent::default_node_name;
 use muster_agent::machine::{self, Overrides};
 use muster_client::{Client, Error, api};
 use muster_model::{Quantity, ResourceName};
@@ -27,11 +28,10 @@ pub(in crate::commands) struct LabelledNode {
 }
 
 impl LabelledNode {
-    /// Whether the node has the host name of this machine.
+    /// Whether the node has the name that an agent on this machine has by default.
     pub(super) fn is_this_machine(&self) -> bool {
-        let system = rustix::system::uname();
         let name = self.labels.get("kubernetes.io/hostname");
-        name.is_some_and(|name| name.as_bytes() == system.nodename().to_bytes())
+        default_node_name().is_ok_and(|own| name.is_some_and(|name| name == own.as_str()))
     }
 }
 
