@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_tests::{
-    Instance, Job, Outcome, Role, free_port, replica_processes, script_path, until,
+    Instance, Job, Outcome, Role, command_line, free_port, replica_processes, script_path, until,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -224,10 +224,7 @@ fn damage_is_repaired_from_the_storage_and_passed_over_if_it_is_there_too() {
     let training = Training::submit(&instance, saving_job(&json!({"upload": "storage"})));
     training.wait_for_resume(1, 0);
     let first = training.save_until("uploaded");
-    let is_copier = |pid: &i32| {
-        fs::read_to_string(format!("/proc/{pid}/cmdline"))
-            .is_ok_and(|cmdline| cmdline.contains("\0copier\0"))
-    };
+    let is_copier = |pid: &i32| command_line(*pid).contains(" copier ");
     let copiers: Vec<i32> =
         replica_processes(instance.data()).into_iter().filter(is_copier).collect();
     assert_eq!(copiers.len(), 3);
