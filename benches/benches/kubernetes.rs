@@ -30,7 +30,8 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
         tasks.spawn(async move {
             let mut connection = api.connect().await;
             let mut took = Vec::new();
-            while begin.elapsed() < span {
+            // On a slow machine, connecting can take the whole span.
+            while took.is_empty() || begin.elapsed() < span {
                 let name = format!("{prefix}-{clients}-{client}-{}", took.len());
                 object["metadata"]["name"] = name.into();
                 let body = object.to_string();

@@ -91,7 +91,7 @@ const PARTS: [Part; 13] = [
     part(
         "benches",
         Runs::All,
-        Action::LongTests("test --workspace --exclude=muster-sim --bench=*"),
+        Action::LongTests("test --no-fail-fast --workspace --exclude=muster-sim --bench=*"),
     ),
     part("burn-in", Runs::All, Action::Function(burn_in)),
 ];
