@@ -1,7 +1,7 @@
 //! The network clients and servers that a shim starts when its replica needs one.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -45,11 +45,16 @@ impl Network for Clients {
         progress::serve(job, directory, report).map_err(Into::into)
     }
 
+    fn bind_metrics(&self) -> Result<(TcpListener, Ipv4Addr), NetworkError> {
+        pushed_metrics::bind().map_err(Into::into)
+    }
+
     fn serve_metrics(
         &self,
+        listener: TcpListener,
         on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
-    ) -> Result<Ipv4Addr, NetworkError> {
-        pushed_metrics::serve(on_metrics).map_err(Into::into)
+    ) -> io::Result<()> {
+        pushed_metrics::serve(listener, on_metrics)
     }
 
     fn serve_lighthouse(

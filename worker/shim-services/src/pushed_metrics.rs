@@ -46,11 +46,11 @@ pub(crate) enum Error {
     Io(#[from] io::Error),
 }
 
-/// Serves until the process ends. Returns the address.
+/// Serves until the process ends.
 pub(crate) fn serve(
+    listener: TcpListener,
     on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
-) -> Result<Ipv4Addr, Error> {
-    let (listener, address) = (1..BIND_ATTEMPTS).find_map(|_| bind().ok()).map_or_else(bind, Ok)?;
+) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let service = Service { on_metrics, kept: Mutex::default() };
     thread::Builder::new().name("metrics".into()).spawn(move || {
@@ -58,7 +58,7 @@ pub(crate) fn serve(
             log_error(format_args!("pushed metrics are not accepted any more: {error}"));
         }
     })?;
-    Ok(address)
+    Ok(())
 }
 
 fn accept(listener: TcpListener, service: Service) -> Result<(), Error> {
@@ -70,7 +70,11 @@ fn accept(listener: TcpListener, service: Service) -> Result<(), Error> {
 }
 
 /// Binds the port at a random loopback address, so that every replica has the port to itself.
-fn bind() -> Result<(TcpListener, Ipv4Addr), Error> {
+pub(crate) fn bind() -> Result<(TcpListener, Ipv4Addr), Error> {
+    (1..BIND_ATTEMPTS).find_map(|_| try_bind().ok()).map_or_else(try_bind, Ok)
+}
+
+fn try_bind() -> Result<(TcpListener, Ipv4Addr), Error> {
     let number = u32::from_str_radix(&random::hexadecimal()?[..6], 16).unwrap_or_default();
     let [_, b, c, d] = number.to_be_bytes();
     // Avoid the host's usual loopback addresses, and network and broadcast addresses.

@@ -1,7 +1,7 @@
 //! The interface to the network clients and servers that a shim uses.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -52,15 +52,22 @@ pub trait Network: Sync {
         report: Box<dyn Fn(String) + Send + Sync>,
     ) -> Result<ProgressEndpoint, NetworkError>;
 
-    /// Serves Katib's `DBManager` at its usual port on a new thread. Returns the loopback address,
-    /// which is unique to the replica.
+    /// Binds the usual port of Katib's `DBManager` at a loopback address that is unique to the
+    /// replica.
+    ///
+    /// # Errors
+    /// Fails if no address is free.
+    fn bind_metrics(&self) -> Result<(TcpListener, Ipv4Addr), NetworkError>;
+
+    /// Serves Katib's `DBManager` on a new thread.
     ///
     /// # Errors
     /// Fails if the server cannot be started.
     fn serve_metrics(
         &self,
+        listener: TcpListener,
         on_metrics: Box<dyn Fn(Vec<PushedMetric>) + Send + Sync>,
-    ) -> Result<Ipv4Addr, NetworkError>;
+    ) -> io::Result<()>;
 
     /// Serves torchft's lighthouse on loopback, from a thread of its own.
     ///

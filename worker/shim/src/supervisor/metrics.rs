@@ -1,5 +1,7 @@
 //! Collects and reports the replica's metrics and step outputs.
 
+use std::fmt::Display;
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use muster_model::{ExitStatus, HostPathKind, Metric, MetricsSource, StepOutputs, VolumeSource};
@@ -13,23 +15,12 @@ use crate::probe;
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Supervisor {
-    pub(super) fn start_metrics(&mut self) {
-        let Some(spec) = self.launch.spec.metrics.clone() else { return };
+    /// Returns the listener for [`Self::serve_metrics`] if the program pushes its metrics.
+    pub(super) fn start_metrics(&mut self) -> Option<TcpListener> {
+        let spec = self.launch.spec.metrics.clone()?;
         match Collector::new(&spec) {
             Ok(collector) => self.metrics = Some(collector),
             Err(reason) => self.control.notice(format!("metrics are not read: {reason}")),
-        }
-        if spec.source == MetricsSource::Pushed {
-            let events = self.events.sender();
-            let on_metrics = Box::new(move |values| events.send(Event::Pushed(values)));
-            match self.network.serve_metrics(on_metrics) {
-                Ok(address) => self.metrics_address = Some(address),
-                Err(reason) => {
-                    let text =
-                        format!("the program cannot send its metrics: {reason}; let it print them");
-                    self.control.notice(text);
-                }
-            }
         }
         let has_engine = self.launch.containers[self.main_index()].engine.is_some();
         if has_engine && self.metrics.as_ref().is_some_and(Collector::reads_files) {
@@ -40,6 +31,28 @@ impl Supervisor {
                     .into(),
             );
         }
+        if spec.source != MetricsSource::Pushed {
+            return None;
+        }
+        let bound = self.network.bind_metrics();
+        let (listener, address) = bound.map_err(|error| self.refuse_pushes(&error)).ok()?;
+        self.metrics_address = Some(address);
+        Some(listener)
+    }
+
+    /// Starts a thread, so it must follow the creation of namespaces: only a process with a single
+    /// thread can enter a user namespace.
+    pub(super) fn serve_metrics(&mut self, listener: TcpListener) {
+        let events = self.events.sender();
+        let on_metrics = Box::new(move |values| events.send(Event::Pushed(values)));
+        if let Err(error) = self.network.serve_metrics(listener, on_metrics) {
+            self.refuse_pushes(&error);
+        }
+    }
+
+    fn refuse_pushes(&mut self, reason: &dyn Display) {
+        let text = format!("the program cannot send its metrics: {reason}; let it print them");
+        self.control.notice(text);
     }
 
     /// Gives the image's user ownership of the directories that were created for a step's outputs.

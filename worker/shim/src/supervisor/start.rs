@@ -48,7 +48,7 @@ impl Supervisor {
                 "cannot create the socket for checkpoints: {error}"
             )));
         }
-        self.start_metrics();
+        let metrics_listener = self.start_metrics();
         self.output.last_output = self.launch.spec.role.pod.is_service().then(Default::default);
         let namespaces = self.make_namespaces();
         if self.keeper.is_some()
@@ -68,6 +68,9 @@ impl Supervisor {
         }
         for notice in std::mem::take(&mut self.namespaces.notices) {
             self.control.notice(notice);
+        }
+        if let Some(listener) = metrics_listener {
+            self.serve_metrics(listener);
         }
         if self
             .launch
