@@ -47,7 +47,7 @@ impl TlsInstance {
         let mut command = muster();
         command.env("MUSTER_DATA_DIR", data).env("MUSTER_SERVER", self.instance.server());
         command.args(["agent", "--node-name", "second", "--address", "127.0.0.1"]);
-        command.args(["--run-as", "root"]);
+        command.args(own_account_flags());
         if let Some(token) = token {
             command.arg("--join-token-file").arg(token);
         }
@@ -56,6 +56,11 @@ impl TlsInstance {
         assert_eq!(outcome.code, if token.is_some() { 3 } else { 4 }, "{outcome:#?}");
         outcome.stderr
     }
+}
+
+/// An agent that root starts must be told to stay root.
+fn own_account_flags() -> &'static [&'static str] {
+    if rustix::process::geteuid().is_root() { &["--run-as", "root"] } else { &[] }
 }
 
 fn write_private(path: &Path, text: &str) -> PathBuf {
@@ -104,8 +109,8 @@ fn tokens_that_are_forged_expired_used_up_or_for_another_role_let_nobody_in() {
     // The failed attempts have not used up the valid token. It admits one agent, but not a second.
     let mut first = muster();
     first.env("MUSTER_DATA_DIR", data.join("first")).env("MUSTER_SERVER", secure.instance.server());
-    first.args(["agent", "--node-name", "first", "--address", "127.0.0.1", "--run-as", "root"]);
-    first.arg("--join-token-file");
+    first.args(["agent", "--node-name", "first", "--address", "127.0.0.1"]);
+    first.args(own_account_flags()).arg("--join-token-file");
     let mut first = first.arg(&good).stderr(Stdio::null()).spawn().expect("muster runs");
     until("the first agent is in", || {
         secure.instance.muster(&["nodes"]).stdout.contains("first ").then_some(())

@@ -8,6 +8,7 @@ Exits with 0 if all checks pass.
 import contextlib
 import io
 import json
+import os
 import socket
 import sys
 import time
@@ -46,6 +47,8 @@ def tune(api):
         objective=objective,
         # Run on the host, without an image.
         base_image="none",
+        # The SDK's command calls `python`, which not every host has.
+        env_per_trial={"PATH": f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"},
         parameters={
             "x": katib.search.double(min=0, max=4),
             "layers": katib.search.categorical(["1", "2", "3"]),

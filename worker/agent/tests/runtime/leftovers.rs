@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::lab::{Lab, is_alive, kill, pid_in, until};
+use crate::limits::has_control_groups;
 use crate::replica::{at_rank, container, replica, script};
 use crate::traces;
 
@@ -103,7 +104,7 @@ async fn shim_is_killed(cgroups: bool) {
     for (rank, (what, leftover_script)) in (0..).zip(LEFTOVER_SCRIPTS) {
         // Without control groups, a process that clears its environment cannot be attributed to the
         // replica.
-        if !cgroups && what.contains("overwritten") {
+        if !(cgroups && has_control_groups()) && what.contains("overwritten") {
             skip!(Machine, "a leftover {what}, which needs control groups to be found");
             continue;
         }

@@ -6,13 +6,18 @@ use muster_tests::skip;
 use crate::lab::Lab;
 use crate::replica::{at_rank, container, replica, script};
 
-/// Whether this machine enforces limits. Reports a skip if it does not.
-fn enforced(what: &str) -> bool {
+/// Whether this user can create control groups with a memory controller.
+pub(crate) fn has_control_groups() -> bool {
     let writable = |file: &str| std::fs::OpenOptions::new().write(true).open(file).is_ok();
-    let found = writable("/sys/fs/cgroup/memory/cgroup.procs")
+    writable("/sys/fs/cgroup/memory/cgroup.procs")
         || writable("/sys/fs/cgroup/cgroup.procs")
             && std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers")
-                .is_ok_and(|text| text.contains("memory"));
+                .is_ok_and(|text| text.contains("memory"))
+}
+
+/// Whether this machine enforces limits. Reports a skip if it does not.
+fn enforced(what: &str) -> bool {
+    let found = has_control_groups();
     if !found {
         skip!(Machine, "{what} (no memory controller can be written here)");
     }
