@@ -19,6 +19,7 @@ WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 VERSION = os.environ.get("VERSION", "1")
 LOCK = threading.Lock()
 EVENTS: list[dict[str, str]] = []
+FIRST_CUT = threading.Semaphore(1)
 active = 0
 
 
@@ -76,6 +77,11 @@ class Handler(BaseHTTPRequestHandler):
             path = self.path.replace(":explain", ":predict")
             with opener.open(f"http://{host}{path}", body) as response:
                 return self.reply({**json.load(response), "through": VERSION})
+        if self.path.endswith("?cut") and FIRST_CUT.acquire(blocking=False):
+            # This is what a gateway sees of a server that dies between a head and its body.
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n")
+            self.close_connection = True
+            return None
         with LOCK:
             active += 1
             seen = active

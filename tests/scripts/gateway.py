@@ -145,6 +145,11 @@ def streams(gateway: str) -> None:
         assert stream.recv(1024) == b"ping"
 
 
+def cut_response(gateway: str) -> None:
+    url = f"{gateway}/serving/default/echo/v1/models/echo:predict?cut"
+    assert request(url, {"instances": [1]}).json["predictions"] == [2]
+
+
 def limits(gateway: str) -> None:
     replies = at_once(6, lambda _: predict(gateway, "limited", sleep=0.1))
     assert [reply.json["active"] for reply in replies] == [1] * 6, replies
@@ -227,6 +232,7 @@ def single(gateway: str) -> None:
     )
     checks = [addresses_and_tokens, streams, limits, scaling, batches_and_logs, graphs]
     at_once(len(checks), lambda index: checks[index](gateway))
+    cut_response(gateway)
 
 
 def failures(members: list[str], agent: int) -> None:

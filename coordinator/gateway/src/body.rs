@@ -1,5 +1,6 @@
 //! The body of requests and responses: bytes that were read ahead, followed by a stream.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,8 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream;
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt as _, LengthLimitError};
+use http_body_util::{BodyExt as _, LengthLimitError, StreamBody};
 use hyper::body::{Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -19,7 +21,7 @@ pub(crate) const MAX_BODY_BYTES: usize = 64 << 20;
 /// The memory for all bodies that are read ahead. Others are streamed.
 const BUDGET_BYTES: usize = 512 << 20;
 /// Bodies up to this size do not count against the budget, so large ones cannot crowd them out.
-const SMALL_BODY_BYTES: usize = 64 << 10;
+pub(crate) const SMALL_BODY_BYTES: usize = 64 << 10;
 /// How long a body that is read ahead may pause.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -136,6 +138,25 @@ impl Body {
         self.bytes().cloned().ok_or(Refusal::Overloaded)
     }
 
+    /// Receives a response until it ends or exceeds [`SMALL_BODY_BYTES`]. Its trailers are kept.
+    pub(crate) async fn receive_small(&mut self) -> Result<(), BoxError> {
+        let mut received = Vec::new();
+        while received.len() <= SMALL_BODY_BYTES
+            && let Some(frame) = self.frame().await
+        {
+            match frame?.into_data() {
+                Ok(data) => received.extend_from_slice(&data),
+                Err(trailers) => {
+                    let trailers = stream::iter([Ok::<_, Infallible>(trailers)]);
+                    *self = Self::streaming(StreamBody::new(trailers));
+                    break;
+                }
+            }
+        }
+        self.head = received.into();
+        Ok(())
+    }
+
     fn finish(&mut self) {
         self.rest = None;
         self.observers.drain(..).for_each(|observer| observer.end());
@@ -202,15 +223,11 @@ impl hyper::body::Body for Body {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
-    use http_body_util::StreamBody;
-
     use super::*;
 
     fn chunks(count: usize) -> Body {
         let chunk = |_| Ok::<_, Infallible>(Frame::data(Bytes::from(vec![7; SMALL_BODY_BYTES])));
-        Body::streaming(StreamBody::new(futures_util::stream::iter((0..count).map(chunk))))
+        Body::streaming(StreamBody::new(stream::iter((0..count).map(chunk))))
     }
 
     #[tokio::test]
@@ -222,5 +239,19 @@ mod tests {
         assert!(chunks(1).read_all(&budget).await.is_ok(), "small bodies need no budget");
         assert_eq!(body.collect().await.unwrap().to_bytes().len(), 6 * SMALL_BODY_BYTES);
         assert!(chunks(3).read_all(&budget).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_received_response_keeps_its_data_and_trailers() {
+        let trailers = http::HeaderMap::from_iter([(http::header::ETAG, 1.into())]);
+        for count in [0, 1, 4] {
+            let last = std::future::ready(Some(Ok(trailers.clone())));
+            let mut body = Body::streaming(chunks(count).with_trailers(last));
+            body.receive_small().await.unwrap();
+            assert_eq!(body.head().len(), count.min(2) * SMALL_BODY_BYTES);
+            let collected = body.collect().await.unwrap();
+            assert_eq!(collected.trailers(), Some(&trailers));
+            assert_eq!(collected.to_bytes().len(), count * SMALL_BODY_BYTES);
+        }
     }
 }

@@ -9,7 +9,7 @@ use futures_util::stream;
 use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::StreamBody;
-use hyper::body::{Frame, Incoming};
+use hyper::body::{Body as _, Frame, Incoming};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -21,8 +21,8 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::body::{Body, Observer, read_failure, root_cause};
-use crate::call::{Call, remove_hop_headers};
+use crate::body::{Body, Observer, SMALL_BODY_BYTES, read_failure, root_cause};
+use crate::call::{Call, Purpose, remove_hop_headers};
 use crate::refusal::Refusal;
 use crate::relay;
 
@@ -178,7 +178,8 @@ impl Pool {
         if call.is_grpc || is_http2 && !call.is_upgrade() {
             let mut sender = self.shared_connection(dialer, call.is_grpc, !call.was_lost).await?;
             let sent = sender.try_send_request(http2_request(call)).await;
-            return sent.map(convert).map_err(|error| failure(error, call, has_body));
+            let response = sent.map_err(|error| failure(error, call, has_body))?;
+            return receive(response, call, has_body).await;
         }
         let mut sender = self.exclusive_connection(dialer, !call.was_lost).await?;
         let sent = sender.try_send_request(http1_request(call)).await;
@@ -190,7 +191,7 @@ impl Pool {
             response.extensions_mut().insert(Draining(self.closed.child_token()));
             return Ok(response);
         }
-        let mut response = convert(response);
+        let mut response = receive(response, call, has_body).await?;
         response.body_mut().observe(Box::new(Reuse { pool: Arc::clone(self), sender }));
         Ok(response)
     }
@@ -275,11 +276,27 @@ fn http2_request(call: &mut Call) -> Request<Body> {
     request
 }
 
-fn convert(response: Response<Incoming>) -> Response<Body> {
+/// Converts a response. A small prediction is received whole, because a call cannot be sent again
+/// once the client has the head of its response.
+async fn receive(
+    response: Response<Incoming>,
+    call: &mut Call,
+    has_body: bool,
+) -> Result<Response<Body>, Failure> {
+    // Over HTTP, a response without a length may be a stream that its client wants without delay.
+    let length = response.body().size_hint().exact();
+    let may_be_small = length.map_or(call.is_grpc, |length| length <= SMALL_BODY_BYTES as u64);
     let mut response = response.map(Body::streaming);
     *response.version_mut() = Version::HTTP_11;
     remove_hop_headers(response.headers_mut());
-    response
+    if call.purpose == Purpose::Inference
+        && may_be_small
+        && let Err(error) = response.body_mut().receive_small().await
+    {
+        call.was_lost = true;
+        return Err(Failure::Lost { cause: root_cause(&*error), has_body });
+    }
+    Ok(response)
 }
 
 /// Classifies an error, and gives the call its body back if that was not sent.
