@@ -53,6 +53,11 @@ fn a_job_runs_in_a_copy_and_its_files_come_back() {
     assert_eq!(fs::read_to_string(folder.join("results/third")).expect("it came"), "third\n");
     let outside = instance.muster(&["cp", "copy:../x", "."]);
     assert_eq!(outside.code, 3, "{outside:#?}");
+
+    let held = project(instance.data(), "held").with("/spec/runPolicy/suspend", json!(true));
+    instance.muster(&["apply", "-f", &held.write(&folder).to_string_lossy()]).ok();
+    let early = instance.muster(&["cp", "held:out", &results]);
+    assert!(early.stderr.contains("job held has no files before it starts"), "{early:#?}");
 }
 
 #[test]

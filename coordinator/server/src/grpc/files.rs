@@ -46,10 +46,16 @@ pub(super) async fn files(
         return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
     };
     permission?;
+    let has_started = request.generation > 0;
     let chunks = context.calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
-    Ok(Box::pin(
-        chunks.map_err(|error| with_code(Code::NotFound, ErrorCode::NOT_FOUND, error.to_string())),
-    ))
+    Ok(Box::pin(chunks.map_err(move |error| {
+        let message = if has_started {
+            error.to_string()
+        } else {
+            format!("job {name} has no files before it starts; see `muster explain {name}`")
+        };
+        with_code(Code::NotFound, ErrorCode::NOT_FOUND, message)
+    })))
 }
 
 /// Streams the trial folder of a job's parent to the agent that prepares a replica of that job.
