@@ -49,6 +49,9 @@ pub struct WebStreams {
     open: Mutex<Vec<Weak<Subscription>>>,
     /// Held while a view is rendered, and then for twice as long again.
     rendering: Arc<tokio::sync::Mutex<()>>,
+    /// A separate lock for the first rendering of a view, so that a page that opens does not wait
+    /// until all open pages have been refreshed.
+    first_rendering: Arc<tokio::sync::Mutex<()>>,
     /// A separate lock for experiments, runs and usage, whose rendering time grows with their trials,
     /// steps and records and must not delay other pages.
     slow_rendering: Arc<tokio::sync::Mutex<()>>,
@@ -88,6 +91,7 @@ impl WebStreams {
             utilization: Utilization::default(),
             open: Mutex::default(),
             rendering: Arc::default(),
+            first_rendering: Arc::default(),
             slow_rendering: Arc::default(),
         }
     }
@@ -145,12 +149,12 @@ async fn keep_rendered(
     };
     let mut permission_changes = context.guard.changes();
     let initial_permissions = permissions();
-    let rendering = match key.query.get("page") {
+    let (mut rendering, later_rendering) = match key.query.get("page") {
         Some(
             "experiment" | "run" | "runs" | "usage" | "pipeline" | "pipelines" | "schedule"
             | "schedules",
-        ) => &streams.slow_rendering,
-        _ => &streams.rendering,
+        ) => (&streams.slow_rendering, &streams.slow_rendering),
+        _ => (&streams.first_rendering, &streams.rendering),
     };
     let mut readings = streams.utilization.changes();
     let shows_readings = matches!(
@@ -159,6 +163,7 @@ async fn keep_rendered(
     );
     while permissions() == initial_permissions {
         let render_guard = Arc::clone(rendering).lock_owned().await;
+        rendering = later_rendering;
         let (started, state) = (Instant::now(), Arc::clone(&states.borrow_and_update()));
         let (pages, ViewKey { caller, query }) = (Arc::clone(streams), key.clone());
         let rendered = tokio::task::spawn_blocking(move || {
