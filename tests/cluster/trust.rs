@@ -254,7 +254,7 @@ fn a_certificate_that_was_taken_back_is_worth_nothing_and_one_of_another_cluster
         let mut command = muster();
         command.env("MUSTER_DATA_DIR", folder.path().join("agent")).env("MUSTER_SERVER", server);
         command.args(["agent", "--node-name", "second", "--address", "127.0.0.1"]);
-        command.args(["--run-as", "root"]);
+        command.args(own_account_flags());
         if let Some(token) = token {
             command.arg("--join-token-file").arg(token);
         }
