@@ -193,6 +193,7 @@ class Caller:
         self.context = ssl.create_default_context(cafile=authority)
         token = (FOLDER / f"{team}.token").read_text().strip()
         self.headers = {"Authorization": f"Bearer {token}"}
+        self.team = team
         self.answered_at = time.monotonic()
         self.outcomes = Counter()
         self.connect()
@@ -204,7 +205,9 @@ class Caller:
 
     def send(self, path, body=None):
         """Returns the answer, or None if there is none."""
-        assert time.monotonic() - self.answered_at < MAX_OUTAGE_SECONDS, (path, self.outcomes)
+        if time.monotonic() - self.answered_at > MAX_OUTAGE_SECONDS:
+            state = call("get", "pods,events", "-o", "wide", team=self.team).stdout
+            raise AssertionError(f"{path} does not answer: {self.outcomes}\n{state}")
         try:
             self.connection.request("POST" if body else "GET", path, body, self.headers)
             response = self.connection.getresponse()
