@@ -205,7 +205,7 @@ class Caller:
 
     def send(self, path, body=None):
         """Returns the answer, or None if there is none."""
-        if time.monotonic() - self.answered_at > MAX_OUTAGE_SECONDS:
+        if time.monotonic() - self.answered_at >= MAX_OUTAGE_SECONDS:
             state = call("get", "pods,events", "-o", "wide", team=self.team).stdout
             raise AssertionError(f"{path} does not answer: {self.outcomes}\n{state}")
         try:
