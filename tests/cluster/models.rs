@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use muster_tests::{
-    Instance, Machines, Net, Outcome, Role, free_port, has_programs, is_long_run, script_path,
+    Instance, Job, Machines, Net, Outcome, Role, free_port, has_programs, is_long_run, script_path,
     until,
 };
 use serde_json::{Value, json};
@@ -339,4 +339,23 @@ fn nodes_share_a_download_and_a_remote_user_gets_a_working_command() {
     until("both nodes have the model", || machines.agents().all(has_model).then_some(()));
     // Each node asks for the version, and one downloads, which takes two requests.
     assert_eq!(storage.requests("/large/"), 4);
+}
+
+#[test]
+fn a_bare_name_means_the_service_once_the_job_of_that_name_has_ended() {
+    let instance = Instance::up();
+    let gate = instance.data().join("gate");
+    let script = format!("until [ -e {} ]; do sleep 0.1; done", gate.display());
+    let job = Job::shell("iris", 0, &script).write(instance.data());
+    let service = file_server("iris", &format!("file://{}", job.display()), None);
+    let service = write_manifest(instance.data(), &[service]);
+    instance.muster(&["apply", "-f", &job.to_string_lossy(), "-f", &service]).ok();
+    let is_service = |name| {
+        let described = instance.muster(&["describe", name]).ok().stdout;
+        described.contains("InferenceService")
+    };
+    assert!(!is_service("iris"));
+    fs::write(gate, "").expect("the folder is writable");
+    instance.muster(&["wait", "job/iris"]).ok();
+    assert!(is_service("iris") && !is_service("job/iris"));
 }

@@ -30,13 +30,20 @@ pub(super) fn is_type(kind: &str, resource: &str) -> bool {
     matches!(Resource::named(kind)[..], [named] if named.info().qualified() == resource)
 }
 
-/// Resolves a bare name that no job has: to the service of that name, or to the pod of such a notebook.
+/// Resolves a bare name that no unfinished job has: to the service of that name, or to the pod of such a notebook.
 pub(super) async fn qualify(client: &Client, global: &Global, target: Target) -> Target {
     let get = |kind: &str| {
         let (kind, namespace) = (kind.to_owned(), global.namespace.clone());
         client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
     };
-    if !target.kind.is_empty() || !get("").await.is_err_and(|error| error.is_not_found()) {
+    if !target.kind.is_empty() {
+        return target;
+    }
+    let is_free = match get("").await {
+        Ok(job) => job.summary.is_some_and(|job| matches!(&*job.phase, "Succeeded" | "Failed")),
+        Err(error) => error.is_not_found(),
+    };
+    if !is_free {
         return target;
     }
     if get(SERVICES).await.is_ok() {
