@@ -271,7 +271,9 @@ impl Follower {
         let status = (summary.phase.clone(), summary.generation, detail);
         let line = format!("{}{}", self.prefix, status_line(summary));
         let now = Instant::now();
-        let is_major = status != self.printed_status;
+        // The first reason to wait is often outdated: `muster run` creates claims and Secrets after the job.
+        let is_provisional = is_waiting && self.printed_line.is_empty();
+        let is_major = status != self.printed_status && !is_provisional;
         let is_minor = !is_major && line != self.printed_line;
         let is_due = is_major || self.next_update.is_some_and(|next_update| now >= next_update);
         self.status_bar.lock().await.show(&line, is_major || is_minor && is_due);
