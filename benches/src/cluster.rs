@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use muster_tests::{free_port, muster, until};
+use muster_tests::{free_port, muster, own_account_flags, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -51,9 +51,7 @@ impl Cluster {
             let name = format!("n{number}");
             let data = cluster.data(&name);
             let mut arguments = vec!["agent", "--node-name", &name];
-            if rustix::process::geteuid().is_root() {
-                arguments.extend(["--run-as", "root"]);
-            }
+            arguments.extend(own_account_flags());
             if !capacity.is_empty() {
                 arguments.extend(["--capacity", capacity]);
             }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use muster_tests::{Instance, Job, Outcome, muster, skip, until};
+use muster_tests::{Instance, Job, Outcome, muster, own_account_flags, skip, until};
 
 /// A coordinator and an agent in one process, with TLS.
 struct TlsInstance {
@@ -56,11 +56,6 @@ impl TlsInstance {
         assert_eq!(outcome.code, if token.is_some() { 3 } else { 4 }, "{outcome:#?}");
         outcome.stderr
     }
-}
-
-/// An agent that root starts must be told to stay root.
-fn own_account_flags() -> &'static [&'static str] {
-    if rustix::process::geteuid().is_root() { &["--run-as", "root"] } else { &[] }
 }
 
 fn write_private(path: &Path, text: &str) -> PathBuf {

@@ -13,6 +13,12 @@ use crate::orphans::replica_processes;
 use crate::port::free_port;
 use crate::wait::until;
 
+/// The flags with which an agent runs jobs as this process's account. Root has to ask for that.
+#[must_use]
+pub fn own_account_flags() -> &'static [&'static str] {
+    if rustix::process::geteuid().is_root() { &["--run-as", "root"] } else { &[] }
+}
+
 /// The role that a daemon runs in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -240,10 +246,9 @@ impl Instance {
                 let server = ["agent", "--server", &self.server(), "--address", "127.0.0.1"];
                 // Jobs that run as other accounts cannot enter a test's temporary directories.
                 let has_choice = |flag: &String| flag == "--run-as" || flag == "--isolate-users";
-                let stays_root =
-                    rustix::process::geteuid().is_root() && !self.flags.iter().any(has_choice);
-                command.args(server).args(&self.flags);
-                command.args(["--run-as", "root"].into_iter().filter(|_| stays_root))
+                let account =
+                    if self.flags.iter().any(has_choice) { &[] } else { own_account_flags() };
+                command.args(server).args(&self.flags).args(account)
             }
         };
         if let Some(token) = &self.token {

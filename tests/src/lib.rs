@@ -29,7 +29,7 @@ pub use binary::{
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;
 pub use conda::{cache, conda_programs};
-pub use daemon::{Daemon, Instance, Role, environments};
+pub use daemon::{Daemon, Instance, Role, environments, own_account_flags};
 pub use gpus::Gpus;
 pub use kube_apiserver::KubeApiserver;
 pub use kubernetes::{
