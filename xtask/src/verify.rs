@@ -236,6 +236,8 @@ fn released_binary(root: &Path) -> Result<PathBuf, String> {
         return Ok(binary);
     }
     println!("xtask verify: building the released {RELEASED_COMMIT}");
+    // An interrupted build leaves the directory behind, and git would refuse to use it.
+    let _ = std::fs::remove_dir_all(&tree);
     let mut checkout = Command::new("git");
     checkout.args(["worktree", "add", "--force", "--detach"]).arg(&tree).arg(RELEASED_COMMIT);
     let mut build = super::command("cargo");
