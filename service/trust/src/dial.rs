@@ -250,12 +250,17 @@ pub fn is_certificate_rejected(error: &(dyn std::error::Error + 'static)) -> boo
 }
 
 /// Whether the transport failed, so that the call may or may not have taken effect, and can be retried. A connection that
-/// breaks before the reply is reported as `Unknown`.
+/// breaks before the reply is reported as `Unknown`, and one that closes before the request is sent as `Cancelled`.
 #[must_use]
 pub fn is_transport_error(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::Unknown)
-        && std::error::Error::source(status).is_some()
-        && !is_certificate_rejected(status)
+    match status.code() {
+        Code::Unavailable | Code::Unknown => {
+            std::error::Error::source(status).is_some() && !is_certificate_rejected(status)
+        }
+        // The caller's own timeout has this code too.
+        Code::Cancelled => has_cause(status, hyper::Error::is_canceled),
+        _ => false,
+    }
 }
 
 /// Whether a call failed because the machine is up but nothing listens on the port.
@@ -265,13 +270,42 @@ pub fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 fn has_io_cause(error: &(dyn std::error::Error + 'static), kind: io::ErrorKind) -> bool {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        let io = error.downcast_ref::<io::Error>();
-        if io.is_some_and(|io| io.kind() == kind) {
-            return true;
-        }
-        next = error.source();
+    has_cause(error, |cause: &io::Error| cause.kind() == kind)
+}
+
+fn has_cause<E: std::error::Error + 'static>(
+    error: &(dyn std::error::Error + 'static),
+    is_match: impl Fn(&E) -> bool,
+) -> bool {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.filter_map(|cause| cause.downcast_ref()).any(is_match)
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::client::conn::http2;
+    use hyper_util::rt::TokioExecutor;
+    use tonic::body::Body;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_that_closes_before_the_request_is_a_transport_error() {
+        let (client, _server) = tokio::io::duplex(1024);
+        let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(client));
+        let (mut sender, connection) = handshake.await.unwrap();
+        drop(connection);
+        let error = sender.send_request(http::Request::new(Body::empty())).await.unwrap_err();
+        let status = Status::from_error(error.into());
+        assert_eq!(status.code(), Code::Cancelled);
+        assert!(is_transport_error(&status));
     }
-    false
+
+    #[test]
+    fn a_timeout_or_a_cancellation_by_the_server_is_not_a_transport_error() {
+        let timeout = Status::from_error(tonic::TimeoutExpired(()).into());
+        assert_eq!(timeout.code(), Code::Cancelled);
+        assert!(!is_transport_error(&timeout));
+        assert!(!is_transport_error(&Status::cancelled("the watcher is gone")));
+    }
 }

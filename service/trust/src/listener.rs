@@ -165,6 +165,9 @@ struct Tls {
 /// The first byte of a connection with TLS (RFC 8446, section 5.1): a record with a handshake message.
 const TLS_HANDSHAKE: u8 = 22;
 
+/// The kernel reduces it to `net.core.somaxconn`, which is 4,096 by default.
+const LISTEN_BACKLOG: i32 = 4_096;
+
 const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 impl Listener {
@@ -189,6 +192,11 @@ impl Listener {
 
     /// Starts to accept connections, as long as the returned future is polled.
     pub fn open(self) -> (Incoming, impl Future<Output = Infallible> + Send + use<>) {
+        // Tokio's backlog of 128 overflows when many clients connect at once, as after a change of
+        // leader. The kernel then delays their connections by seconds, or resets them.
+        if let Err(error) = rustix::net::listen(&self.socket, LISTEN_BACKLOG) {
+            warn!(%error, "cannot enlarge the backlog of connections");
+        }
         let (accepted, connections) = mpsc::channel(64);
         let counts = Arc::new(ConnectionCounts::new(&self.limits));
         let tls = self.identity.as_ref().map(|identity| Tls {

@@ -260,3 +260,16 @@ async fn a_listener_without_tls_waits_for_the_first_bytes_too() {
     let _channel = dial(&Dialler::plain(), address).await.unwrap();
     assert_eq!(incoming.next().await.unwrap().peer().subject, None);
 }
+
+#[tokio::test]
+async fn a_burst_of_connections_waits_in_the_backlog() {
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
+    // The future is not polled, so nothing is accepted.
+    let (_incoming, _accepting) = Listener::plain(socket, ListenerLimits::grpc()).open();
+    let mut connections = Vec::new();
+    for _ in 0..512 {
+        let connected = tokio::time::timeout(Duration::from_secs(10), TcpStream::connect(address));
+        connections.push(connected.await.expect("the backlog has room").unwrap());
+    }
+}
