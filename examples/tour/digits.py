@@ -38,7 +38,7 @@ def tune(data: Input[Dataset], width: int, run_id: str) -> float:
 
         data = {name: torch.tensor(array) for name, array in np.load(parameters["data"]).items()}
         width = parameters["width"]
-        network = nn.Sequential(nn.Linear(64, width), nn.ReLU(), nn.Linear(width, 10))
+        network = nn.Sequential(nn.Linear(64, width), nn.LeakyReLU(), nn.Linear(width, 10))
         optimizer = torch.optim.Adam(network.parameters(), lr=float(parameters["rate"]))
         for _ in range(10):
             for rows in torch.randperm(len(data["train_labels"])).split(64):
@@ -99,7 +99,8 @@ def train(
     dist.init_process_group("gloo")
     rank, ranks = dist.get_rank(), dist.get_world_size()
     sets = {name: torch.tensor(array) for name, array in np.load(data.path).items()}
-    network = nn.Sequential(nn.Linear(64, width), nn.ReLU(), nn.Linear(width, 10))
+    # With plain ReLU, a high learning rate can disable most units of a narrow network for good.
+    network = nn.Sequential(nn.Linear(64, width), nn.LeakyReLU(), nn.Linear(width, 10))
     parallel = nn.parallel.DistributedDataParallel(network)
     optimizer = torch.optim.Adam(network.parameters(), lr=rate)
     losses = []
