@@ -213,6 +213,8 @@ async fn a_renewed_certificate_is_used_for_new_connections_and_open_ones_continu
 
 #[tokio::test]
 async fn silent_connections_delay_nobody_and_are_closed() {
+    // Both ends of 1,000 connections are in this process, and the usual soft limit is 1,024 files.
+    muster_service::raise_open_files();
     let authority = authority("c");
     let limits = ListenerLimits {
         pending: 2_000,
