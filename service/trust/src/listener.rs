@@ -144,7 +144,7 @@ pub struct Listener {
 /// The accepted connections.
 #[derive(Debug)]
 pub struct Incoming {
-    connections: mpsc::Receiver<Connection>,
+    connections: mpsc::UnboundedReceiver<Connection>,
     counts: Arc<ConnectionCounts>,
 }
 
@@ -154,7 +154,7 @@ struct Handshakes {
     allows_plain: bool,
     limits: ListenerLimits,
     counts: Arc<ConnectionCounts>,
-    accepted: mpsc::Sender<Connection>,
+    accepted: mpsc::UnboundedSender<Connection>,
 }
 
 struct Tls {
@@ -197,7 +197,9 @@ impl Listener {
         if let Err(error) = rustix::net::listen(&self.socket, LISTEN_BACKLOG) {
             warn!(%error, "cannot enlarge the backlog of connections");
         }
-        let (accepted, connections) = mpsc::channel(64);
+        // The connections' permits limit this queue. A handshake must not wait for room in it,
+        // because it would still count as pending, and a busy server would refuse new clients.
+        let (accepted, connections) = mpsc::unbounded_channel();
         let counts = Arc::new(ConnectionCounts::new(&self.limits));
         let tls = self.identity.as_ref().map(|identity| Tls {
             acceptor: TlsAcceptor::from(tls::server(identity, self.limits.protocols)),
@@ -281,8 +283,10 @@ async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible 
     let mut backoff = ACCEPT_BACKOFF;
     loop {
         let accepted = tokio::select! {
-            accepted = socket.accept() => accepted,
+            // Remove finished handshakes first, so that they do not count as pending.
+            biased;
             Some(_) = running.join_next() => continue,
+            accepted = socket.accept() => accepted,
         };
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
@@ -314,7 +318,7 @@ async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible 
             let Some(connection) = connection else { return };
             count(&handshakes.counts.accepted);
             // Fails when the server has stopped.
-            let _ = handshakes.accepted.send(connection).await;
+            let _ = handshakes.accepted.send(connection);
         });
     }
 }

@@ -275,3 +275,25 @@ async fn a_burst_of_connections_waits_in_the_backlog() {
         connections.push(connected.await.expect("the backlog has room").unwrap());
     }
 }
+
+#[tokio::test]
+async fn connections_that_wait_for_a_busy_server_are_not_pending() {
+    const CLIENTS: u64 = 200;
+    let limits = ListenerLimits { pending: 1, ..ListenerLimits::http() };
+    // The server takes no connection until all clients have connected.
+    let (address, mut incoming) = open(None, limits).await;
+    let counts = incoming.counts();
+    let mut clients = Vec::new();
+    for connected in 1..=CLIENTS {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(b"G").await.unwrap();
+        while counts.accepted() < connected {
+            assert_eq!((counts.over_limit(), counts.timed_out()), (0, 0), "client {connected}");
+            tokio::task::yield_now().await;
+        }
+        clients.push(client);
+    }
+    for client in clients {
+        assert_eq!(incoming.next().await.unwrap().peer().address, client.local_addr().unwrap());
+    }
+}
