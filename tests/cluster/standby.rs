@@ -160,7 +160,7 @@ fn a_command_that_is_run_again_starts_warm_until_a_package_changes() {
 
 #[test]
 fn only_imports_that_precede_all_effects_and_survive_a_fork_are_preloaded() {
-    let server = concat!(env!("CARGO_MANIFEST_DIR"), "/../worker/agent/src/runtime/process/warm");
+    let server = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/muster_warm");
     let output = Command::new("python3").args([&script_path("standby_rules.py"), server]).output();
     assert_eq!(Outcome::of(output.expect("Python is installed")).ok().stdout, "all rules hold\n");
 }

@@ -77,7 +77,7 @@ const SHIM_DEPENDENCIES: &[&str] =
 
 /// The clippy configuration that bans clocks, files and hash table order. Every pure crate has
 /// a copy.
-const PURE_CLIPPY: &str = "coordinator/model/clippy.toml";
+const PURE_CLIPPY: &str = "api/types/clippy.toml";
 
 /// External crates that only one crate may depend on. The gRPC crates are also allowed in L2
 /// and above.

@@ -17,8 +17,8 @@ fn it_passes_ruff_and_mypy() {
     let instance = Instance::up();
     let typed = "python tests/scripts/saving.py tests/scripts/surviving.py tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
                  tests/scripts/random_saves.py operators/sidecar/tests/gang/rank.py \
-                 worker/agent/src/runtime/process/warm cli/src/commands/run/list_packages.py \
-                 cli/src/commands/pipeline/compile.py coordinator/controllers/src/runs/run_function.py";
+                 python/muster_warm python/scripts/list_packages.py \
+                 python/scripts/compile_pipeline.py python/scripts/run_function.py";
     let all = format!(
         "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py tests/scripts/callbacks.py \
          examples/serving examples/tour tests/scripts/make_models.py tests/scripts/model_clients.py"

@@ -15,7 +15,7 @@ use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::output::Spinner;
 
-const SCRIPT: &str = include_str!("compile.py");
+const SCRIPT: &str = include_str!("../../../../python/scripts/compile_pipeline.py");
 /// The exit code of the script if its Python lacks the SDK.
 const EXIT_NO_SDK: i32 = 99;
 /// What is installed for a user whose Python lacks the SDK.

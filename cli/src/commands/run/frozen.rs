@@ -17,7 +17,7 @@ use super::environment::{ResolvedEnvironment, from_image};
 use crate::exit::Failure;
 use crate::output::print_message;
 
-const LIST_PACKAGES_SCRIPT: &str = include_str!("list_packages.py");
+const LIST_PACKAGES_SCRIPT: &str = include_str!("../../../../python/scripts/list_packages.py");
 
 /// The output of [`LIST_PACKAGES_SCRIPT`].
 #[derive(Debug, Deserialize)]

@@ -7,7 +7,7 @@ use muster_pipelines::Program;
 use serde_json::{Value, json};
 
 /// Replaces the second script. It starts faster, and joins arguments that were split.
-const RUNNER_SCRIPT: &str = include_str!("run_function.py");
+const RUNNER_SCRIPT: &str = include_str!("../../../../python/scripts/run_function.py");
 /// The modules that the runner and the executor import before they call the function.
 const WARM_MODULES: &str = "kfp.dsl.executor_main, tempfile, shutil, locale";
 /// The second script, with single blanks.

@@ -34,13 +34,13 @@ const SERVERS_DIR: &str = "warm";
 /// argument.
 const PROGRAM_DIRECTORY: &str = "muster-warm";
 const PROGRAM_FILES: [(&str, &str); 7] = [
-    ("__main__.py", include_str!("warm/__main__.py")),
-    ("_warm_hazards.py", include_str!("warm/_warm_hazards.py")),
-    ("_warm_importer.py", include_str!("warm/_warm_importer.py")),
-    ("_warm_messages.py", include_str!("warm/_warm_messages.py")),
-    ("_warm_process.py", include_str!("warm/_warm_process.py")),
-    ("_warm_program.py", include_str!("warm/_warm_program.py")),
-    ("_warm_standby.py", include_str!("warm/_warm_standby.py")),
+    ("__main__.py", include_str!("../../../../../python/muster_warm/__main__.py")),
+    ("_warm_hazards.py", include_str!("../../../../../python/muster_warm/_warm_hazards.py")),
+    ("_warm_importer.py", include_str!("../../../../../python/muster_warm/_warm_importer.py")),
+    ("_warm_messages.py", include_str!("../../../../../python/muster_warm/_warm_messages.py")),
+    ("_warm_process.py", include_str!("../../../../../python/muster_warm/_warm_process.py")),
+    ("_warm_program.py", include_str!("../../../../../python/muster_warm/_warm_program.py")),
+    ("_warm_standby.py", include_str!("../../../../../python/muster_warm/_warm_standby.py")),
 ];
 /// The modules that the value `true` preloads, if they are installed. DistributedDataParallel
 /// imports `_dynamo` on first use.
