@@ -10,19 +10,19 @@ use muster_model::{FieldError, FieldPath, GangSpec, JobKey, JobName, Namespace};
 use serde_json::Value;
 use thiserror::Error;
 
-use crate::findings::{Findings, Warning};
-use crate::kind::{Job, Kind};
-use crate::kubernetes::Platform;
+use crate::jobs::kind::{Job, Kind};
+use crate::jobs::kubernetes::Platform;
+use crate::jobs::trainjob::Runtimes;
+use crate::jobs::update;
 use crate::metadata;
-use crate::node::Node;
 use crate::object::{self, AdmittedObject};
+use crate::parse::cursor::Node;
+use crate::parse::findings::{Findings, Warning};
+use crate::parse::unknown_kind::UnknownKind;
+use crate::queues::scheduling::{self, group};
 use crate::registry::Resource;
-use crate::scheduling::{self, group};
 use crate::schema::{self, Type, used};
 use crate::serving::ServingRuntimes;
-use crate::trainjob::Runtimes;
-use crate::unknown_kind::UnknownKind;
-use crate::update;
 
 /// The inputs of admission besides the manifest.
 #[derive(Debug, Clone)]
@@ -156,7 +156,8 @@ impl Resource {
         }
         let is_replaced =
             self.job().is_some_and(|kind| update::replaces_spec(stored, status, new, kind));
-        if let Some(error) = crate::pytorch::check_scale(stored, new).filter(|_| !is_replaced) {
+        if let Some(error) = crate::jobs::pytorch::check_scale(stored, new).filter(|_| !is_replaced)
+        {
             return Err(Rejection::Invalid {
                 object: metadata::describe(stored),
                 errors: vec![error],
@@ -243,7 +244,7 @@ pub(crate) fn admit_job(
     );
     // The stored manifest stays as it was written. Only a well-formed one can be added to.
     let with_defaults = (!context.pod_defaults.is_empty() && findings.errors() == 0)
-        .then(|| crate::pod_default::apply(manifest, &context.pod_defaults, &mut findings));
+        .then(|| crate::pods::pod_default::apply(manifest, &context.pod_defaults, &mut findings));
     let root = with_defaults.as_ref().map_or(root, Node::root);
     let spec = root.field("spec");
     if !spec.is_set() {

@@ -8,10 +8,10 @@ mod tests;
 
 use muster_model::annotations::{KEYS, Key, LAUNCHER, PREFIX, Scope};
 
-use crate::document::shorten;
-use crate::findings::Findings;
-use crate::node::Node;
-use crate::suggest::nearest;
+use crate::parse::cursor::Node;
+use crate::parse::document::shorten;
+use crate::parse::findings::Findings;
+use crate::parse::suggest::nearest;
 
 /// The scopes of a pod template.
 pub(crate) const POD_TEMPLATE: &[Scope] = &[Scope::PodTemplate, Scope::Replica];

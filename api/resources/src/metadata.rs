@@ -9,11 +9,11 @@ use serde_json::{Map, Value};
 
 use crate::admit::AdmitContext;
 use crate::annotations;
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::parse::syntax::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value};
 use crate::resource::Definition;
 use crate::schema::{self, core::METADATA};
-use crate::syntax::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value};
 
 /// How much of a `generateName` is kept, so that the whole name is a DNS label (63) with the
 /// suffix (5), as in `k8s.io/apiserver/pkg/storage/names`.

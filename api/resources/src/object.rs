@@ -9,12 +9,12 @@ use muster_model::{Timestamp, Uid};
 use serde_json::Value;
 
 use crate::admit::{AdmitContext, Rejection};
-use crate::findings::{Findings, Warning};
 use crate::metadata;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::{Findings, Warning};
+use crate::parse::rfc3339::rfc3339;
 use crate::registry::Resource;
 use crate::resource::QuotaResource;
-use crate::rfc3339::rfc3339;
 use crate::schema::{self, Field, Type, used};
 
 /// An accepted manifest that needs no gang.

@@ -9,7 +9,11 @@ mod flavor;
 mod limits;
 mod local_queue;
 mod member;
+pub(crate) mod pod_group;
+pub(crate) mod priority_class;
+pub(crate) mod resource_quota;
 mod row;
+pub(crate) mod scheduling;
 mod settings;
 mod team;
 #[cfg(test)]
@@ -25,10 +29,9 @@ use muster_model::ObjectKey;
 use muster_model::queues::{CohortName, FlavorName, QueueName, SchedulerConfig};
 use serde_json::Value;
 
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::registry::Resource;
-use crate::resources::priority_class;
 
 pub(crate) use cluster_queue::ClusterQueue;
 pub(crate) use cohort::Cohort;

@@ -8,12 +8,12 @@ use muster_apimachinery::{Column, ResourceInfo, Verb, message_schemas};
 use serde_json::{Map, Value};
 
 use crate::action::Action;
-use crate::kind::Kind;
+use crate::jobs::kind::Kind;
+use crate::parse::suggest::nearest;
+use crate::parse::unknown_kind::UnknownKind;
 use crate::resource::{Access, Definition, QuotaResource, Source};
 use crate::resources::REGISTRY;
 use crate::schema;
-use crate::suggest::nearest;
-use crate::unknown_kind::UnknownKind;
 
 static INFOS: LazyLock<Vec<ResourceInfo>> =
     LazyLock::new(|| REGISTRY.iter().map(|definition| definition.info()).collect());

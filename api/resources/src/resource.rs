@@ -13,10 +13,10 @@ use thiserror::Error;
 
 use crate::action::Action;
 use crate::admit::AdmitContext;
-use crate::findings::Findings;
-use crate::kind::Kind;
-use crate::node::Node;
+use crate::jobs::kind::Kind;
 use crate::object::ObjectView;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::schema::{Field, Object};
 
 /// The definition of an API resource.

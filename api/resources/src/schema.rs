@@ -11,10 +11,8 @@ pub(crate) mod coverage;
 mod job_fields;
 mod lifecycle;
 mod openapi;
-pub(crate) mod pipeline;
 mod scheduling;
 mod structural;
-pub(crate) mod training;
 
 pub(crate) use openapi::schemas;
 pub(crate) use scheduling::{AFFINITY, LABEL_SELECTOR, TOLERATION};
@@ -23,7 +21,7 @@ pub(crate) use structural::structural;
 use muster_model::{FieldPath, Quantity, QuantityError};
 use serde_json::Value;
 
-use crate::findings::Findings;
+use crate::parse::findings::Findings;
 
 /// The type of a field.
 #[derive(Debug, Clone, Copy)]
@@ -84,8 +82,8 @@ impl Type {
 /// One field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Field {
-    name: &'static str,
-    kind: Type,
+    pub(crate) name: &'static str,
+    pub(crate) kind: Type,
     support: Support,
 }
 

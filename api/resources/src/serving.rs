@@ -73,6 +73,6 @@ const READY: Column = Column::text("Ready", |object, _| {
 });
 
 fn ready_condition(object: &Value) -> &Value {
-    let conditions = crate::node::items(&object["status"]["conditions"]);
+    let conditions = crate::parse::cursor::items(&object["status"]["conditions"]);
     conditions.iter().find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_kinds::Resource;
-use muster_kinds::notebook::NOTEBOOKS;
+use muster_kinds::notebooks::NOTEBOOKS;
 use muster_kinds::serving::{
     Condition, ConditionStatus, ConditionType, GRAPHS, SERVICE_LABEL, SERVICES, ServiceStatus,
 };

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_kinds::notebook::{self, NOTEBOOKS, NotebookRequest};
+use muster_kinds::notebooks::{self, NOTEBOOKS, NotebookRequest};
 use muster_model::ErrorCode;
 use muster_model::annotations::IDLE_TIMEOUT;
 use serde_json::Value;
@@ -32,7 +32,7 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
         NotebookCommand::Create(args) => notebooks.create(args).await?,
         NotebookCommand::Open(args) => {
             // The page of a stopped notebook offers to start it.
-            match notebook::is_stopped(&notebooks.get(&args.notebook.name).await?) {
+            match notebooks::is_stopped(&notebooks.get(&args.notebook.name).await?) {
                 true => open::open(global, &notebooks.client, args).await?,
                 false => notebooks.open_when_ready(args).await?,
             }
@@ -66,7 +66,7 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
                 format @ (Format::Json | Format::Yaml) => print_value(&deleted, format)?,
                 _ => line(format!("notebook/{} deleted", args.name)),
             }
-            if let Some(claim) = notebook::NotebookPod::of(&deleted).implicit_claim {
+            if let Some(claim) = notebooks::NotebookPod::of(&deleted).implicit_claim {
                 print_message(format!(
                     "Its files stay in the claim {claim}; a notebook of the same name gets them back."
                 ));
@@ -139,7 +139,7 @@ impl Notebooks<'_> {
         let now = jiff::Timestamp::now().strftime("%FT%TZ").to_string();
         self.annotate(
             &self.request(name),
-            notebook::STOPPED_ANNOTATION,
+            notebooks::STOPPED_ANNOTATION,
             is_stopped.then_some(&*now),
         )
         .await
@@ -178,7 +178,7 @@ impl Notebooks<'_> {
             if status["phase"] == phase {
                 return Ok(());
             }
-            if notebook::is_stopped(&notebook) != (phase == "Stopped") {
+            if notebooks::is_stopped(&notebook) != (phase == "Stopped") {
                 let message = format!("somebody else has stopped or started notebook {name}");
                 return Err(Failure::refused(ErrorCode::CONFLICT, message));
             }

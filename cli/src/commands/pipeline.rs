@@ -43,7 +43,7 @@ pub(super) async fn run(
         PipelineCommand::Compare(args) => summary::compare(global, &args).await,
         PipelineCommand::Schedule(args) => schedule::run(global, &args).await,
         PipelineCommand::Schedules(args) => {
-            let what = [muster_kinds::pipeline::RECURRING.to_owned()]
+            let what = [muster_kinds::pipelines::RECURRING.to_owned()]
                 .into_iter()
                 .chain(args.what)
                 .collect();

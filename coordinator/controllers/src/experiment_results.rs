@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::experiment::metric_value;
+use muster_kinds::experiments::metric_value;
 use serde_json::Value;
 
 /// The trials of an experiment, with their parameters and results.

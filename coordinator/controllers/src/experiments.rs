@@ -13,7 +13,7 @@ mod suggestion;
 mod trial;
 mod warm_start;
 
-use muster_kinds::experiment::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
+use muster_kinds::experiments::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
 use muster_model::{Millis, ObjectKey};
 use muster_state::{Object, Owned, State, Step};

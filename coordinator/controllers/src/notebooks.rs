@@ -3,7 +3,7 @@
 mod idle;
 mod status;
 
-use muster_kinds::notebook::{self, NOTEBOOKS, NotebookPod, REQUEST_HEADERS, REWRITE_URI};
+use muster_kinds::notebooks::{self, NOTEBOOKS, NotebookPod, REQUEST_HEADERS, REWRITE_URI};
 use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::routes::{NotebookRoute, Routing};
@@ -34,7 +34,7 @@ impl Controller for Notebooks {
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         let Some(manifest) = view.manifest() else { return Outcome::finished() };
         let manifest = &manifest.0;
-        let is_stopped = notebook::is_stopped(manifest) || view.object.deleting.is_some();
+        let is_stopped = notebooks::is_stopped(manifest) || view.object.deleting.is_some();
         let before = Status::read(view.object);
         let mut outcome = Outcome::default();
 
@@ -155,7 +155,7 @@ fn route(manifest: &Value, status: &Status, job: Option<JobId>, is_stopped: bool
         message: status.message.clone(),
         rewrite: annotation(REWRITE_URI).map(str::to_owned),
         headers: annotation(REQUEST_HEADERS)
-            .and_then(notebook::request_headers)
+            .and_then(notebooks::request_headers)
             .unwrap_or_default(),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::experiment::{Setting, StoppingRule};
+use muster_kinds::experiments::{Setting, StoppingRule};
 use muster_model::{JobId, Timestamp};
 
 use crate::notebooks::Activity;

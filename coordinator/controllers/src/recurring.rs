@@ -3,7 +3,7 @@
 //! The uid of a run is derived from its scheduled time, so no run starts twice, even when the
 //! leader changes.
 
-use muster_kinds::pipeline::{
+use muster_kinds::pipelines::{
     RECURRING, RUNS, RecurringSpec, RecurringStatus, RunSpec, VersionReference, state,
 };
 use muster_kinds::{rfc3339, timestamp};

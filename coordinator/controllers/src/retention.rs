@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use muster_kinds::experiment::EXPERIMENTS;
-use muster_kinds::pipeline::{RESULTS, RUNS};
+use muster_kinds::experiments::EXPERIMENTS;
+use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
 use muster_kinds::timestamp;
 use muster_model::{JobId, Millis, ObjectKey, Timestamp, Uid};

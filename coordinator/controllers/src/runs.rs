@@ -20,7 +20,7 @@ mod storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_kinds::pipeline::{RUNS, RunStatus, state};
+use muster_kinds::pipelines::{RUNS, RunStatus, state};
 use muster_kinds::{Admission, rfc3339, timestamp};
 use muster_model::{GangPhase, JobPhase, Millis, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{

@@ -6,7 +6,7 @@ mod status;
 mod stopping;
 mod warm;
 
-use muster_kinds::experiment::{Match, TrialSpec, find_match};
+use muster_kinds::experiments::{Match, TrialSpec, find_match};
 use muster_model::{EnvSource, EnvVar, JobId, JobPhase, Millis, Uid};
 use muster_state::{CreateJob, FailJob, Owned, Step};
 
@@ -14,7 +14,7 @@ use crate::admission::{AdmissionError, admit_job};
 use crate::controller::{Controller, Outcome, View};
 use crate::experiments::Experiments;
 use crate::jobs::{creation, shown_job};
-pub(crate) use muster_kinds::experiment::TRIALS;
+pub(crate) use muster_kinds::experiments::TRIALS;
 pub(crate) use status::{Observed, TrialStatus};
 use stopping::Rules;
 

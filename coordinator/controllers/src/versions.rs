@@ -1,6 +1,6 @@
 //! Looks up the versions of uploaded pipelines.
 
-use muster_kinds::pipeline::{VERSIONS, VersionReference, VersionSpec};
+use muster_kinds::pipelines::{VERSIONS, VersionReference, VersionSpec};
 use muster_model::{ObjectKey, Uid};
 use muster_state::State;
 use serde::Deserialize;

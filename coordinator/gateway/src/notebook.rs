@@ -17,7 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, hea
 use muster_apiserver::audit::{self, Entry};
 use muster_apiserver::{Caller, ReceivedRequest, own_socket};
 use muster_driver::Clock;
-use muster_kinds::notebook::{NOTEBOOKS, STOPPED_ANNOTATION};
+use muster_kinds::notebooks::{NOTEBOOKS, STOPPED_ANNOTATION};
 use muster_model::routes::NotebookRoute;
 use muster_model::routes::notebook::{ENDPOINT, PATH_PREFIX};
 use muster_model::{JobId, ObjectKey};

@@ -5,7 +5,7 @@ use std::io::{self, Cursor, Read};
 use flate2::read::GzDecoder;
 use muster_apimachinery::ApiStatus;
 use muster_kinds::MAX_BYTES;
-use muster_kinds::pipeline::Package;
+use muster_kinds::pipelines::Package;
 use serde_json::{Value, json};
 use zip::result::ZipError;
 

@@ -1,7 +1,7 @@
 //! Recurring runs.
 
 use muster_apimachinery::ApiStatus;
-use muster_kinds::pipeline::{RecurringSpec, RecurringStatus};
+use muster_kinds::pipelines::{RecurringSpec, RecurringStatus};
 use serde_json::{Value, json};
 
 use super::experiments::{self, set_if_not_empty};

@@ -2,7 +2,7 @@
 
 use muster_apimachinery::ApiStatus;
 use muster_controllers::run_progress;
-use muster_kinds::pipeline::{RunSpec, RunStatus, VersionReference, state};
+use muster_kinds::pipelines::{RunSpec, RunStatus, VersionReference, state};
 use serde_json::{Map, Value, json};
 
 use super::experiments::{self, set_if_not_empty, storage_state};

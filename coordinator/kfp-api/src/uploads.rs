@@ -8,7 +8,7 @@ use http::header;
 use multer::Multipart;
 use muster_apimachinery::{ApiStatus, StatusReason};
 use muster_controllers::{PipelineVersion, pipeline_version};
-use muster_kinds::pipeline::{Package, VersionReference};
+use muster_kinds::pipelines::{Package, VersionReference};
 use muster_model::Namespace;
 use muster_pipelines::Pipeline;
 use serde::Deserialize;

@@ -15,7 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use muster_disk::{Cache, Durability, Entry, write_atomic};
 use muster_driver::{Driver, DriverError};
-use muster_kinds::pipeline::{RUNS, RunStatus, state};
+use muster_kinds::pipelines::{RUNS, RunStatus, state};
 use muster_kinds::timestamp;
 use muster_model::{Timestamp, Uid};
 use muster_state::State;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use muster_consensus::{Index as LogIndex, Position, Term};
 use muster_controllers::ended_at;
-use muster_kinds::experiment::EXPERIMENTS;
-use muster_kinds::pipeline::RUNS;
+use muster_kinds::experiments::EXPERIMENTS;
+use muster_kinds::pipelines::RUNS;
 use muster_model::Timestamp;
 use muster_state::{Body, Command, Index, Policy, State, decide};
 use serde::{Deserialize, Serialize};

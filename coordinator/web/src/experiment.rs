@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
 use muster_controllers::{ExperimentResults, Trial};
-use muster_kinds::experiment::{TRIALS, metric_value};
+use muster_kinds::experiments::{TRIALS, metric_value};
 use muster_kinds::timestamp;
 use muster_model::{Millis, ObjectKey, Timestamp};
 use muster_state::{Job, Object, Owned, OwnedIndex};

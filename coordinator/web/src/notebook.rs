@@ -5,7 +5,7 @@ use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, Reader, RestContext, audit};
 use muster_driver::Clock;
 use muster_gateway::NotebookLinks;
-use muster_kinds::notebook::{NotebookRequest, STOPPED_ANNOTATION, is_stopped};
+use muster_kinds::notebooks::{NotebookRequest, STOPPED_ANNOTATION, is_stopped};
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::ObjectKey;
 use muster_state::{Job, Object};

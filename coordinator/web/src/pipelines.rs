@@ -7,7 +7,7 @@ use muster_apimachinery::{ApiStatus, Query};
 use muster_apiserver::response::driver_status;
 use muster_apiserver::{Caller, RestContext};
 use muster_controllers::pipeline_version;
-use muster_kinds::pipeline::{RUNS, RecurringSpec, RecurringStatus, VERSIONS, VersionSpec};
+use muster_kinds::pipelines::{RUNS, RecurringSpec, RecurringStatus, VERSIONS, VersionSpec};
 use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_pipelines::{Pipeline, read_value};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
 use muster_controllers::{RunProgress, run_progress};
-use muster_kinds::pipeline::{RunSpec, RunStatus, VersionReference, state};
+use muster_kinds::pipelines::{RunSpec, RunStatus, VersionReference, state};
 use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};

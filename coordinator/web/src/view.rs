@@ -118,7 +118,7 @@ impl<'v> View<'v> {
     pub(super) fn owner(self, owned: Owned) -> Option<Subject> {
         let owner_of = |owned| self.state.object_by_uid(self.state.owners_of(&owned).first()?);
         let mut key = owner_of(owned)?;
-        if key.resource == muster_kinds::experiment::TRIALS {
+        if key.resource == muster_kinds::experiments::TRIALS {
             key = owner_of(Owned::Object(key.clone()))?;
         }
         Subject::of_object(key).filter(|owner| owner.require(self.caller, "get").is_ok())

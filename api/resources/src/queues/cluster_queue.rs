@@ -7,12 +7,14 @@ use muster_model::{LabelRule, Rule};
 use serde_json::Value;
 
 use super::{Version, choice, limits, member};
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::metadata;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::pods;
 use crate::resource::{Access, Definition};
+use crate::schema;
 use crate::schema::Type::{Any, Int32, List, Object as Obj, Text};
 use crate::schema::{Object, ignored_with_advice, used};
-use crate::{metadata, pod, schema};
 
 const NO_CHECKS_ADVICE: &str = "a job starts as soon as it has quota and nodes";
 
@@ -166,7 +168,7 @@ fn selector(selector: &Node<'_>, findings: &mut Findings) -> Option<Vec<LabelRul
     let labels = selector.field("matchLabels");
     metadata::check_labels(&labels, findings);
     let equals = |(key, value)| LabelRule { key, rule: Rule::In(vec![value]) };
-    let expressions = pod::nodes::term(selector, findings).labels;
+    let expressions = pods::nodes::term(selector, findings).labels;
     Some(labels.text_map().into_iter().map(equals).chain(expressions).collect())
 }
 

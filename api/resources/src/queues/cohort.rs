@@ -4,8 +4,8 @@ use muster_apimachinery::{ResourceInfo, Subresource};
 use muster_model::queues::Member;
 
 use super::{Version, member};
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Object as Obj, Text};
 use crate::schema::{Object, used};

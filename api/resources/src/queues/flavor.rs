@@ -5,12 +5,14 @@ use muster_model::Taint;
 use muster_model::queues::Flavor;
 
 use super::{Version, reference};
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::metadata;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::pods;
 use crate::resource::{Access, Definition};
+use crate::schema;
 use crate::schema::Type::{List, Map, Object as Obj, Text};
 use crate::schema::{Object, descriptive, used};
-use crate::{metadata, pod, schema};
 
 static SPEC: Object = Object {
     name: "ResourceFlavorSpec",
@@ -66,7 +68,7 @@ pub(super) fn read(flavor: &Node<'_>, findings: &mut Findings) -> Flavor {
     Flavor {
         node_labels: labels.text_map(),
         node_taints: taints.items().filter_map(|item| taint(&item, findings)).collect(),
-        tolerations: pod::nodes::tolerations(&spec.field("tolerations"), findings),
+        tolerations: pods::nodes::tolerations(&spec.field("tolerations"), findings),
         topology: reference(&spec.field("topologyName"), findings),
     }
 }

@@ -6,8 +6,8 @@ use muster_model::annotations::{
 };
 use muster_model::queues::Limits;
 
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 
 /// Reads the limits of a ClusterQueue from its annotations. Unusable values are reported with the
 /// other annotations.

@@ -6,8 +6,8 @@ use muster_model::queues::{self, QueueName};
 
 use super::cluster_queue::{ADMITTED_WORKLOADS, PENDING_WORKLOADS, stop_policy};
 use super::{Version, member, reference};
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Object as Obj, Text};
 use crate::schema::{Object, ignored_with_advice, used};

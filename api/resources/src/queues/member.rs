@@ -6,8 +6,8 @@ use muster_model::ResourceName;
 use muster_model::queues::{CohortName, FlavorName, FlavorQuotas, Member, Quota, ResourceGroup};
 
 use super::reference;
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::schema::Type::{self, List, Object as Obj, Quantity, Text};
 use crate::schema::{self, Object, used};
 

@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::cluster_queue;
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::schema;
 
 /// A ClusterQueue, or a namespace's part of one.

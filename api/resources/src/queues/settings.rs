@@ -6,8 +6,8 @@ use muster_model::queues::{Limits, SchedulerConfig};
 use muster_model::{Millis, ResourceName};
 
 use super::{limits, member};
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Flag, Int32, Object as Obj, Quantity, Text};
 use crate::schema::{Object, used};

@@ -4,8 +4,8 @@ use muster_apimachinery::ResourceInfo;
 use muster_model::{LABEL_KEY, is_label_key};
 
 use super::Version;
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{List, Object as Obj, Text};
 use crate::schema::{Object, used};

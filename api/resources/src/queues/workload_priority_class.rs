@@ -4,8 +4,8 @@ use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::annotations::Scope;
 
 use super::Version;
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Int32, Text};
 use crate::schema::{Field, used};

@@ -6,8 +6,8 @@ use muster_apimachinery::{
 use muster_model::{Timestamp, Uid};
 use serde_json::{Value, json};
 
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::{
     Object,

@@ -122,7 +122,7 @@ fn collect(kind: &'static Type, seen: &mut BTreeSet<&'static str>) {
 #[test]
 fn no_table_names_a_field_twice() {
     static ROOTS: [Type; 2] =
-        [Type::Object(&core::POD_TEMPLATE), Type::Object(&training::RUN_POLICY)];
+        [Type::Object(&core::POD_TEMPLATE), Type::Object(&crate::jobs::schema::RUN_POLICY)];
     let mut seen = BTreeSet::new();
     for root in &ROOTS {
         collect(root, &mut seen);

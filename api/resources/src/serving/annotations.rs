@@ -1,9 +1,9 @@
 //! KServe's annotations of an InferenceService.
 
 use super::values::keyword;
-use crate::findings::Findings;
-use crate::node::Node;
-use crate::suggest::nearest;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::parse::suggest::nearest;
 
 /// The prefixes of annotations that KServe or Knative would act on.
 const UPSTREAM_PREFIXES: [&str; 4] = [

@@ -6,8 +6,8 @@
 use muster_model::Quantity;
 use serde_json::{Value, json};
 
-use crate::merge::merge;
-use crate::node::{Node, items};
+use crate::parse::cursor::{Node, items};
+use crate::pods::merge::merge;
 use crate::schema::quantity;
 
 /// What KServe requests for a container, and limits it to, unless the manifest says otherwise.

@@ -12,11 +12,11 @@ use serde_json::Value;
 use super::service::check_route_name;
 use super::values::{http_url, keyword, number, timeout};
 use super::{INFO, READY, URL, schema};
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::parse::suggest::nearest;
 use crate::resource::{Definition, InvalidName};
 use crate::schema::Object;
-use crate::suggest::nearest;
 
 /// The most steps that a graph may have, and that one request may pass through.
 const MAX_STEPS: usize = 256;

@@ -9,9 +9,9 @@ use super::container;
 use super::runtimes::{CLUSTER_KIND, NAMESPACED_KIND, PROTOCOLS, STOCK_RUNTIMES};
 use super::values::{keyword, number};
 use super::{INFO, SERVER_CONTAINER, schema};
-use crate::findings::Findings;
-use crate::node::{Node, items};
-use crate::pod::{self, PodRules};
+use crate::parse::cursor::{Node, items};
+use crate::parse::findings::Findings;
+use crate::pods::{self, PodRules};
 use crate::resource::Definition;
 use crate::schema::Object;
 
@@ -96,7 +96,7 @@ fn check_pod(spec: &Node<'_>, findings: &mut Findings) {
     }
     let metadata = json!({"labels": pod["labels"], "annotations": pod["annotations"]});
     let mut found = Findings::default();
-    pod::read(
+    pods::read(
         &Node::root(&json!({"metadata": metadata, "spec": pod})),
         PodRules::PLAIN,
         &mut found,

@@ -10,9 +10,9 @@ use thiserror::Error;
 
 use super::status::FailureReason;
 use super::stock;
-use crate::document::shorten;
-use crate::node::Node;
-use crate::suggest::nearest;
+use crate::parse::cursor::Node;
+use crate::parse::document::shorten;
+use crate::parse::suggest::nearest;
 
 pub(super) const NAMESPACED_KIND: &str = "ServingRuntime";
 pub(super) const CLUSTER_KIND: &str = "ClusterServingRuntime";

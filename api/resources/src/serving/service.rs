@@ -11,9 +11,9 @@ use super::{
     INFO, READY, ROLLOUTS_FIELD, SERVER_CONTAINER, URL, ready_condition, schema, validation,
 };
 use crate::admit::AdmitContext;
-use crate::findings::Findings;
-use crate::node::{Node, items};
 use crate::object::ObjectView;
+use crate::parse::cursor::{Node, items};
+use crate::parse::findings::Findings;
 use crate::resource::{Definition, InvalidName};
 use crate::schema::Object;
 

@@ -13,8 +13,8 @@ use super::annotations::{AUTOSCALER_CLASS, AUTOSCALER_METRIC, DeploymentMode, TA
 use super::spec::ComponentSpec;
 use super::template::HTTP_ENDPOINT;
 use super::values::{http_url, keyword, number, timeout};
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 
 /// The most replicas that a manifest may ask for.
 const MAX_REPLICAS: u32 = 10_000;

@@ -9,9 +9,9 @@ use super::runtimes::{ServingRuntimes, Unservable};
 use super::settings::{self, Unavailable};
 use super::status::Component;
 use super::template::{self, Template};
-use crate::findings::Findings;
-use crate::merge::merge;
-use crate::node::{Node, items};
+use crate::parse::cursor::{Node, items};
+use crate::parse::findings::Findings;
+use crate::pods::merge::merge;
 
 /// The fields that each stand for `model` with the format of the same name.
 pub(super) const FRAMEWORKS: [&str; 10] = [

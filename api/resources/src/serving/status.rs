@@ -6,7 +6,7 @@ use std::fmt;
 use muster_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::rfc3339::rfc3339;
+use crate::parse::rfc3339::rfc3339;
 
 /// A part of an InferenceService that has replicas of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -12,9 +12,9 @@ use super::schema::is_pod_field;
 use super::spec::ComponentSpec;
 use super::status::Component;
 use super::{COMPONENT_LABEL, SERVER_CONTAINER, SERVICE_LABEL, settings, stock};
-use crate::findings::Findings;
-use crate::merge::merge;
-use crate::node::{Node, items};
+use crate::parse::cursor::{Node, items};
+use crate::parse::findings::Findings;
+use crate::pods::merge::merge;
 use crate::schema::core::CONTAINER;
 
 /// The name of the endpoint that gets HTTP requests.

@@ -178,7 +178,7 @@ fn values_of_any_type_in_any_place_are_answered() {
         for (key, child) in value.as_object().into_iter().flatten() {
             pointers(child, &format!("{pointer}/{}", key.replace('/', "~1")), found);
         }
-        for (index, child) in crate::node::items(value).iter().enumerate() {
+        for (index, child) in crate::parse::cursor::items(value).iter().enumerate() {
             pointers(child, &format!("{pointer}/{index}"), found);
         }
     }

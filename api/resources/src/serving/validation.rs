@@ -13,11 +13,11 @@ use super::stock::TENSORFLOW_SERVING;
 use super::template::{COLLOCATED_TRANSFORMER, Location, STORAGE_VARIABLE, is_built_in};
 use super::values::{keyword, number};
 use super::{SERVER_CONTAINER, annotations, settings};
-use crate::findings::Findings;
-use crate::merge::merge;
-use crate::node::{Node, items};
-use crate::pod::{self, PodRules};
-use crate::syntax::{DNS_LABEL, is_dns_label};
+use crate::parse::cursor::{Node, items};
+use crate::parse::findings::Findings;
+use crate::parse::syntax::{DNS_LABEL, is_dns_label};
+use crate::pods::merge::merge;
+use crate::pods::{self, PodRules};
 
 /// The most entries of `spec.canary` and of `storageUris`.
 const MAX_ENTRIES: usize = 16;
@@ -26,7 +26,7 @@ pub(super) fn check(root: &Node<'_>, runtimes: &ServingRuntimes, findings: &mut 
     let service = Service::at(root.clone());
     let spec = root.field("spec");
     annotations::check(&service.metadata("annotations"), findings);
-    crate::scheduling::check(&root.field("metadata"), findings);
+    crate::queues::scheduling::check(&root.field("metadata"), findings);
     for key in ["networking.kserve.io/visibility", "networking.knative.dev/visibility"] {
         let label = service.metadata("labels").field(key);
         if label.text() == Some("cluster-local") {
@@ -274,7 +274,7 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
         "annotations": component.spec.field("annotations").value(),
     });
     let mut found = Findings::default();
-    pod::read(
+    pods::read(
         &Node::root(&json!({"metadata": metadata, "spec": spec})),
         PodRules::PLAIN,
         &mut found,

@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use muster_model::Millis;
 
-use crate::findings::Findings;
-use crate::node::Node;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
 
 /// The longest timeout, in seconds.
 const MAX_TIMEOUT: u32 = 86_400;

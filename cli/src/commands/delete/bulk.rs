@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_kinds::pipeline::{RESULTS, RUNS};
+use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::{Resource, Source};
 use muster_model::{ErrorCode, Millis};
 use tokio::task::JoinSet;

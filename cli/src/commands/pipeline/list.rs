@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_kinds::pipeline::state;
+use muster_kinds::pipelines::state;
 use serde_json::Value;
 
 use super::{KIND, get};

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::api;
-use muster_kinds::pipeline::RECURRING;
+use muster_kinds::pipelines::RECURRING;
 use muster_pipelines::Schedule;
 use serde_json::json;
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use muster_client::{Client, api};
 use muster_kinds::parse_documents;
-use muster_kinds::pipeline::{Package, RunSpec};
+use muster_kinds::pipelines::{Package, RunSpec};
 use muster_model::ErrorCode;
 use muster_pipelines::{Pipeline, Problem, read_value};
 use serde_json::{Map, Value, json};

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_kinds::pipeline::{RunSpec, RunStatus};
+use muster_kinds::pipelines::{RunSpec, RunStatus};
 use muster_kinds::timestamp;
 use muster_pipelines::Pipeline;
 use serde::{Deserialize as _, Serialize};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
-use muster_kinds::experiment::{EXPERIMENTS, metric_value};
+use muster_kinds::experiments::{EXPERIMENTS, metric_value};
 use muster_kinds::parse_documents;
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;

@@ -1,6 +1,6 @@
 //! The reasons why an experiment cannot start trials.
 
-use muster_kinds::experiment::TemplateError;
+use muster_kinds::experiments::TemplateError;
 use muster_model::annotations::LEARN_FROM;
 use muster_tuning::Problem;
 

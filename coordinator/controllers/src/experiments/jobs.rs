@@ -1,6 +1,6 @@
 //! Deletes the jobs that finished trials have kept, once they are of no more use.
 
-use muster_kinds::experiment::trial_folder;
+use muster_kinds::experiments::trial_folder;
 use muster_state::Owned;
 use muster_tuning::Trial;
 

@@ -1,7 +1,7 @@
 //! Experiments with several objectives: the Pareto front, and the combined result that the search
 //! algorithm sees.
 
-use muster_kinds::experiment::{Assignment, Objective, ObjectiveType, additional_objectives};
+use muster_kinds::experiments::{Assignment, Objective, ObjectiveType, additional_objectives};
 use muster_model::ObjectKey;
 use muster_tuning::pareto::{combine, covers};
 use muster_tuning::{Outcome, Trial};

@@ -1,6 +1,6 @@
 //! Suggestions from an external service.
 
-use muster_kinds::experiment::{ExperimentSpec, Setting};
+use muster_kinds::experiments::{ExperimentSpec, Setting};
 use muster_model::ObjectKey;
 use muster_state::State;
 use muster_tuning::{Suggestion, Suggestions};

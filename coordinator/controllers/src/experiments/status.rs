@@ -1,6 +1,6 @@
 //! The status of an experiment.
 
-use muster_kinds::experiment::{Assignment, Setting};
+use muster_kinds::experiments::{Assignment, Setting};
 use muster_kinds::rfc3339;
 use muster_model::{Millis, Severity, Timestamp};
 use muster_state::{Index, Notice, OwnedIndex};

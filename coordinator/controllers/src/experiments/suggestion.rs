@@ -1,6 +1,6 @@
 //! The Suggestion object of an experiment, which exists only for clients that read it.
 
-use muster_kinds::experiment::ResumePolicy;
+use muster_kinds::experiments::ResumePolicy;
 use muster_kinds::rfc3339;
 use muster_model::{ObjectKey, Uid};
 use muster_state::{Owned, PutObject, PutOwned};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_kinds::experiment::{
+use muster_kinds::experiments::{
     Assignment, ConfigMapSource, Setting, TemplateText, TrialName, TrialSpec, is_started_by_shell,
 };
 use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};

@@ -139,7 +139,7 @@ pub(super) fn artifact(
     task: &str,
     output: &str,
 ) -> Result<Place, ModelError> {
-    let key = scope.key(muster_kinds::pipeline::RUNS, run);
+    let key = scope.key(muster_kinds::pipelines::RUNS, run);
     let found = run_progress(scope.state, &key).ok_or_else(|| scope.missing("PipelineRun", run))?;
     let mut uris = BTreeMap::new();
     for progress in &found.progress.tasks {

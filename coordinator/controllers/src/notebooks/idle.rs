@@ -1,6 +1,6 @@
 //! Tracks when a notebook was last used, and stops it after its idle timeout.
 
-use muster_kinds::notebook::{NOTEBOOKS, STOPPED_ANNOTATION};
+use muster_kinds::notebooks::{NOTEBOOKS, STOPPED_ANNOTATION};
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::annotations::{IDLE_TIMEOUT, duration};
 use muster_model::{JobId, Millis, ObjectKey, Severity, Timestamp};

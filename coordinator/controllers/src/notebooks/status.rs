@@ -1,6 +1,6 @@
 //! The status of a notebook: upstream's fields, and a phase with a sentence that explains it.
 
-use muster_kinds::notebook::NotebookPod;
+use muster_kinds::notebooks::NotebookPod;
 use muster_kinds::rfc3339;
 use muster_model::{ObjectKey, Severity};
 use muster_state::{Notice, Object, ServiceHealth};

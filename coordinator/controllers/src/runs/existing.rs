@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::pipeline::CachedResult;
+use muster_kinds::pipelines::CachedResult;
 use muster_pipelines::{Progress, TaskProgress, in_bucket, written_entries};
 
 use crate::controller::View;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_kinds::pipeline::RunSpec;
+use muster_kinds::pipelines::RunSpec;
 use muster_pipelines::{Pipeline, Platform, Problems};
 use serde::Deserialize;
 

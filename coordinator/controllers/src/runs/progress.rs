@@ -1,6 +1,6 @@
 //! The progress of a run, for the API and the command line.
 
-use muster_kinds::pipeline::{RunSpec, RunStatus, state};
+use muster_kinds::pipelines::{RunSpec, RunStatus, state};
 use muster_model::{JobId, ObjectKey, Uid};
 use muster_pipelines::{Progress, Record, StepId, TaskProgress, TaskState};
 use muster_state::State;

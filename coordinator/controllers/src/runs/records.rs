@@ -1,6 +1,6 @@
 //! Reads the attempts of a run's steps from the state.
 
-use muster_kinds::pipeline::{CachedResult, RESULTS, RunStatus, state::CANCELED};
+use muster_kinds::pipelines::{CachedResult, RESULTS, RunStatus, state::CANCELED};
 use muster_kinds::timestamp;
 use muster_model::{ExitStatus, JobId, JobPhase, Millis, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{Attempt, FailureCause, Record, Run, Step, StepId};

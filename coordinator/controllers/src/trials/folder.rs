@@ -1,6 +1,6 @@
 //! The folder in which a trial of `pbt` finds its parent's checkpoints and leaves its own.
 
-use muster_kinds::experiment::{TrialSpec, trial_folder};
+use muster_kinds::experiments::{TrialSpec, trial_folder};
 use muster_model::{GangSpec, ObjectKey, Uid};
 use muster_tuning::PARENT_LABEL;
 use serde_json::Value;

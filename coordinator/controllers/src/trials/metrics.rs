@@ -1,6 +1,6 @@
 //! Determines which metrics are collected from a trial's job, and from where.
 
-use muster_kinds::experiment::{TrialSpec, collector_job, filter};
+use muster_kinds::experiments::{TrialSpec, collector_job, filter};
 use muster_kinds::{Admitted, replica_labels};
 use muster_model::annotations::METRICS_COLLECTOR;
 use muster_model::{

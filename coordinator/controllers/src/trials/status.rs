@@ -1,6 +1,6 @@
 //! The status of a trial.
 
-use muster_kinds::experiment::{
+use muster_kinds::experiments::{
     Match, Objective, StoppingRule, StrategyKind, TrialSpec, UNAVAILABLE,
 };
 use muster_kinds::rfc3339;

@@ -1,6 +1,6 @@
 //! Early stopping of unpromising trials, evaluated each time a trial reports metrics.
 
-use muster_kinds::experiment::{
+use muster_kinds::experiments::{
     Comparison, EXPERIMENTS, ObjectiveType, StoppingRule, TrialSpec, settings,
 };
 use muster_model::{Sample, Uid};

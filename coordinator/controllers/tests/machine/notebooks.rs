@@ -1,7 +1,7 @@
 //! Notebooks, with a clock that the tests advance.
 
 use muster_controllers::{Activity, Answer, Notebooks};
-use muster_kinds::notebook::{DEFAULT_IMAGE, NOTEBOOKS, STOPPED_ANNOTATION, is_stopped};
+use muster_kinds::notebooks::{DEFAULT_IMAGE, NOTEBOOKS, STOPPED_ANNOTATION, is_stopped};
 use muster_model::{ObjectKey, Uid};
 use muster_state::{Body, PutObject, ReplicaReport, ReportReplicas, Reported};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Recurring runs: schedules, catching up, concurrency and pipeline versions.
 
 use muster_controllers::{Controller, Manager, Recurring, Runs};
-use muster_kinds::pipeline::{RECURRING, RUNS, RecurringStatus, RunSpec, VERSIONS};
+use muster_kinds::pipelines::{RECURRING, RUNS, RecurringStatus, RunSpec, VERSIONS};
 use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Timestamp};
 use serde_json::{Value, json};

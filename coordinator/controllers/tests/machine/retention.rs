@@ -1,7 +1,7 @@
 //! Archiving, and deletion by the RetentionPolicy.
 
 use muster_controllers::{Answer, Runs};
-use muster_kinds::pipeline::{RESULTS, RUNS};
+use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
 use muster_model::{JobName, Millis, Uid};
 use muster_state::{Apply, Body, CreateJob, Job};

@@ -1,7 +1,7 @@
 //! Pipeline runs: the order of steps, failures, retries, caching, deadlines and deletion.
 
 use muster_controllers::{Answer, Controller, Manager, Runs, run_progress};
-use muster_kinds::pipeline::{RUNS, RunStatus, state};
+use muster_kinds::pipelines::{RUNS, RunStatus, state};
 use muster_model::{
     Exit, ExitStatus, HostPathKind, ObjectKey, Rank, ReplicaId, StartFailure, Uid, VolumeSource,
 };

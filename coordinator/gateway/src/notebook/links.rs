@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_apiserver::{Caller, require_own_account};
 use muster_disk::{Durability, write_atomic_private};
 use muster_driver::Clock;
-use muster_kinds::notebook::NOTEBOOKS;
+use muster_kinds::notebooks::NOTEBOOKS;
 use muster_model::routes::notebook::path;
 use muster_model::{AccessRole, Millis, Namespace, ObjectKey, Timestamp, Uid};
 use muster_proto::v1::NotebookLink;

@@ -3,7 +3,7 @@
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use muster_apiserver::{audit, caller};
-use muster_kinds::notebook::NOTEBOOKS;
+use muster_kinds::notebooks::NOTEBOOKS;
 use muster_proto::v1::notebooks_server::Notebooks;
 use muster_proto::v1::{GatewayBytes, NotebookLink, NotebookLinkRequest};
 use muster_trust::Peer;

@@ -1,7 +1,7 @@
 //! Converts a stored experiment and its trials to Katib's messages.
 
 use muster_controllers::Experiments;
-use muster_kinds::experiment::{TRIALS, metric_value};
+use muster_kinds::experiments::{TRIALS, metric_value};
 use muster_model::ObjectKey;
 use muster_proto::katib as wire;
 use muster_state::State;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_controllers::{db_manager, stopping_services};
-use muster_kinds::experiment::{Comparison, EXPERIMENTS, StoppingRule};
+use muster_kinds::experiments::{Comparison, EXPERIMENTS, StoppingRule};
 use muster_model::ObjectKey;
 use muster_proto::katib as wire;
 use muster_proto::katib::early_stopping_client::EarlyStoppingClient;

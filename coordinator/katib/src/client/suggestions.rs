@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_controllers::{Proposal, Reply, suggestion_services};
-use muster_kinds::experiment::Setting;
+use muster_kinds::experiments::Setting;
 use muster_model::ObjectKey;
 use muster_proto::katib as wire;
 use muster_proto::katib::suggestion_client::SuggestionClient;

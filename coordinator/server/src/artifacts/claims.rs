@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_driver::{Driver, DriverError};
-use muster_kinds::pipeline::{RUNS, RunStatus};
+use muster_kinds::pipelines::{RUNS, RunStatus};
 use muster_model::{ISOLATION_LABEL, Uid};
 use muster_proto::v1::{ArtifactSweep, answer, question};
 use muster_sessions::AgentCalls;

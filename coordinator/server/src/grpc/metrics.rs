@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_apiserver::Caller;
-use muster_kinds::experiment::TRIALS;
+use muster_kinds::experiments::TRIALS;
 use muster_model::{Metric, ObjectKey};
 use muster_proto::v1 as wire;
 use tonic::Status;

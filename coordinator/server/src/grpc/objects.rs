@@ -10,7 +10,7 @@ use muster_apiserver::{
     pod_name, replica_pod, status_of, stored_object, waiting_event, with_code,
 };
 use muster_driver::DriverError;
-use muster_kinds::experiment::{EXPERIMENTS, TRIALS};
+use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
 use muster_kinds::{Resource, Source};
 use muster_model::ObjectKey;
 use muster_model::{

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use muster_apiserver::{Caller, LeaderView, job_summary, status_of};
 use muster_controllers::{RunProgress, run_progress};
-use muster_kinds::pipeline::{RUNS, RunStatus, state};
+use muster_kinds::pipelines::{RUNS, RunStatus, state};
 use muster_model::{GangPhase, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{TaskProgress, TaskState};
 use muster_proto::v1 as wire;

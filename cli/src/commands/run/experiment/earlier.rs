@@ -1,7 +1,7 @@
 //! An experiment that has the name that a new one needs.
 
 use muster_client::{Client, api};
-use muster_kinds::experiment::EXPERIMENTS;
+use muster_kinds::experiments::EXPERIMENTS;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 

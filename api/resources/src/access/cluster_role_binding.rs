@@ -1,0 +1,54 @@
+//! ClusterRoleBinding (`rbac.authorization.k8s.io/v1`): grants a role in all namespaces.
+
+use muster_apimachinery::{Column, ResourceInfo};
+use serde_json::Value;
+
+use crate::access::role;
+use crate::access::role_binding;
+use crate::object::ObjectView;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::{Access, Definition, InvalidName};
+use crate::schema::Field;
+
+pub(crate) struct ClusterRoleBinding;
+
+impl Definition for ClusterRoleBinding {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            group: role::GROUP,
+            kind: "ClusterRoleBinding",
+            plural: "clusterrolebindings",
+            singular: "clusterrolebinding",
+            ..ResourceInfo::CLUSTER
+        }
+    }
+
+    fn access(&self) -> Access {
+        Access::AdminOnly
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        role_binding::COLUMNS
+    }
+
+    fn fields(&self) -> &'static [Field] {
+        role_binding::FIELDS
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
+        role::check_name(name)
+    }
+
+    fn check(&self, binding: &Node<'_>, findings: &mut Findings) {
+        role_binding::check(binding, &["ClusterRole"], findings);
+    }
+
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        role_binding::check_change(old, new, findings);
+    }
+
+    fn show(&self, binding: &mut Value, _: &ObjectView<'_>) {
+        role_binding::show(binding);
+    }
+}

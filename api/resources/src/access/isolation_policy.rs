@@ -1,0 +1,53 @@
+//! IsolationPolicy (`muster.dev/v1`): the namespaces whose jobs run only on nodes that isolate users.
+
+use muster_apimachinery::ResourceInfo;
+use muster_model::Namespace;
+
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::{Access, Definition};
+use crate::schema::Type::{Flag, List, Text};
+use crate::schema::{Object, used};
+
+/// The name of the only object.
+const NAME: &str = "cluster";
+
+static SPEC: Object = Object {
+    name: "IsolationPolicySpec",
+    fields: &[used("allNamespaces", Flag), used("namespaces", List(&Text))],
+};
+
+pub(crate) struct IsolationPolicy;
+
+impl Definition for IsolationPolicy {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            group: "muster.dev",
+            kind: "IsolationPolicy",
+            plural: "isolationpolicies",
+            singular: "isolationpolicy",
+            ..ResourceInfo::CLUSTER
+        }
+    }
+
+    fn access(&self) -> Access {
+        Access::AdminOnly
+    }
+
+    fn spec(&self) -> Option<&'static Object> {
+        Some(&SPEC)
+    }
+
+    fn check(&self, policy: &Node<'_>, findings: &mut Findings) {
+        let name = policy.field("metadata").field("name");
+        if name.text() != Some(NAME) {
+            findings.not_supported(name.path(), name.text().unwrap_or_default(), &[NAME]);
+        }
+        for namespace in policy.field("spec").field("namespaces").items() {
+            let text = namespace.text().unwrap_or_default();
+            if let Err(error) = Namespace::new(text) {
+                findings.invalid(namespace.path(), text, error.rule());
+            }
+        }
+    }
+}

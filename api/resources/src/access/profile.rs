@@ -1,0 +1,99 @@
+//! Profile (`kubeflow.org/v1` and `v1beta1`): a team's namespace with its roles, quota and queue.
+
+use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use muster_model::{Namespace, is_dns1035_label};
+
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::queues::resource_quota;
+use crate::resource::{Access, Definition, InvalidName};
+use crate::schema::Type::{Any, List, Object as Obj};
+use crate::schema::{Object, used};
+
+static SPEC: Object = Object {
+    name: "ProfileSpec",
+    fields: &[
+        used("owner", Obj(&crate::access::role_binding::SUBJECT)),
+        used("resourceQuotaSpec", Obj(&resource_quota::SPEC)),
+        used("plugins", List(&Any)),
+    ],
+};
+
+pub(crate) struct Profile {
+    pub(crate) version: &'static str,
+}
+
+impl Definition for Profile {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            group: "kubeflow.org",
+            version: self.version,
+            kind: "Profile",
+            plural: "profiles",
+            singular: "profile",
+            subresources: &[Subresource::STATUS],
+            ..ResourceInfo::CLUSTER
+        }
+    }
+
+    /// A profile makes its owner an admin of a namespace.
+    fn access(&self) -> Access {
+        Access::AdminOnly
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const {
+            &[
+                Column::NAME,
+                Column::at("Owner", "/spec/owner/name"),
+                Column::at("Status", "/status/conditions/0/type"),
+                Column::AGE,
+            ]
+        }
+    }
+
+    fn spec(&self) -> Option<&'static Object> {
+        Some(&SPEC)
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
+        Namespace::new(name).map(drop).map_err(InvalidName::Dns)
+    }
+
+    fn check(&self, profile: &Node<'_>, findings: &mut Findings) {
+        let spec = profile.field("spec");
+        check_owner(&spec.field("owner"), findings);
+        for (name, limit) in spec.field("resourceQuotaSpec").field("hard").entries() {
+            if resource_quota::is_quota_key(name) {
+                resource_quota::check_limit(name, &limit, findings);
+            } else {
+                // Profiles often limit claims or services as well, which must not keep a team from being created.
+                findings
+                    .note(limit.path(), format!("has no effect; {}", resource_quota::KNOWN_KEYS));
+            }
+        }
+        for plugin in spec.field("plugins").items() {
+            let warning = "has no effect; give jobs their cloud credentials in a Secret";
+            findings.note(plugin.path(), warning);
+        }
+    }
+}
+
+fn check_owner(owner: &Node<'_>, findings: &mut Findings) {
+    let (kind, name) = (owner.field("kind"), owner.field("name"));
+    let kinds = ["User", "Group", "ServiceAccount"];
+    let given = kind.text().unwrap_or("User");
+    if !kinds.contains(&given) {
+        findings.not_supported(kind.path(), given, &kinds);
+    }
+    match name.nonempty() {
+        None => findings.required(name.path(), "name the user who owns the team"),
+        Some(user) if given == "User" && !is_dns1035_label(user) => findings.note(
+            name.path(),
+            "nobody can log in with this name; use the name of a token (`muster token create --user`), which \
+             consists of a-z, 0-9 and -",
+        ),
+        Some(_) if given == "Group" => crate::access::role_binding::check_group(&name, findings),
+        Some(_) => {}
+    }
+}

@@ -1,0 +1,164 @@
+//! RoleBinding (`rbac.authorization.k8s.io/v1`): grants a role within a namespace.
+
+use muster_apimachinery::{Column, ResourceInfo};
+use serde_json::Value;
+
+use crate::access::role;
+use crate::object::ObjectView;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::{Access, Definition, InvalidName};
+use crate::schema::Type::{List, Object as Obj, Text};
+use crate::schema::{Field, Object, used};
+
+static ROLE_REF: Object = Object {
+    name: "RoleRef",
+    fields: &[used("apiGroup", Text), used("kind", Text), used("name", Text)],
+};
+pub(crate) static SUBJECT: Object = Object {
+    name: "Subject",
+    fields: &[
+        used("apiGroup", Text),
+        used("kind", Text),
+        used("name", Text),
+        used("namespace", Text),
+    ],
+};
+
+/// The fields and columns that are shared with ClusterRoleBinding.
+pub(crate) static FIELDS: &[Field] =
+    &[used("roleRef", Obj(&ROLE_REF)), used("subjects", List(&Obj(&SUBJECT)))];
+pub(crate) static COLUMNS: &[Column] = &[
+    Column::NAME,
+    Column::text("Role", |binding, _| {
+        let text = |field: &str| binding["roleRef"][field].as_str().unwrap_or_default();
+        format!("{}/{}", text("kind"), text("name")).into()
+    }),
+    Column::AGE,
+    Column::text("Users", |binding, _| subjects(binding, "User")).wide(),
+    Column::text("Groups", |binding, _| subjects(binding, "Group")).wide(),
+    Column::text("ServiceAccounts", |binding, _| subjects(binding, "ServiceAccount")).wide(),
+];
+
+pub(crate) struct RoleBinding;
+
+impl Definition for RoleBinding {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            group: role::GROUP,
+            kind: "RoleBinding",
+            plural: "rolebindings",
+            singular: "rolebinding",
+            ..ResourceInfo::NAMESPACED
+        }
+    }
+
+    fn access(&self) -> Access {
+        Access::AdminOnly
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    fn fields(&self) -> &'static [Field] {
+        FIELDS
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
+        role::check_name(name)
+    }
+
+    fn check(&self, binding: &Node<'_>, findings: &mut Findings) {
+        check(binding, &["Role", "ClusterRole"], findings);
+    }
+
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        check_change(old, new, findings);
+    }
+
+    fn show(&self, binding: &mut Value, _: &ObjectView<'_>) {
+        show(binding);
+    }
+}
+
+/// Defaults `apiGroup` in the role reference and the subjects, because clients require it. A
+/// ServiceAccount is in the core group.
+pub(crate) fn show(binding: &mut Value) {
+    let name_group = |reference: &mut Value| {
+        let is_account = reference["kind"] == "ServiceAccount";
+        let reference = reference.as_object_mut().filter(|_| !is_account);
+        if let Some(reference) = reference {
+            reference.entry("apiGroup").or_insert_with(|| role::GROUP.into());
+        }
+    };
+    binding.get_mut("roleRef").into_iter().for_each(name_group);
+    let subjects = binding.get_mut("subjects").and_then(Value::as_array_mut);
+    subjects.into_iter().flatten().for_each(name_group);
+}
+
+/// Checks a binding to a role of one of these kinds.
+pub(crate) fn check(binding: &Node<'_>, roles: &[&str], findings: &mut Findings) {
+    let role = binding.field("roleRef");
+    one_of(&role.field("kind"), roles, findings);
+    if role.field("name").nonempty().is_none() {
+        findings.required(role.field("name").path(), "name the role");
+    }
+    for subject in binding.field("subjects").items() {
+        one_of(&subject.field("kind"), &["User", "Group", "ServiceAccount"], findings);
+        if subject.field("name").nonempty().is_none() {
+            findings.required(subject.field("name").path(), "name the subject");
+        }
+        if subject.field("kind").text() == Some("Group") {
+            check_group(&subject.field("name"), findings);
+        }
+        let is_account = subject.field("kind").text() == Some("ServiceAccount");
+        // In a RoleBinding, the account's namespace defaults to the binding's.
+        let is_cluster_wide = !roles.contains(&"Role");
+        if is_account && is_cluster_wide && subject.field("namespace").nonempty().is_none() {
+            findings.required(
+                subject.field("namespace").path(),
+                "name the namespace of the service account",
+            );
+        }
+    }
+}
+
+/// Warns about groups other than Kubernetes' `system:` groups, because users belong to no others.
+pub(crate) fn check_group(name: &Node<'_>, findings: &mut Findings) {
+    if name.text().is_some_and(|group| !group.starts_with("system:")) {
+        findings.note(
+            name.path(),
+            "this group has no members, because Muster users have no groups; bind each user, or a service account",
+        );
+    }
+}
+
+fn one_of(field: &Node<'_>, known: &[&str], findings: &mut Findings) {
+    let given = field.text().unwrap_or_default();
+    if !known.contains(&given) {
+        findings.not_supported(field.path(), given, known);
+    }
+}
+
+pub(crate) fn check_change(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    let role = new.field("roleRef");
+    let is_other = |name| old.field("roleRef").field(name).text() != role.field(name).text();
+    if is_other("kind") || is_other("name") {
+        let advice = "cannot change roleRef; delete the binding and create it again";
+        findings.forbidden(role.path(), advice);
+    }
+}
+
+/// The subjects of a kind, as a list.
+fn subjects(binding: &Value, kind: &str) -> Value {
+    let entries = binding["subjects"].as_array().into_iter().flatten();
+    let name = |subject: &Value| {
+        let name = subject["name"].as_str().unwrap_or_default();
+        subject["namespace"]
+            .as_str()
+            .map_or_else(|| name.into(), |namespace| format!("{namespace}/{name}"))
+    };
+    let names: Vec<String> = entries.filter(|subject| subject["kind"] == kind).map(name).collect();
+    names.join(", ").into()
+}

@@ -1,0 +1,53 @@
+//! Node (`v1`): a machine that has an agent.
+
+use muster_apimachinery::{Column, ResourceInfo, Verb};
+use serde_json::Value;
+
+use crate::resource::{Definition, Source};
+
+pub(crate) struct Node;
+
+impl Definition for Node {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            kind: "Node",
+            plural: "nodes",
+            singular: "node",
+            short_names: &["no"],
+            verbs: &[Verb::Get, Verb::List, Verb::Patch, Verb::Watch],
+            ..ResourceInfo::CLUSTER
+        }
+    }
+
+    fn source(&self) -> Source {
+        Source::Nodes
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const {
+            &[
+                Column::NAME,
+                Column::text("Status", |node, _| status(node).into()),
+                Column::text("Roles", |_, _| "<none>".into()),
+                Column::AGE,
+                Column::at("Version", "/status/nodeInfo/kubeletVersion"),
+                Column::text("Internal-IP", |node, _| {
+                    let address = node["status"]["addresses"][0]["address"].as_str();
+                    address.filter(|text| !text.is_empty()).unwrap_or("<none>").into()
+                })
+                .wide(),
+            ]
+        }
+    }
+}
+
+fn status(node: &Value) -> String {
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    let is_ready =
+        conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    let mut status = String::from(if is_ready { "Ready" } else { "NotReady" });
+    if node["spec"]["unschedulable"] == true {
+        status.push_str(",SchedulingDisabled");
+    }
+    status
+}

@@ -1,0 +1,108 @@
+//! RetentionPolicy (`muster.dev/v1`): how long finished jobs, experiments, runs and cached results are kept.
+
+use muster_apimachinery::{Column, ResourceInfo};
+use muster_model::annotations::{ValueType, duration};
+use muster_model::{Millis, ObjectKey};
+use serde_json::Value;
+
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::{Access, Definition};
+use crate::schema::Type::Text;
+use crate::schema::{Object, used};
+
+/// The name of the only object.
+pub const NAME: &str = "cluster";
+
+static SPEC: Object = Object {
+    name: "RetentionPolicySpec",
+    fields: &[
+        used("jobs", Text),
+        used("experiments", Text),
+        used("runs", Text),
+        used("cachedResults", Text),
+    ],
+};
+
+/// How long things are kept after they have ended. `None` means for ever.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Retention {
+    /// Jobs without an owner, with their logs and events.
+    pub jobs: Option<Millis>,
+    /// Experiments, with their trials.
+    pub experiments: Option<Millis>,
+    /// Pipeline runs, with their steps and artifacts.
+    pub runs: Option<Millis>,
+    /// The entries of the cache of pipeline steps.
+    pub cached_results: Option<Millis>,
+}
+
+impl Retention {
+    /// The key of the object that holds the policy.
+    #[must_use]
+    pub fn key() -> ObjectKey {
+        let resource = "retentionpolicies.muster.dev".to_owned();
+        ObjectKey { resource, namespace: String::new(), name: NAME.to_owned() }
+    }
+
+    /// Reads the `spec` of an accepted RetentionPolicy.
+    #[must_use]
+    pub fn of_spec(spec: &Value) -> Self {
+        let period = |field: &str| spec[field].as_str().and_then(duration);
+        Self {
+            jobs: period("jobs"),
+            experiments: period("experiments"),
+            runs: period("runs"),
+            cached_results: period("cachedResults"),
+        }
+    }
+}
+
+pub(crate) struct RetentionPolicy;
+
+impl Definition for RetentionPolicy {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            group: "muster.dev",
+            kind: "RetentionPolicy",
+            plural: "retentionpolicies",
+            singular: "retentionpolicy",
+            ..ResourceInfo::CLUSTER
+        }
+    }
+
+    fn access(&self) -> Access {
+        Access::Limiting
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const {
+            &[
+                Column::NAME,
+                Column::at("Jobs", "/spec/jobs"),
+                Column::at("Experiments", "/spec/experiments"),
+                Column::at("Runs", "/spec/runs"),
+                Column::at("Cached Results", "/spec/cachedResults"),
+                Column::AGE,
+            ]
+        }
+    }
+
+    fn spec(&self) -> Option<&'static Object> {
+        Some(&SPEC)
+    }
+
+    fn check(&self, policy: &Node<'_>, findings: &mut Findings) {
+        let name = policy.field("metadata").field("name");
+        if name.text() != Some(NAME) {
+            findings.not_supported(name.path(), name.text().unwrap_or_default(), &[NAME]);
+        }
+        for name in SPEC.names() {
+            let field = policy.field("spec").field(name);
+            if let Some(text) = field.text().filter(|text| duration(text).is_none()) {
+                let advice = format!("use {}; omit it to keep them for ever", ValueType::Duration);
+                findings.invalid(field.path(), text, advice);
+            }
+        }
+    }
+}

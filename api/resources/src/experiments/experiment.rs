@@ -1,0 +1,212 @@
+//! Experiment (`kubeflow.org/v1beta1`): a search for the best parameters of a job, as Katib has it.
+
+mod algorithm;
+mod budget;
+mod collector;
+mod defaults;
+mod fields;
+mod parameters;
+mod template;
+#[cfg(test)]
+mod tests;
+
+use muster_apimachinery::{Column, ResourceInfo, Subresource};
+use muster_model::annotations::Scope;
+use muster_model::is_dns1035_label;
+use serde_json::{Value, json};
+
+pub(crate) use fields::{ALGORITHM, OBJECTIVE};
+
+use crate::action::Action;
+use crate::admit::AdmitContext;
+use crate::experiments::TRIALS;
+use crate::object::ObjectView;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::{Definition, InvalidName};
+use crate::schema::Object;
+
+/// The group and the version of experiments, trials and suggestions.
+pub(crate) const INFO: ResourceInfo = ResourceInfo {
+    group: "kubeflow.org",
+    version: "v1beta1",
+    categories: &["all", "kubeflow", "katib"],
+    subresources: &[Subresource::STATUS],
+    ..ResourceInfo::NAMESPACED
+};
+
+/// The column with the type of the last condition, which is the object's current state.
+pub(crate) const TYPE: Column =
+    Column::text("Type", |object, _| last_condition_field(object, "type"));
+/// The column with the status of the last condition.
+pub(crate) const STATUS: Column =
+    Column::text("Status", |object, _| last_condition_field(object, "status"));
+
+fn last_condition_field(object: &Value, field: &str) -> Value {
+    let last = object["status"]["conditions"].as_array().and_then(|conditions| conditions.last());
+    last.map_or_else(|| "".into(), |condition| condition[field].clone())
+}
+
+/// Maximum length of an experiment's name, from which trial names are derived.
+const MAX_NAME_LEN: usize = 40;
+
+/// The finalizers of Katib's controllers, which nothing in Muster would remove.
+const FINALIZERS: [&str; 2] = ["update-prometheus-metrics", "clean-metrics-in-db"];
+
+pub(crate) struct Experiment;
+
+impl Definition for Experiment {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo { kind: "Experiment", plural: "experiments", singular: "experiment", ..INFO }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const {
+            &[
+                Column::NAME,
+                TYPE,
+                STATUS,
+                Column::AGE,
+                Column::at("Trials", "/status/trials").wide(),
+                Column::at("Best", "/status/currentOptimalTrial/bestTrialName").wide(),
+            ]
+        }
+    }
+
+    fn spec(&self) -> Option<&'static Object> {
+        Some(&fields::SPEC)
+    }
+
+    fn starts_jobs(&self) -> bool {
+        true
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::Experiment]
+    }
+
+    fn actions(&self) -> Vec<Action> {
+        vec![Action::new("budget").with_count("/spec/maxTrialCount")]
+    }
+
+    fn check_name(&self, name: &str) -> Result<(), InvalidName> {
+        if !is_dns1035_label(name) {
+            return Err(InvalidName::Experiment);
+        }
+        if name.len() > MAX_NAME_LEN {
+            return Err(InvalidName::TooLong { limit: MAX_NAME_LEN });
+        }
+        Ok(())
+    }
+
+    fn check_in(&self, experiment: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+        let mut with_defaults = experiment.value().cloned().unwrap_or_default();
+        defaults::fill(&mut with_defaults);
+        let with_defaults = Node::root(&with_defaults);
+        let spec = with_defaults.field("spec");
+        if !spec.is_set() {
+            return findings.required(spec.path(), "describe what is to be tried");
+        }
+        budget::check(&spec, findings);
+        check_objective(&spec.field("objective"), findings);
+        let invalid_parameters = parameters::check(&spec, findings);
+        algorithm::check(&spec, &invalid_parameters, &context.services, findings);
+        template::check(&with_defaults, context, findings);
+        collector::check(&spec.field("metricsCollectorSpec"), context, findings);
+    }
+
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        budget::check_change(old, new, findings);
+    }
+
+    fn normalize(&self, experiment: &mut Value) {
+        defaults::fill(experiment);
+        remove_katib_finalizers(experiment);
+    }
+
+    fn show(&self, experiment: &mut Value, view: &ObjectView<'_>) {
+        // The controller's private state is of no use to clients.
+        if let Some(status) = experiment["status"].as_object_mut() {
+            status.shift_remove("memory");
+        }
+        let mut lists = json!({});
+        for trial in (view.owned_by)(view.uid) {
+            if trial.resource != TRIALS {
+                continue;
+            }
+            let list = match trial.phase {
+                "Running" => "runningTrialList",
+                "Succeeded" => "succeededTrialList",
+                "Failed" => "failedTrialList",
+                "Killed" => "killedTrialList",
+                "EarlyStopped" => "earlyStoppedTrialList",
+                "MetricsUnavailable" => "metricsUnavailableTrialList",
+                _ => "pendingTrialList",
+            };
+            match &mut lists[list] {
+                Value::Array(names) => names.push(trial.name.into()),
+                none => *none = json!([trial.name]),
+            }
+        }
+        if let (Some(status), Value::Object(lists)) = (experiment["status"].as_object_mut(), lists)
+        {
+            status.extend(lists);
+        }
+    }
+}
+
+/// Removes Katib's finalizers.
+pub(crate) fn remove_katib_finalizers(object: &mut Value) {
+    let Some(metadata) = object["metadata"].as_object_mut() else { return };
+    let Some(Value::Array(finalizers)) = metadata.get_mut("finalizers") else { return };
+    finalizers.retain(|finalizer| !FINALIZERS.iter().any(|known| finalizer == known));
+    if finalizers.is_empty() {
+        metadata.shift_remove("finalizers");
+    }
+}
+
+fn check_objective(objective: &Node<'_>, findings: &mut Findings) {
+    if !objective.is_set() {
+        return findings.required(objective.path(), "must be specified");
+    }
+    let kind = objective.field("type");
+    let types = ["minimize", "maximize"];
+    match kind.nonempty() {
+        None => findings.required(kind.path(), "must be minimize or maximize"),
+        Some(text) if !types.contains(&text) => findings.not_supported(kind.path(), text, &types),
+        Some(_) => {}
+    }
+    let metric = objective.field("objectiveMetricName");
+    if metric.nonempty().is_none() {
+        findings.required(metric.path(), "must be specified");
+    }
+    let additional = objective.field("additionalMetricNames");
+    if let Some(name) = metric.nonempty()
+        && additional.texts().iter().any(|other| other == name)
+    {
+        findings.invalid(
+            additional.path(),
+            additional.texts(),
+            "should not contain spec.objective.objectiveMetricName",
+        );
+    }
+    for strategy in objective.field("metricStrategies").items() {
+        let value = strategy.field("value");
+        let known = ["min", "max", "latest"];
+        let name = strategy.field("name");
+        let is_collected = |name: &str| {
+            metric.text() == Some(name) || additional.texts().iter().any(|other| other == name)
+        };
+        if !name.text().is_some_and(is_collected) {
+            let note =
+                "has no effect: this metric is not collected; add it to additionalMetricNames";
+            findings.note(name.path(), note);
+        }
+        if value.nonempty().is_none() {
+            findings.required(value.path(), "must be min, max or latest");
+        }
+        if let Some(text) = value.nonempty().filter(|text| !known.contains(text)) {
+            findings.not_supported(value.path(), text, &known);
+        }
+    }
+}

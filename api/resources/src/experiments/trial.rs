@@ -1,0 +1,104 @@
+//! Trial (`kubeflow.org/v1beta1`): one job of an experiment, with the values that it tries.
+
+use muster_apimachinery::{Column, ResourceInfo};
+use serde_json::Value;
+
+use crate::experiments::experiment::{INFO, OBJECTIVE, STATUS, TYPE, remove_katib_finalizers};
+use crate::experiments::metric_value;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::Definition;
+use crate::schema::Type::{Any, Flag, List, Map, Object as Obj, Text};
+use crate::schema::{Object, ignored_with_advice, used};
+
+static SPEC: Object = Object {
+    name: "TrialSpec",
+    fields: &[
+        used("objective", Obj(&OBJECTIVE)),
+        used("parameterAssignments", List(&Obj(&ASSIGNMENT))),
+        ignored_with_advice("earlyStoppingRules", List(&Any), "set earlyStopping in an Experiment"),
+        used("runSpec", Any),
+        used("retainRun", Flag),
+        used("metricsCollector", Any),
+        used("primaryPodLabels", Map(&Text)),
+        used("primaryContainerName", Text),
+        used("successCondition", Text),
+        used("failureCondition", Text),
+        ignored_with_advice("labels", Map(&Text), "use metadata.labels"),
+    ],
+};
+
+static ASSIGNMENT: Object =
+    Object { name: "ParameterAssignment", fields: &[used("name", Text), used("value", Text)] };
+
+pub(crate) struct Trial;
+
+impl Definition for Trial {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo { kind: "Trial", plural: "trials", singular: "trial", ..INFO }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const {
+            &[
+                Column::NAME,
+                TYPE,
+                STATUS,
+                Column::AGE,
+                Column::text("Objective", |trial, _| objective(trial).unwrap_or_default().into())
+                    .wide(),
+                Column::text("Parameters", |trial, _| assignments(trial).into()).wide(),
+            ]
+        }
+    }
+
+    fn spec(&self) -> Option<&'static Object> {
+        Some(&SPEC)
+    }
+
+    fn starts_jobs(&self) -> bool {
+        true
+    }
+
+    fn check(&self, trial: &Node<'_>, findings: &mut Findings) {
+        let spec = trial.field("spec");
+        for (field, advice) in [
+            ("objective", "must be specified"),
+            ("runSpec", "describe the job"),
+            ("successCondition", "say when the job has succeeded, as a GJSON path"),
+            ("failureCondition", "say when the job has failed, as a GJSON path"),
+        ] {
+            let field = spec.field(field);
+            if !field.is_set() {
+                findings.required(field.path(), advice);
+            }
+        }
+    }
+
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        if old.field("spec").value() != new.field("spec").value() {
+            findings.forbidden(new.field("spec").path(), "the spec of a trial cannot change");
+        }
+    }
+
+    fn normalize(&self, trial: &mut Value) {
+        remove_katib_finalizers(trial);
+    }
+}
+
+fn objective(trial: &Value) -> Option<&str> {
+    let objective = &trial["spec"]["objective"];
+    let mut observed = trial["status"]["observation"]["metrics"].as_array()?.iter();
+    metric_value(
+        objective,
+        observed.find(|metric| metric["name"] == objective["objectiveMetricName"])?,
+    )
+}
+
+fn assignments(trial: &Value) -> String {
+    let assignments = trial["spec"]["parameterAssignments"].as_array().into_iter().flatten();
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let shown = assignments
+        .map(|assignment| format!("{}={}", text(&assignment["name"]), text(&assignment["value"])));
+    shown.collect::<Vec<_>>().join(",")
+}

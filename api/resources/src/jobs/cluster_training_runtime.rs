@@ -1,0 +1,38 @@
+//! ClusterTrainingRuntime (`trainer.kubeflow.org/v1alpha1`): a blueprint for TrainJobs of every namespace.
+
+use muster_apimachinery::ResourceInfo;
+use serde_json::Value;
+
+use crate::jobs::training_runtime;
+use crate::jobs::trainjob::{Runtimes, runtimes};
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::Definition;
+use crate::schema::Field;
+
+pub(crate) struct ClusterTrainingRuntime;
+
+impl Definition for ClusterTrainingRuntime {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            group: "trainer.kubeflow.org",
+            version: "v1alpha1",
+            kind: runtimes::CLUSTER,
+            plural: "clustertrainingruntimes",
+            singular: "clustertrainingruntime",
+            ..ResourceInfo::CLUSTER
+        }
+    }
+
+    fn fields(&self) -> &'static [Field] {
+        training_runtime::FIELDS
+    }
+
+    fn check(&self, runtime: &Node<'_>, findings: &mut Findings) {
+        training_runtime::check(runtime, findings);
+    }
+
+    fn shipped(&self) -> Vec<Value> {
+        Runtimes::shipped().iter().cloned().collect()
+    }
+}

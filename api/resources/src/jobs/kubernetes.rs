@@ -1,0 +1,85 @@
+//! Admission of a job whose replicas run as pods of a Kubernetes cluster.
+//!
+//! The kinds validate and expand it as for a Muster cluster. Pod templates are left to the API server, and are returned
+//! whole.
+
+use muster_model::{GangSpec, Namespace};
+use serde_json::Value;
+
+use crate::admit::{self, AdmitContext, Admitted, Rejection};
+use crate::jobs::kind::Job;
+use crate::jobs::trainjob::Runtimes;
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::parse::unknown_kind::UnknownKind;
+use crate::registry::Resource;
+
+/// Where the replicas of a job run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Platform {
+    #[default]
+    Muster,
+    Kubernetes {
+        /// Whether the pods have Muster's sidecar, which can hold a rendezvous store.
+        has_sidecar: bool,
+    },
+}
+
+/// An accepted job of a Kubernetes cluster.
+#[derive(Debug, Clone, PartialEq)]
+pub struct KubernetesJob {
+    /// The job and its gang.
+    pub admitted: Admitted,
+    /// The pod template of each role of the gang, with all of its fields.
+    pub templates: Vec<Value>,
+}
+
+impl Resource {
+    /// Validates a job of a Kubernetes cluster.
+    ///
+    /// # Errors
+    /// All field errors at once, except those in pod templates.
+    pub fn admit_on_kubernetes(
+        self,
+        manifest: &Value,
+        runtimes: Runtimes,
+        has_sidecar: bool,
+    ) -> Result<KubernetesJob, Rejection> {
+        let info = self.info();
+        let kind = self.job().ok_or_else(|| UnknownKind::of(&info.api_version(), info.kind))?;
+        let context = AdmitContext {
+            namespace: Namespace::default_namespace(),
+            name_suffix: String::new(),
+            runtimes,
+            serving_runtimes: Default::default(),
+            pod_groups: Default::default(),
+            pod_defaults: Vec::new(),
+            services: Default::default(),
+        };
+        let platform = Platform::Kubernetes { has_sidecar };
+        let admitted = admit::admit_job(self, kind, manifest, &context, platform)?;
+        let root = Node::root(manifest);
+        let job = Job {
+            name: admitted.key.name.as_str(),
+            namespace: admitted.key.namespace.as_str(),
+            metadata: root.field("metadata"),
+            spec: root.field("spec"),
+            policies: &kind.policies(&root.field("spec"), &mut Findings::default()),
+            group: root.field("spec").field("scheduling"),
+            runtimes: &context.runtimes,
+            pod_defaults: &context.pod_defaults,
+        };
+        let templates = kind.pod_templates(&job, &admitted.gang);
+        Ok(KubernetesJob { admitted, templates })
+    }
+}
+
+/// Returns the templates of a kind that has a map of replica specs.
+pub(crate) fn replica_templates(job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
+    let template = |role: &str| {
+        let (_, specs) = job.spec.entries().find(|(name, _)| name.ends_with("ReplicaSpecs"))?;
+        let (_, spec) = specs.entries().find(|(name, _)| name.eq_ignore_ascii_case(role))?;
+        spec.field("template").value().cloned()
+    };
+    gang.roles.iter().map(|role| template(&role.name.0).unwrap_or_default()).collect()
+}

@@ -1,0 +1,189 @@
+//! PyTorchJob (`kubeflow.org/v1`): defaults, validation, expansion.
+//!
+//! The contract is that of the v1 training operator (`pkg/webhooks/pytorch`,
+//! `pkg/controller.v1/pytorch`); where Muster differs, `docs/divergences.md` says why. Ranks: the
+//! Master first, then the Workers; without a Master, Worker 0 is rank 0.
+
+mod elastic;
+mod env;
+mod launch;
+mod rendezvous;
+#[cfg(test)]
+mod tests;
+
+use muster_apimachinery::Subresource;
+use muster_model::annotations::Scope;
+use muster_model::{EnvSource, GangSpec, Rendezvous, RestartPolicy, RoleIndex, SuccessRule};
+
+use self::elastic::Elastic;
+pub(crate) use self::elastic::{WORKERS, check_scale, scales};
+use self::env::EnvPlan;
+use crate::jobs::injection::Injection;
+use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::kubernetes::Platform;
+use crate::jobs::launcher;
+use crate::jobs::roles::{self, Plan, ReplicaSpec, RoleRules};
+use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};
+use crate::parse::findings::Findings;
+use crate::pods::{DefaultPort, PodRules};
+use crate::schema::{Object, Type, used};
+
+const MASTER: &str = "Master";
+const WORKER: &str = "Worker";
+const PORT: DefaultPort = DefaultPort { name: "pytorchjob-port", number: 23_456 };
+const SPECS: &str = "pytorchReplicaSpecs";
+
+pub(crate) struct PyTorchJob;
+
+static KIND_INFO: KindInfo = KindInfo {
+    api_version: "kubeflow.org/v1",
+    kind: "PyTorchJob",
+    plural: "pytorchjobs",
+    singular: "pytorchjob",
+    short_names: &[],
+    operator_name: "pytorchjob-controller",
+    selector_in_status: true,
+};
+
+static SPEC: Object = Object {
+    name: "PyTorchJobSpec",
+    fields: &[
+        used("runPolicy", Type::Object(&RUN_POLICY)),
+        used(SPECS, Type::Map(&Type::Object(&REPLICA_SPEC))),
+        used("nprocPerNode", Type::Text),
+        used("elasticPolicy", Type::Object(&elastic::SCHEMA)),
+    ],
+};
+
+static RULES: RoleRules = RoleRules {
+    types: &[MASTER, WORKER],
+    any_case: false,
+    pod: |_| PodRules { main_container: Some("pytorch"), port: Some(PORT), command: &[] },
+    restart: RestartPolicy::OnFailure,
+};
+
+impl Kind for PyTorchJob {
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
+    }
+
+    fn spec(&self) -> &'static Object {
+        &SPEC
+    }
+
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
+        let specs = job.spec.field(SPECS);
+        let replica_specs = roles::read(&specs, &RULES, findings);
+        roles::check_not_empty(&specs, "describe a Master, Workers, or both", findings);
+        check_counts(&replica_specs, findings);
+        let elastic = elastic::read(&job.spec, &replica_specs, findings);
+        let nproc = launch::read_nproc(&job.spec, elastic.as_ref(), findings);
+        let launch = launch::decide(job, &nproc, &replica_specs, findings);
+        let total = roles::total(&replica_specs);
+        launch::warn_about_missing_processes(job, &nproc, launch, total, findings);
+        let has_store = match findings.platform() {
+            Platform::Muster => true,
+            Platform::Kubernetes { has_sidecar } => {
+                has_sidecar && !matches!(launch, launch::Launch::Launcher { .. })
+            }
+        };
+        let plan = EnvPlan {
+            has_store,
+            total,
+            launch,
+            gpus: replica_specs.iter().map(gpus).max().unwrap_or(0),
+            nproc: &nproc,
+            elastic: elastic.as_ref(),
+            backoff_limit: job.policies.run.backoff_limit,
+            has_lighthouse: replica_specs
+                .iter()
+                .any(|replica_spec| matches!(replica_spec.pod.options().lighthouse(), Ok(Some(_)))),
+        };
+        let rendezvous =
+            rendezvous::plan(job, elastic.as_ref(), &replica_specs, has_store, findings);
+        let env = env::variables(&plan, rendezvous);
+        // Only torchrun guarantees that no replica succeeds before the others.
+        let ends_together = !matches!(launch, launch::Launch::Agent { .. });
+        let success = success(&replica_specs, elastic.as_ref().filter(|_| ends_together));
+        let elastic = elastic
+            .as_ref()
+            .and_then(|policy| policy.sizes(&replica_specs, env::size_dependent_variables(launch)));
+        let processes = launch.processes();
+        let injection = Injection { env, processes, ..Injection::new() };
+        let plan = Plan {
+            rendezvous: Rendezvous::TorchStore,
+            success,
+            injection: |_: &_| injection.clone(),
+        };
+        Some(GangSpec { elastic, ..roles::assemble(job, replica_specs, plan, findings)? })
+    }
+
+    fn scopes(&self) -> &'static [Scope] {
+        &[Scope::Job, Scope::PyTorchJob]
+    }
+
+    fn subresources(&self) -> &'static [Subresource] {
+        &[Subresource::SCALE, Subresource::STATUS]
+    }
+
+    fn is_master(&self, gang: &GangSpec, role: RoleIndex, index: u32) -> bool {
+        let has_master = gang.roles.iter().any(|role| role.name.0 == MASTER);
+        gang.role(role).name.0 == MASTER || (!has_master && index == 0)
+    }
+}
+
+/// Returns how many GPUs a replica requests.
+fn gpus(replica_spec: &ReplicaSpec<'_>) -> u64 {
+    let request = replica_spec.pod.request();
+    let whole = request.iter().filter(|(name, _)| name.0.ends_with("/gpu"));
+    whole.map(|(_, amount)| amount).sum::<u64>().max(replica_spec.pod.gpu_share.is_some().into())
+}
+
+/// The Master's count must be an explicit 1, because upstream validates before it fills
+/// in defaults.
+fn check_counts(replica_specs: &[ReplicaSpec<'_>], findings: &mut Findings) {
+    for replica_spec in replica_specs {
+        match (replica_spec.role, replica_spec.declared_count) {
+            (MASTER, _) => roles::check_single(replica_spec, findings),
+            (_, Some(count)) if count < 1 => {
+                findings
+                    .forbidden(replica_spec.node.field("replicas").path(), "must be at least 1");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The job ends with its Master. Without a Master, all Workers must succeed, or any one in an
+/// elastic job.
+fn success(
+    replica_specs: &[ReplicaSpec<'_>],
+    elastic: Option<&Elastic<'_>>,
+) -> Option<SuccessRule> {
+    match (roles::index_of(replica_specs, MASTER), roles::index_of(replica_specs, WORKER)) {
+        (Some(master), _) => Some(SuccessRule::All(master)),
+        (None, Some(worker)) if elastic.is_some() => Some(SuccessRule::Any(worker)),
+        (None, worker) => worker.map(SuccessRule::All),
+    }
+}
+
+/// Inspects the command and environment of each role's main container for launchers and rendezvous
+/// settings. Callers combine the results, because all ranks must agree.
+fn inspect(replica_specs: &[ReplicaSpec<'_>]) -> impl Iterator<Item = launcher::Inspection> {
+    replica_specs
+        .iter()
+        .filter_map(|replica_spec| replica_spec.pod.containers.get(replica_spec.pod.main))
+        .map(|main| {
+            let mut found = launcher::inspect(&[&main.command[..], &main.args[..]].concat());
+            found.own_rendezvous |= main.env.iter().any(|variable| {
+                let value = match &variable.source {
+                    EnvSource::Value(text) => Some(text.as_str()),
+                    EnvSource::Field(_) | EnvSource::Capacity { .. } | EnvSource::Key { .. } => {
+                        None
+                    }
+                };
+                launcher::chooses_rendezvous(&variable.name, value)
+            });
+            found
+        })
+}

@@ -1,0 +1,474 @@
+//! TrainJob (`trainer.kubeflow.org/v1alpha1`): a trainer and the runtime that it runs in.
+//!
+//! The contract is that of kubeflow/trainer 2.0 to 2.3 (`pkg/runtime`, `pkg/webhooks`) on top of
+//! JobSet; `docs/divergences.md` explains the differences. A runtime is a blueprint of pod
+//! templates. The job's patches, initializers and trainer are applied to them, and each result is
+//! read like any other pod template; messages call it `runtime.<job>`. The gang is built at
+//! admission, so later changes to a runtime do not affect the job.
+//!
+//! Ranks: the trainer's job first, then the others in the runtime's order. A job that others wait
+//! for with `dependsOn` and `Complete` does not become a role: its containers run as init
+//! containers of the waiting jobs.
+
+mod blueprint;
+mod claims;
+mod environment;
+mod patches;
+pub(crate) mod runtimes;
+mod schema;
+mod status;
+#[cfg(test)]
+mod tests;
+mod trainer;
+
+use std::collections::BTreeMap;
+
+use muster_apimachinery::Column;
+use muster_model::{
+    CleanPodPolicy, GangSpec, JobKey, Millis, Naming, PodSpec, Rendezvous, RestartPolicy,
+    RoleIndex, SuccessRule, Template, Variable,
+};
+use serde_json::{Map, Value};
+
+use self::blueprint::{Blueprint, LAUNCHER, NODE, Policy, Step};
+use self::environment::Sizes;
+pub use self::runtimes::Runtimes;
+use crate::jobs::injection::Injection;
+use crate::jobs::kind::{Job, Kind, KindInfo};
+use crate::jobs::launcher::inspect;
+use crate::jobs::mpi;
+use crate::jobs::replica::Replica;
+use crate::jobs::roles::{self, Plan, ReplicaSpec};
+use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
+use crate::jobs::status::{JobView, STATE};
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::pods::pod_default;
+use crate::pods::{self, PodRules};
+use crate::schema::{Object, check, core::POD_TEMPLATE};
+
+/// The accepted values of `managedBy`.
+const MANAGERS: [&str; 2] = ["trainer.kubeflow.org/trainjob-controller", MULTI_KUEUE];
+
+pub(crate) struct TrainJob;
+
+static KIND_INFO: KindInfo = KindInfo {
+    api_version: "trainer.kubeflow.org/v1alpha1",
+    kind: "TrainJob",
+    plural: "trainjobs",
+    singular: "trainjob",
+    short_names: &[],
+    operator_name: "trainjob-controller",
+    selector_in_status: false,
+};
+
+impl Kind for TrainJob {
+    fn kind_info(&self) -> &'static KindInfo {
+        &KIND_INFO
+    }
+
+    fn spec(&self) -> &'static Object {
+        &schema::SPEC
+    }
+
+    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+        let mut policies = run_policy::read(
+            &PolicyFields { policy: spec, older: None, managers: &MANAGERS },
+            findings,
+        );
+        // A JobSet that has ended keeps no pods running.
+        policies.run.clean_pod_policy = CleanPodPolicy::Running;
+        let deadline = spec.field("activeDeadlineSeconds");
+        if deadline.int() == Some(0) {
+            findings.invalid(deadline.path(), 0, "must be at least 1");
+        }
+        policies
+    }
+
+    fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
+        let Prepared { blueprint, path_mappings, nodes } = prepare(job, findings)?;
+        let trainer = job.spec.field("trainer");
+        let mut step_findings = Findings::on(findings.platform());
+        let mut replica_specs = read(&blueprint, &mut step_findings);
+        replica_specs.iter_mut().for_each(|replica_spec| {
+            claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name)
+        });
+        findings.absorb(step_findings, |path| {
+            let at = path_mappings.iter().find_map(|(from, origin)| path.rebase(from, origin));
+            at.unwrap_or(path)
+        });
+        let sizes = Sizes::of(&trainer, &replica_specs, &blueprint, nodes, findings);
+        warn_about_missing_processes(&trainer, &blueprint.policy, &replica_specs, findings);
+        let injection = |replica_spec: &ReplicaSpec<'_>| {
+            let mut injection = match replica_spec.role == main_name(&blueprint) {
+                true => environment::for_trainer(job, &blueprint.policy, &sizes),
+                false => environment::for_other_step(replica_spec.role, &blueprint.policy, &sizes),
+            };
+            // The pods are those of Indexed Jobs.
+            injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));
+            Injection { naming: Naming::ReplicatedJob, ..injection }
+        };
+        let success = success_role(&blueprint, &replica_specs).map(SuccessRule::All);
+        let limit = restart_limit(&blueprint);
+        let plan = Plan { rendezvous: Rendezvous::None, success, injection };
+        let mut gang = roles::assemble(job, replica_specs, plan, findings)?;
+        gang.run_policy.backoff_limit = limit;
+        let deadline = blueprint.deadline.map(Millis::from_secs);
+        gang.run_policy.active_deadline =
+            gang.run_policy.active_deadline.into_iter().chain(deadline).min();
+        Some(gang)
+    }
+
+    fn pod_templates(&self, job: &Job<'_>, gang: &GangSpec) -> Vec<Value> {
+        let Some(Prepared { blueprint, .. }) = prepare(job, &mut Findings::default()) else {
+            return Vec::new();
+        };
+        let step = |name: &str| blueprint.steps.iter().find(|step| step.name == name);
+        let steps = gang.roles.iter().map(|role| step(&role.name.0));
+        steps
+            .map(|step| step.map(|step| whole_template(&blueprint, step)).unwrap_or_default())
+            .collect()
+    }
+
+    fn is_master(&self, _: &GangSpec, role: RoleIndex, index: u32) -> bool {
+        role == RoleIndex(0) && index == 0
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const RUNTIME: Column = Column::at("Runtime", "/spec/runtimeRef/name").wide();
+        const { &[Column::NAME, STATE, RUNTIME, Column::AGE] }
+    }
+
+    /// Adds the labels of JobSet and of the Job controller.
+    fn label(&self, job: &JobKey, replica: Replica<'_>, labels: &mut BTreeMap<String, String>) {
+        let role = replica.gang.role(replica.role).name.lower();
+        let index = replica.index.to_string();
+        for (name, value) in [
+            ("jobset.sigs.k8s.io/jobset-name", job.name.as_str()),
+            ("jobset.sigs.k8s.io/replicatedjob-name", &role),
+            ("jobset.sigs.k8s.io/replicatedjob-replicas", "1"),
+            ("jobset.sigs.k8s.io/job-index", "0"),
+            ("batch.kubernetes.io/job-name", &format!("{}-{role}-0", job.name)),
+            ("batch.kubernetes.io/job-completion-index", &index),
+        ] {
+            labels.insert(name.to_owned(), value.to_owned());
+        }
+    }
+
+    fn suspend_path(&self) -> Option<&'static str> {
+        Some("/spec/suspend")
+    }
+
+    fn mutable(&self) -> &'static [&'static str] {
+        &["spec.suspend"]
+    }
+
+    fn mutable_suspended(&self) -> &'static [&'static str] {
+        &["spec.podSpecOverrides", "spec.podTemplateOverrides", "spec.runtimePatches"]
+    }
+
+    fn show(&self, job: &JobView<'_>, _: &mut Map<String, Value>) -> Map<String, Value> {
+        status::show(job)
+    }
+}
+
+/// The runtime of a job, with the job's fields applied.
+struct Prepared {
+    blueprint: Blueprint,
+    path_mappings: Vec<trainer::PathMapping>,
+    /// The number of training nodes.
+    nodes: i64,
+}
+
+fn prepare(job: &Job<'_>, findings: &mut Findings) -> Option<Prepared> {
+    let mut blueprint = runtime(job, findings)?;
+    check_policy(job, &blueprint, findings);
+    let trainer = job.spec.field("trainer");
+    trainer::check(&trainer, &blueprint.policy, findings);
+    patches::apply(&job.spec, &mut blueprint.steps, findings);
+    trainer::initialize(&job.spec, &mut blueprint, findings);
+    let path_mappings = trainer::apply(&trainer, &mut blueprint);
+    let nodes = set_nodes(job, &mut blueprint, findings);
+    claims::add(&mut blueprint, job.name);
+    apply_pod_defaults(job, &mut blueprint.steps, findings);
+    Some(Prepared { blueprint, path_mappings, nodes })
+}
+
+/// Returns the pod template of a step, with the containers of the steps that it waits for as init containers.
+fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
+    let list = |step: &Step, name: &str| {
+        step.job["template"]["spec"][name].as_array().cloned().unwrap_or_default()
+    };
+    let mut dependencies = Vec::new();
+    collect_dependencies(blueprint, step, &mut dependencies, 0);
+    let mut template = step.job["template"].clone();
+    if dependencies.is_empty() {
+        return template;
+    }
+    let (mut init, mut volumes) = (Vec::new(), list(step, "volumes"));
+    for earlier in dependencies {
+        init.extend(list(earlier, "initContainers"));
+        init.extend(list(earlier, "containers"));
+        for volume in list(earlier, "volumes") {
+            if volumes.iter().all(|known| known["name"] != volume["name"]) {
+                volumes.push(volume);
+            }
+        }
+    }
+    init.extend(list(step, "initContainers"));
+    if let Some(spec) = template.get_mut("spec").and_then(Value::as_object_mut) {
+        spec.insert("initContainers".to_owned(), init.into());
+        spec.insert("volumes".to_owned(), volumes.into());
+    }
+    template
+}
+
+/// Warns if `numProcPerNode` has no effect because the command is not a launcher.
+fn warn_about_missing_processes(
+    trainer: &Node<'_>,
+    policy: &Policy,
+    replica_specs: &[ReplicaSpec<'_>],
+    findings: &mut Findings,
+) {
+    let field = trainer.field("numProcPerNode");
+    let wanted = field.int().filter(|wanted| *wanted > 1);
+    let main = replica_specs
+        .first()
+        .and_then(|replica_spec| replica_spec.pod.containers.get(replica_spec.pod.main));
+    if let (Policy::Torch { .. }, Some(wanted), Some(main)) = (policy, wanted, main)
+        && !main.command.is_empty()
+        && inspect(&[&main.command[..], &main.args[..]].concat()).launcher.is_none()
+    {
+        let advice = format!(
+            "the command is not a launcher such as torchrun, so each node runs one process, not {wanted}; start it with torchrun"
+        );
+        findings.note(field.path(), advice);
+    }
+}
+
+/// Looks up the runtime that the job refers to.
+fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
+    let reference = job.spec.field("runtimeRef");
+    let group = reference.field("apiGroup");
+    let kind = reference.field("kind");
+    let known = [runtimes::CLUSTER, runtimes::NAMESPACED];
+    let runtime_kind = kind.nonempty().unwrap_or(runtimes::CLUSTER);
+    let right_group = group.nonempty().is_none_or(|group| group == "trainer.kubeflow.org");
+    if !right_group {
+        findings.not_supported(
+            group.path(),
+            group.text().unwrap_or_default(),
+            &["trainer.kubeflow.org"],
+        );
+    }
+    if !known.contains(&runtime_kind) {
+        findings.not_supported(kind.path(), runtime_kind, &known);
+    }
+    let name = reference.field("name");
+    let Some(text) = name.nonempty() else {
+        findings.required(name.path(), "name a runtime, such as torch-distributed");
+        return None;
+    };
+    if !right_group || !known.contains(&runtime_kind) {
+        return None;
+    }
+    let Some(found) = job.runtimes.find(runtime_kind, job.namespace, text) else {
+        let available = job.runtimes.names(runtime_kind, job.namespace);
+        let advice = match available.as_slice() {
+            [] => {
+                format!(
+                    "there is no {runtime_kind}; it must be created before the TrainJob is created"
+                )
+            }
+            available => format!(
+                "{runtime_kind} {text} must be created before the TrainJob is created; there are: {}",
+                available.join(", ")
+            ),
+        };
+        findings.invalid(name.path(), text, advice);
+        return None;
+    };
+    let blueprint = Blueprint::read(found);
+    if blueprint.is_deprecated {
+        findings.note(name.path(), format!("the runtime {text} is deprecated"));
+    }
+    Some(blueprint)
+}
+
+/// Rejects a runtime that has no trainer or whose policy is not supported.
+fn check_policy(job: &Job<'_>, blueprint: &Blueprint, findings: &mut Findings) {
+    let reference = job.spec.field("runtimeRef");
+    let mut refuse = |advice: &str| findings.forbidden(reference.path(), advice);
+    if blueprint.trainer().is_none() {
+        refuse(
+            "the runtime has no job that trains: none is labelled as the step trainer, and none is called node",
+        );
+    }
+    if let [first, second, ..] = blueprint.policies.as_slice() {
+        refuse(&format!("the runtime has two policies, {first} and {second}"));
+    }
+    match blueprint.policy {
+        Policy::Flux => refuse("runtimes with the policy flux are not supported"),
+        Policy::Mpi { launcher_is_node: true, .. }
+            if !(blueprint.has(LAUNCHER) && blueprint.has(NODE)) =>
+        {
+            refuse("a runtime with runLauncherAsNode must have the jobs launcher and node");
+        }
+        _ => {}
+    }
+}
+
+/// Sets the number of pods of every step. Returns the number of training nodes.
+fn set_nodes(job: &Job<'_>, blueprint: &mut Blueprint, findings: &mut Findings) -> i64 {
+    let field = job.spec.field("trainer").field("numNodes");
+    let given = field.int().unwrap_or(blueprint.nodes);
+    if given < 1 || given > i64::from(roles::MAX_REPLICAS) {
+        let advice = format!("must be between 1 and {}", roles::MAX_REPLICAS);
+        findings.invalid(field.path(), given, advice);
+    }
+    let nodes = given.clamp(1, i64::from(roles::MAX_REPLICAS));
+    let main = blueprint.trainer();
+    let mpi = match blueprint.policy {
+        Policy::Mpi { launcher_is_node, .. } => Some(launcher_is_node),
+        _ => None,
+    };
+    for (index, step) in blueprint.steps.iter_mut().enumerate() {
+        match mpi {
+            // The launcher counts as a node, but at least one other node remains.
+            Some(true) if step.name == NODE => step.pods = (nodes - 1).max(1),
+            Some(false) if step.name == NODE => step.pods = nodes,
+            Some(_) if step.name == LAUNCHER => step.pods = 1,
+            _ if Some(index) == main => step.pods = nodes,
+            _ => {}
+        }
+    }
+    nodes
+}
+
+/// Adds the namespace's PodDefaults to the pod templates. A malformed one is reported when it is read.
+fn apply_pod_defaults(job: &Job<'_>, steps: &mut [Step], findings: &mut Findings) {
+    if job.pod_defaults.is_empty() {
+        return;
+    }
+    for step in steps {
+        let path = trainer::path_of(&step.name).field("template");
+        let template = &mut step.job["template"];
+        let mut problems = Findings::default();
+        check(template, &POD_TEMPLATE, &path, &mut problems);
+        if problems.errors() == 0 {
+            pod_default::apply_to_pod(template, &path, job.pod_defaults, findings);
+        }
+    }
+}
+
+/// Returns the name of the trainer's step, or an empty string if there is none.
+fn main_name(blueprint: &Blueprint) -> &str {
+    blueprint.trainer().map_or("", |index| &blueprint.steps[index].name)
+}
+
+/// Reads the roles, the trainer first. Steps that others wait for become init containers instead
+/// of roles.
+fn read<'b>(blueprint: &'b Blueprint, findings: &mut Findings) -> Vec<ReplicaSpec<'b>> {
+    let main = main_name(blueprint);
+    let is_waited_for =
+        |step: &&Step| blueprint.steps.iter().any(|other| other.after.contains(&step.name));
+    let mut steps: Vec<&Step> =
+        blueprint.steps.iter().filter(|step| step.name == main || !is_waited_for(step)).collect();
+    steps.sort_by_key(|step| step.name != main);
+    let is_mpi = matches!(blueprint.policy, Policy::Mpi { .. });
+    let mut replica_specs = Vec::new();
+    for step in steps {
+        let rules = PodRules {
+            main_container: (step.name == main).then_some(NODE),
+            port: None,
+            command: if is_mpi && step.name == NODE { &mpi::IDLE_COMMAND } else { &[] },
+        };
+        let mut replica_spec = replicas(step, rules, findings);
+        if is_mpi && step.name == NODE {
+            mpi::replace_sshd_with_idle(&mut replica_spec, findings);
+        }
+        let mut dependencies = Vec::new();
+        collect_dependencies(blueprint, step, &mut dependencies, 0);
+        for earlier in dependencies.into_iter().rev() {
+            prepend(replicas(earlier, PodRules::PLAIN, findings).pod, &mut replica_spec.pod);
+        }
+        replica_specs.push(replica_spec);
+    }
+    replica_specs
+}
+
+/// Collects the steps that `step` waits for, in execution order. `depth` guards against cycles.
+fn collect_dependencies<'b>(
+    blueprint: &'b Blueprint,
+    step: &Step,
+    order: &mut Vec<&'b Step>,
+    depth: usize,
+) {
+    if depth > blueprint.steps.len() {
+        return;
+    }
+    for name in &step.after {
+        let Some(earlier) = blueprint.steps.iter().find(|other| other.name == *name) else {
+            continue;
+        };
+        collect_dependencies(blueprint, earlier, order, depth + 1);
+        if order.iter().all(|known| known.name != earlier.name) {
+            order.push(earlier);
+        }
+    }
+}
+
+/// Runs the containers of `earlier` before those of `pod`.
+fn prepend(earlier: PodSpec, pod: &mut PodSpec) {
+    let mut init = earlier.init_containers;
+    init.extend(earlier.containers);
+    init.append(&mut pod.init_containers);
+    pod.init_containers = init;
+    for volume in earlier.volumes {
+        if pod.volumes.iter().all(|known| known.name != volume.name) {
+            pod.volumes.push(volume);
+        }
+    }
+}
+
+/// Reads the replica spec of one step of the runtime.
+fn replicas<'b>(step: &'b Step, rules: PodRules, findings: &mut Findings) -> ReplicaSpec<'b> {
+    let node = Node::new(Some(&step.job), trainer::path_of(&step.name));
+    let template = node.field("template");
+    match template.value() {
+        Some(value) => check(value, &POD_TEMPLATE, template.path(), findings),
+        None => findings.required(template.path(), "the runtime has no pod template for this job"),
+    }
+    let spec = template.field("spec");
+    let restart = match spec.field("restartPolicy").nonempty() {
+        Some("Never") => RestartPolicy::Never,
+        _ => RestartPolicy::OnFailure,
+    };
+    ReplicaSpec {
+        role: &step.name,
+        declared_count: Some(step.pods),
+        restart,
+        pod: pods::read(&template, rules, findings),
+        node,
+    }
+}
+
+/// Returns the role that decides the job's success: the one that the runtime names, else the
+/// launcher, else the trainer.
+fn success_role(blueprint: &Blueprint, replica_specs: &[ReplicaSpec<'_>]) -> Option<RoleIndex> {
+    let named =
+        blueprint.success_role.as_deref().and_then(|name| roles::index_of(replica_specs, name));
+    let launcher = || match blueprint.policy {
+        Policy::Mpi { .. } => roles::index_of(replica_specs, LAUNCHER),
+        _ => None,
+    };
+    named.or_else(launcher).or_else(|| roles::index_of(replica_specs, main_name(blueprint)))
+}
+
+/// Returns the gang's restart limit, from the runtime's failure policy or the trainer's
+/// `backoffLimit`.
+fn restart_limit(blueprint: &Blueprint) -> Option<u32> {
+    let trainer_limit = blueprint.trainer().and_then(|index| blueprint.steps[index].backoff_limit);
+    let limit = blueprint.max_restarts.or(trainer_limit)?;
+    u32::try_from(limit.max(0)).ok()
+}

@@ -1,0 +1,71 @@
+//! The status of a TrainJob: the conditions that upstream has, which are fewer than those of the v1 kinds, and the
+//! state of the jobs of its runtime.
+
+use muster_model::{Condition, ConditionType};
+use serde_json::{Map, Value, json};
+
+use crate::jobs::status::{JobView, RoleCounts, condition_status, insert_conditions};
+use crate::parse::rfc3339::rfc3339;
+
+/// Builds the `TrainJobStatus`.
+pub(super) fn show(job: &JobView<'_>) -> Map<String, Value> {
+    let mut status = Map::new();
+    insert_conditions(&mut status, job, condition);
+    if !job.roles.is_empty() {
+        let jobs: Vec<Value> = job.roles.iter().map(|counts| job_status(job, counts)).collect();
+        status.insert("jobsStatus".into(), jobs.into());
+    }
+    if let Some(trainer) = job.progress.and_then(|json| serde_json::from_str::<Value>(json).ok()) {
+        status.insert("trainerStatus".into(), trainer);
+    }
+    status
+}
+
+/// Converts a condition. Created, Running, Restarting and resumed jobs get none, because the SDK
+/// reads any unknown condition as "Created".
+fn condition(condition: &Condition) -> Option<Value> {
+    let (kind, reason, message) = match condition.kind {
+        ConditionType::Suspended if condition.status => {
+            ("Suspended", "Suspended", condition.message.as_str())
+        }
+        ConditionType::Succeeded => {
+            ("Complete", "AllJobsCompleted", "jobset completed successfully")
+        }
+        ConditionType::Failed if condition.overdue => {
+            ("Failed", "DeadlineExceeded", condition.message.as_str())
+        }
+        ConditionType::Failed => ("Failed", "FailedJobs", condition.message.as_str()),
+        ConditionType::Created
+        | ConditionType::Running
+        | ConditionType::Restarting
+        | ConditionType::Suspended => return None,
+    };
+    Some(json!({
+        "type": kind,
+        "status": condition_status(condition),
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": rfc3339(condition.transitioned),
+    }))
+}
+
+/// Upstream counts each job of the runtime as one `batch/v1` Job: active once its pods exist, ready
+/// while they run, and neither after it has finished.
+fn job_status(job: &JobView<'_>, counts: &RoleCounts) -> Value {
+    let holds = |kind| job.conditions.holds(kind);
+    let is_over = holds(ConditionType::Succeeded) || holds(ConditionType::Failed);
+    let suspended = holds(ConditionType::Suspended);
+    let running = counts.active > 0 && !is_over;
+    let active = running || (counts.succeeded == 0 && !is_over && !suspended);
+    let failed = counts.failed > 0 && holds(ConditionType::Failed);
+    let succeeded = !active && !failed && counts.succeeded > 0;
+    let number = u8::from;
+    json!({
+        "name": counts.role.0,
+        "ready": number(running),
+        "succeeded": number(succeeded),
+        "failed": number(failed),
+        "active": number(active),
+        "suspended": number(suspended),
+    })
+}

@@ -1,0 +1,179 @@
+//! Decides which fields of a job may change after its creation.
+//!
+//! Labels and annotations may change, and so may the policies that a running gang can follow:
+//! suspend, deadline, time to live, backoff limit, clean-pod policy, queue, priority, gates, and the Workers of an
+//! elastic job. Everything else describes the running gang and is immutable; upstream accepts such changes
+//! but mostly ignores them. While a job is suspended its pods may change too, so that a queue such
+//! as Kueue can decide where they run. An update that resumes a stopped job may change its whole spec.
+
+#[cfg(test)]
+mod tests;
+
+use muster_model::annotations::{FOLDER, LAUNCHER, RESUME};
+use muster_model::{FieldError, FieldPath, Problem};
+use serde_json::Value;
+
+use crate::jobs::kind::Kind;
+use crate::jobs::pytorch::{WORKERS, scales};
+
+/// The mutable fields of the v1 training kinds. The last three have no effect in Muster.
+pub(crate) const TRAINING: [&str; 8] = [
+    "spec.runPolicy.activeDeadlineSeconds",
+    "spec.runPolicy.backoffLimit",
+    "spec.runPolicy.cleanPodPolicy",
+    "spec.runPolicy.suspend",
+    "spec.runPolicy.ttlSecondsAfterFinished",
+    "spec.runPolicy.schedulingPolicy.minAvailable",
+    "spec.runPolicy.schedulingPolicy.minResources",
+    "spec.runPolicy.schedulingPolicy.scheduleTimeoutSeconds",
+];
+
+/// Further fields of those kinds that are mutable while a job is suspended.
+pub(crate) const TRAINING_SUSPENDED: [&str; 7] = [
+    "spec.jaxReplicaSpecs",
+    "spec.mpiReplicaSpecs",
+    "spec.mxReplicaSpecs",
+    "spec.paddleReplicaSpecs",
+    "spec.pytorchReplicaSpecs",
+    "spec.tfReplicaSpecs",
+    "spec.xgbReplicaSpecs",
+];
+
+/// The ends of the paths of scheduling fields that are mutable in every kind.
+const SCHEDULING: [&str; 4] = [
+    ".priorityClassName",
+    ".schedulingGates",
+    ".schedulingPolicy.priorityClass",
+    ".schedulingPolicy.queue",
+];
+
+/// Objects for which empty and absent are equivalent.
+const OPTIONAL: [&str; 2] = ["spec.runPolicy", "spec.runPolicy.schedulingPolicy"];
+
+/// The path of [`FOLDER`]. It may change while a job is suspended, so that the job resumes with
+/// updated files.
+const FOLDER_PATH: &str = "metadata.annotations[muster.dev/folder]";
+
+const LAUNCHER_PATH: &str = "metadata.annotations[muster.dev/launcher]";
+
+/// Whether the stored job is suspended.
+fn is_suspended(stored: &Value, kind: &dyn Kind) -> bool {
+    kind.suspend_path().and_then(|path| stored.pointer(path)).is_some_and(|value| *value == true)
+}
+
+/// Whether an allowed update leaves the job's gang unchanged.
+pub(crate) fn keeps_gang(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
+    differences(stored, new, &mutable(stored, kind)).is_empty()
+}
+
+fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
+    kind.mutable().iter().copied().chain(scales(stored).then_some(WORKERS)).collect()
+}
+
+/// Whether an update gives [`RESUME`] a new value. A job with an owner cannot be resumed, because its owner has already
+/// acted on its result.
+pub(crate) fn resumes(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
+    let path = ["metadata", "annotations", RESUME];
+    value_at(new, &path).is_some_and(|value| Some(value) != value_at(stored, &path))
+        && kind.suspend_path().is_some()
+        && stored["metadata"]["ownerReferences"][0].is_null()
+}
+
+/// Whether an update may change the whole spec, because it resumes a job that has ended or is suspended.
+pub(crate) fn replaces_spec(stored: &Value, status: &Value, new: &Value, kind: &dyn Kind) -> bool {
+    resumes(stored, new, kind) && (has_ended(status) || is_suspended(stored, kind))
+}
+
+/// Whether a job with this status has succeeded or failed.
+fn has_ended(status: &Value) -> bool {
+    status["conditions"].as_array().into_iter().flatten().any(|condition| {
+        matches!(condition["type"].as_str(), Some("Succeeded" | "Complete" | "Failed"))
+            && condition["status"] == "True"
+    })
+}
+
+/// Returns an error for each immutable field that differs from the stored job.
+pub(crate) fn immutable(
+    stored: &Value,
+    status: &Value,
+    new: &Value,
+    kind: &dyn Kind,
+) -> Vec<FieldError> {
+    let more = kind.mutable_suspended();
+    if replaces_spec(stored, status, new, kind) {
+        return differences(stored, new, &["spec", FOLDER_PATH, LAUNCHER_PATH]);
+    }
+    if is_suspended(stored, kind) {
+        return differences(stored, new, &[kind.mutable(), more, &[FOLDER_PATH]].concat());
+    }
+    let mut errors = differences(stored, new, &mutable(stored, kind));
+    for error in &mut errors {
+        let path = error.path.as_str();
+        let advice = if has_ended(status) && kind.suspend_path().is_some() {
+            "the job has ended; replace it with `kubectl replace --force` or `muster run`, or continue it from its \
+             checkpoints with `muster run --resume`"
+        } else if path == WORKERS {
+            "can change only while the job is suspended, or within the range of an elasticPolicy"
+        } else if path == FOLDER_PATH || more.iter().any(|more| path.starts_with(more)) {
+            "can change only while the job is suspended"
+        } else {
+            continue;
+        };
+        *error = FieldError::new(error.path.clone(), Problem::Forbidden, advice);
+    }
+    errors
+}
+
+fn differences(stored: &Value, new: &Value, mutable: &[&str]) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for names in [
+        &["apiVersion"][..],
+        &["kind"],
+        &["metadata", "namespace"],
+        &["metadata", "name"],
+        &["metadata", "annotations", LAUNCHER],
+        &["metadata", "annotations", FOLDER],
+        &["spec"],
+    ] {
+        let path = names.iter().fold(FieldPath::root(), |path, name| path.field(name));
+        let (old, new) = (value_at(stored, names), value_at(new, names));
+        compare(old, new, &path, mutable, &mut errors);
+    }
+    errors
+}
+
+fn value_at<'v>(manifest: &'v Value, names: &[&str]) -> Option<&'v Value> {
+    names.iter().try_fold(manifest, |value, name| value.get(name))
+}
+
+/// Adds an error for each immutable field in which two values differ.
+fn compare(
+    old: Option<&Value>,
+    new: Option<&Value>,
+    path: &FieldPath,
+    mutable: &[&str],
+    errors: &mut Vec<FieldError>,
+) {
+    let empty = Value::Object(serde_json::Map::new());
+    let implied = OPTIONAL.contains(&path.as_str()).then_some(&empty);
+    let old = old.filter(|value| !value.is_null()).or(implied);
+    let new = new.filter(|value| !value.is_null()).or(implied);
+    let is_scheduling = SCHEDULING.iter().any(|end| path.as_str().ends_with(end));
+    if old == new || is_scheduling || mutable.contains(&path.as_str()) {
+        return;
+    }
+    match (old, new) {
+        (Some(Value::Object(old)), Some(Value::Object(new))) => {
+            let added = new.keys().filter(|key| !old.contains_key(*key));
+            for key in old.keys().chain(added) {
+                compare(old.get(key), new.get(key), &path.field(key), mutable, errors);
+            }
+        }
+        (Some(Value::Array(old)), Some(Value::Array(new))) if old.len() == new.len() => {
+            for (index, (old, new)) in old.iter().zip(new).enumerate() {
+                compare(Some(old), Some(new), &path.index(index), mutable, errors);
+            }
+        }
+        _ => errors.push(FieldError::new(path.clone(), Problem::Immutable, "")),
+    }
+}

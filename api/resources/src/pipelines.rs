@@ -1,0 +1,318 @@
+//! The specs and statuses of pipelines and their runs, shared by admission and the controllers.
+
+mod package;
+pub(crate) mod pipeline;
+pub(crate) mod pipeline_experiment;
+pub(crate) mod pipeline_run;
+pub(crate) mod pipeline_version;
+pub(crate) mod recurring_run;
+pub(crate) mod schema;
+pub(crate) mod step_result;
+
+use std::collections::BTreeMap;
+
+use muster_apimachinery::parse_time;
+use muster_model::Timestamp;
+use muster_pipelines::{Macros, Schedule, ScheduleError};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+pub use package::{Package, PackageError};
+
+/// The qualified resource name of pipeline runs.
+pub const RUNS: &str = "pipelineruns.muster.dev";
+/// The qualified resource name of step results.
+pub const RESULTS: &str = "stepresults.muster.dev";
+/// The qualified resource name of recurring runs.
+pub const RECURRING: &str = "recurringruns.muster.dev";
+/// The qualified resource name of pipeline versions.
+pub const VERSIONS: &str = "pipelineversions.pipelines.kubeflow.org";
+
+/// `spec` of a PipelineRun.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RunSpec {
+    /// The human-readable name.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub display_name: String,
+    /// A free-form description.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// The uid of the PipelineExperiment that it belongs to.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub experiment: String,
+    /// The uploaded version that the pipeline came from, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pipeline_version: Option<VersionReference>,
+    /// The compiled pipeline.
+    pub pipeline_spec: Value,
+    /// The pipeline's platform-specific settings.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub platform_spec: Value,
+    /// The values of the pipeline's parameters.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub parameters: Map<String, Value>,
+    /// The artifact location, if it is not the default.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub pipeline_root: String,
+    /// Whether tasks that do not depend on a failed one still start.
+    #[serde(skip_serializing_if = "is_false")]
+    pub keep_going: bool,
+    /// The age from which the result of an earlier run is no longer reused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_cache_age_seconds: Option<u64>,
+    /// The uid of the RecurringRun that created this run.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub recurring_run: String,
+    /// The time for which the RecurringRun scheduled this run.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub scheduled_time: String,
+    /// Whether termination was requested.
+    #[serde(skip_serializing_if = "is_false")]
+    pub terminate: bool,
+    /// Whether the run is archived.
+    #[serde(skip_serializing_if = "is_false")]
+    pub archived: bool,
+    /// How many retries of the failed steps were requested.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub retries: u32,
+}
+
+impl RunSpec {
+    /// Returns the given parameters with their macros expanded, for the run with this uid.
+    #[must_use]
+    pub fn expanded_parameters(&self, uid: &str, created: Timestamp) -> Map<String, Value> {
+        let now = i64::try_from(created.0 / 1000).unwrap_or_default();
+        let mut parameters = self.parameters.clone();
+        Macros { scheduled: None, now, run: uid, index: None }.apply_to(&mut parameters);
+        parameters
+    }
+}
+
+/// The uids of a pipeline and of one of its versions.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct VersionReference {
+    /// The uid of the pipeline.
+    pub pipeline_id: String,
+    /// The uid of the version; empty for the newest.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub pipeline_version_id: String,
+}
+
+/// `spec` of a PipelineVersion, as far as runs need it.
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct VersionSpec {
+    /// The name of its Pipeline.
+    pub pipeline_name: String,
+    /// The compiled pipeline.
+    pub pipeline_spec: Value,
+    /// The pipeline's platform-specific settings.
+    pub platform_spec: Value,
+}
+
+/// `spec` of a RecurringRun.
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecurringSpec {
+    /// When it runs, as a cron expression.
+    pub cron: String,
+    /// The time between runs, if there is no cron expression.
+    pub interval_seconds: i64,
+    /// The earliest time of a run, in RFC 3339.
+    pub start_time: String,
+    /// The latest time of a run, in RFC 3339.
+    pub end_time: String,
+    /// The maximum number of unfinished runs.
+    pub max_concurrency: i64,
+    /// Whether to run only the last of several missed times.
+    pub no_catchup: bool,
+    /// Whether scheduling is paused.
+    pub disabled: bool,
+    /// How many of the runs that have ended are kept; all if it is not set.
+    pub history_limit: Option<usize>,
+    /// The template of the runs.
+    #[serde(flatten)]
+    pub run: RunSpec,
+}
+
+impl RecurringSpec {
+    /// Returns the schedule.
+    ///
+    /// # Errors
+    /// The cron expression is invalid.
+    pub fn schedule(&self) -> Result<Schedule, ScheduleError> {
+        match &*self.cron {
+            "" => Ok(Schedule::Interval(self.interval_seconds.max(1))),
+            cron => Schedule::cron(cron),
+        }
+    }
+}
+
+/// `status` of a RecurringRun.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecurringStatus {
+    /// How many runs it has started.
+    pub runs: u64,
+    /// The scheduled time of the last run.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub last_scheduled: String,
+    /// Why the last run could not start.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
+}
+
+impl RecurringStatus {
+    /// Parses the status that the controller has written.
+    #[must_use]
+    pub fn read(text: Option<&str>) -> Self {
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+}
+
+// serde passes references.
+#[allow(clippy::trivially_copy_pass_by_ref)]
+fn is_false(value: &bool) -> bool {
+    !*value
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)]
+fn is_zero(value: &u32) -> bool {
+    *value == 0
+}
+
+/// The states of a run, as used in `status.state` and as the object's phase.
+pub mod state {
+    /// The controller has not started the run yet.
+    pub const PENDING: &str = "PENDING";
+    /// The run is in progress.
+    pub const RUNNING: &str = "RUNNING";
+    /// The run has succeeded.
+    pub const SUCCEEDED: &str = "SUCCEEDED";
+    /// The run has failed.
+    pub const FAILED: &str = "FAILED";
+    /// The run is being stopped.
+    pub const CANCELING: &str = "CANCELING";
+    /// The run was stopped.
+    pub const CANCELED: &str = "CANCELED";
+
+    /// Whether a state is terminal.
+    #[must_use]
+    pub fn is_final(state: &str) -> bool {
+        [SUCCEEDED, FAILED, CANCELED].contains(&state)
+    }
+}
+
+/// `status` of a PipelineRun.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RunStatus {
+    /// See [`state`].
+    pub state: String,
+    /// Why it has failed.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
+    /// What its owner should know about it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Whether its deadline has passed.
+    #[serde(skip_serializing_if = "is_false")]
+    pub overdue: bool,
+    /// Its first few metrics as `TASK.NAME`, once it has ended.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub metrics: Map<String, Value>,
+    /// The present locations of pipeline roots that were moved, by their former ones.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub moved_roots: BTreeMap<String, String>,
+    /// When its first step began.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub start_time: String,
+    /// When it ended.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub completion_time: String,
+    /// The artifact location in use.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub pipeline_root: String,
+    /// How many retries have been started.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub retries: u32,
+    /// The state transitions, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<StateTransition>,
+    /// The steps whose results are from earlier runs.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub cached: BTreeMap<String, CachedResult>,
+    /// The steps that could not be turned into jobs, with the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub impossible: BTreeMap<String, String>,
+}
+
+impl RunStatus {
+    /// Parses the status that the controller has written.
+    #[must_use]
+    pub fn read(text: Option<&str>) -> Self {
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// Returns the state of a run whose spec requests `retries` retries. A retry that the
+    /// controller has not seen yet counts as pending.
+    #[must_use]
+    pub fn state_after(&self, retries: u32) -> &str {
+        match &*self.state {
+            "" => state::PENDING,
+            _ if self.retries != retries => state::PENDING,
+            state => state,
+        }
+    }
+
+    /// Returns how many seconds the run has been running, over all its retries. `now` is in Unix
+    /// seconds.
+    #[must_use]
+    pub fn running_seconds(&self, now: u64) -> u64 {
+        let time = |entry: &StateTransition| parse_time(&entry.since).unwrap_or(now);
+        let ends = self.history.iter().skip(1).map(time).chain([now]);
+        let spans =
+            self.history.iter().zip(ends).filter(|(entry, _)| entry.state == state::RUNNING);
+        spans.map(|(entry, end)| end.saturating_sub(time(entry))).sum()
+    }
+
+    /// Records a transition to `state` at time `now`.
+    pub fn enter(&mut self, state: &str, now: &str) {
+        if self.state == state {
+            return;
+        }
+        state.clone_into(&mut self.state);
+        self.history.push(StateTransition { state: state.into(), since: now.into() });
+        if self.start_time.is_empty() {
+            now.clone_into(&mut self.start_time);
+        }
+        let completed = if self::state::is_final(state) { now } else { "" };
+        completed.clone_into(&mut self.completion_time);
+    }
+}
+
+/// An entry of a run's state history.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct StateTransition {
+    /// See [`state`].
+    pub state: String,
+    /// When the run entered the state.
+    pub since: String,
+}
+
+/// The result of a step that is reused from an earlier run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CachedResult {
+    /// The uid of its job.
+    pub step: String,
+    /// The folder with the step's outputs.
+    pub folder: String,
+    /// The contents of its files.
+    pub files: BTreeMap<String, String>,
+    /// The retry of the run in which it was reused.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub retries: u32,
+}

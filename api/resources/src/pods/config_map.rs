@@ -1,0 +1,51 @@
+//! ConfigMap (`v1`): texts and files that jobs refer to.
+
+use muster_apimachinery::{Column, ResourceInfo};
+
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::pods::entries::{self, Encoding};
+use crate::resource::Definition;
+use crate::schema::{
+    Field,
+    Type::{Any, Flag},
+    used,
+};
+
+pub(crate) struct ConfigMap;
+
+impl Definition for ConfigMap {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            kind: "ConfigMap",
+            plural: "configmaps",
+            singular: "configmap",
+            short_names: &["cm"],
+            ..ResourceInfo::NAMESPACED
+        }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const { &[Column::NAME, Column::integer("Data", |map, _| entries::count(map)), Column::AGE] }
+    }
+
+    fn fields(&self) -> &'static [Field] {
+        const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] }
+    }
+
+    fn check(&self, map: &Node<'_>, findings: &mut Findings) {
+        let (data, binary) = (map.field("data"), map.field("binaryData"));
+        let texts = entries::check_entries(&data, Encoding::Text, findings);
+        let bytes = entries::check_entries(&binary, Encoding::Base64, findings);
+        entries::check_size(&data, texts + bytes, findings);
+        for (key, value) in binary.entries() {
+            if data.field(key).is_set() {
+                findings.duplicate(value.path(), key, "the key is also in data");
+            }
+        }
+    }
+
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        entries::check_immutable(old, new, findings);
+    }
+}

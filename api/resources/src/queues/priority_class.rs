@@ -1,0 +1,117 @@
+//! PriorityClass (`scheduling.k8s.io/v1`).
+
+use muster_apimachinery::{Column, ResourceInfo};
+use muster_model::annotations::{ALLOWED_NAMESPACES, ALLOWED_USERS, Scope};
+use muster_model::queues;
+
+use crate::parse::cursor::Node;
+use crate::parse::findings::Findings;
+use crate::resource::Definition;
+use crate::schema::{
+    Field,
+    Type::{Flag, Int32, Text},
+    used,
+};
+
+/// The highest priority of a user-defined class, as in Kubernetes.
+const MAX_USER_PRIORITY: i64 = 1_000_000_000;
+
+pub(crate) struct PriorityClass;
+
+impl Definition for PriorityClass {
+    fn info(&self) -> ResourceInfo {
+        ResourceInfo {
+            group: "scheduling.k8s.io",
+            kind: "PriorityClass",
+            plural: "priorityclasses",
+            singular: "priorityclass",
+            short_names: &["pc"],
+            ..ResourceInfo::CLUSTER
+        }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const {
+            &[
+                Column::NAME,
+                Column::integer("Value", |class, _| class["value"].clone()),
+                Column::text("Global-Default", |class, _| {
+                    (class["globalDefault"] == true).to_string().into()
+                }),
+                Column::AGE,
+                Column::text("PreemptionPolicy", |class, _| {
+                    class["preemptionPolicy"].as_str().unwrap_or("PreemptLowerPriority").into()
+                }),
+            ]
+        }
+    }
+
+    fn fields(&self) -> &'static [Field] {
+        const {
+            &[
+                used("value", Int32),
+                used("globalDefault", Flag),
+                used("description", Text),
+                used("preemptionPolicy", Text),
+            ]
+        }
+    }
+
+    fn annotation_scopes(&self) -> &'static [Scope] {
+        &[Scope::PriorityClass]
+    }
+
+    fn check(&self, class: &Node<'_>, findings: &mut Findings) {
+        let name = class.field("metadata").field("name");
+        if name.text().is_some_and(|name| name.starts_with("system-")) {
+            findings.forbidden(
+                name.path(),
+                "names that begin with system- are reserved for system use",
+            );
+        }
+        let policy = class.field("preemptionPolicy");
+        if policy.nonempty().is_some_and(|name| !["PreemptLowerPriority", "Never"].contains(&name))
+        {
+            // Earlier versions accepted any text, so this is not an error.
+            findings.note(policy.path(), "has no effect; use PreemptLowerPriority or Never");
+        }
+        let value = class.field("value");
+        match value.int() {
+            None if !value.is_set() => {
+                findings.required(value.path(), "set the priority of pods in this class")
+            }
+            Some(given) if given > MAX_USER_PRIORITY => {
+                findings.invalid(
+                    value.path(),
+                    given,
+                    format!("must be at most {MAX_USER_PRIORITY}"),
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+        for field in ["value", "preemptionPolicy"] {
+            if old.field(field).value() != new.field(field).value() {
+                findings.forbidden(new.field(field).path(), "may not be changed in an update");
+            }
+        }
+    }
+}
+
+/// Reads a PriorityClass or a WorkloadPriorityClass.
+pub(crate) fn read(class: &Node<'_>) -> queues::PriorityClass {
+    let names = |key: &str| {
+        let list = class.field("metadata").field("annotations").field(key).text();
+        let names = list.unwrap_or_default().split(',').map(str::trim);
+        names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    };
+    queues::PriorityClass {
+        value: class.field("value").int().and_then(|value| value.try_into().ok()).unwrap_or(0),
+        is_global_default: class.field("globalDefault").flag(),
+        never_preempts: class.field("preemptionPolicy").text() == Some("Never"),
+        users: names(ALLOWED_USERS),
+        namespaces: names(ALLOWED_NAMESPACES),
+    }
+}
