@@ -30,7 +30,8 @@ fn main() {
         });
         job.write(cluster.path()).to_string_lossy().into_owned()
     };
-    let (process, container) = (job("process", "process"), job("container", "container"));
+    let process = job("process", "process");
+    let container = job("container", "container");
     let run = |path: &str| timed(&mut cluster.muster(&["run", "--rm", "--quiet", path])).0;
     let peer = Peer::find("podman", || version("podman", "--version"));
     if peer.is_present() {

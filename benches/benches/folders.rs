@@ -43,7 +43,8 @@ fn measure(nodes: usize) -> [Samples; 3] {
         let path = job.write(&folder);
         path.to_string_lossy().into_owned()
     };
-    let (plain, sent) = (job("plain", false), job("sent", true));
+    let plain = job("plain", false);
+    let sent = job("sent", true);
     let run = |path: &str| timed(&mut cluster.muster(&["run", "--rm", "--quiet", path])).0;
     // Nodes prepare a copy for the next run in the background, while a user would be reading the
     // last output.

@@ -38,8 +38,11 @@ struct Case {
 impl Case {
     /// Returns the goodput in percent. All cases see the same failures.
     fn simulate(self) -> f64 {
-        let (mut random, policy) = (Xoshiro256PlusPlus::seed_from_u64(419), Policy::default());
-        let (mut held, mut productive, mut streak) = (0.0, 0.0, 0);
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(419);
+        let policy = Policy::default();
+        let mut held = 0.0;
+        let mut productive = 0.0;
+        let mut streak = 0;
         for _ in 0..FAILURE_COUNT {
             let life = -MTBF_SECONDS * (1.0 - random.random::<f64>()).ln();
             let saved = ((life - RESTART_SECONDS - COPY_SECONDS) / (self.interval + SAVE_SECONDS))

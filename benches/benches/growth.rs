@@ -65,7 +65,8 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
     let job = |_| JobRecord { run_time: Duration::ZERO, admitted: None, has_finished: false };
     let record =
         Arc::new(Mutex::new(Record { jobs: (0..jobs).map(job).collect(), ..Record::default() }));
-    let (server, token) = (cluster.server(), cluster.secret());
+    let server = cluster.server();
+    let token = cluster.secret();
     let client =
         Client::new(server, Credentials::plain(&token).expect("a token")).expect("an address");
     runtime.spawn(agent::run(server.to_owned(), token, 0, 1_000, Arc::clone(&record)));
@@ -105,7 +106,8 @@ fn finished_jobs(jobs: usize) {
     let mut cluster = Cluster::start(0, "");
     run_jobs(&cluster, jobs);
     let before = coordinator_megabytes(&cluster);
-    let (mut starts, mut lists) = (Samples::default(), Samples::default());
+    let mut starts = Samples::default();
+    let mut lists = Samples::default();
     for _ in 0..rounds(3) {
         starts.add(cluster.recover());
         until("it serves", || {

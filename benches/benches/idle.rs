@@ -14,7 +14,8 @@ fn main() {
     let cluster = Cluster::start(1, "");
     let pids = cluster.pids();
     let total = |of: fn(u32) -> f64| pids.iter().copied().map(of).sum::<f64>();
-    let (start, before) = (Instant::now(), total(cpu_time));
+    let start = Instant::now();
+    let before = total(cpu_time);
     wait_idle(Duration::from_secs(rounds(60) as u64));
     let share = (total(cpu_time) - before) / start.elapsed().as_secs_f64();
     for (name, pid) in ["coordinator", "agent"].iter().zip(&pids) {

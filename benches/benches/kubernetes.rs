@@ -25,7 +25,9 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
     let mut tasks = JoinSet::new();
     let begin = Instant::now();
     for client in 0..clients {
-        let (api, path, mut object) = (api.clone(), path.to_owned(), object.clone());
+        let api = api.clone();
+        let path = path.to_owned();
+        let mut object = object.clone();
         let prefix = what.replace(' ', "-").to_lowercase();
         tasks.spawn(async move {
             let mut connection = api.connect().await;
@@ -42,7 +44,8 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
             took
         });
     }
-    let (mut took, mut count) = (Samples::default(), 0_u32);
+    let mut took = Samples::default();
+    let mut count = 0_u32;
     while let Some(done) = tasks.join_next().await {
         for duration in done.expect("no client panics") {
             took.add(duration);
@@ -69,7 +72,8 @@ async fn beside(ours: &Api, theirs: &Api, map: &Value) {
         ratios.sort_by(f64::total_cmp);
         println!("config maps by {clients} clients: {:.2} times ({ratios:.2?})", ratios[2]);
     }
-    let (mut here, mut there) = (ours.connect().await, theirs.connect().await);
+    let mut here = ours.connect().await;
+    let mut there = theirs.connect().await;
     let path = format!("{CONFIG_MAPS_PATH}?limit=5000");
     let mut took = [Samples::default(), Samples::default()];
     for _ in 0..15 {
@@ -128,7 +132,8 @@ async fn list(api: &Api, cluster: &Cluster) {
         let manifest = std::fs::read_to_string(job).expect("it was written");
         connection.request("POST", JOBS_PATH, &manifest).await;
     }
-    let (mut took, mut size) = (Samples::default(), 0);
+    let mut took = Samples::default();
+    let mut size = 0;
     for _ in 0..rounds(10) {
         let start = Instant::now();
         let answer = connection.request("GET", "/api/v1/pods", "").await;

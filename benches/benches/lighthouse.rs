@@ -56,7 +56,8 @@ fn main() {
     let install = Job::new("install", 0, &install).image("python:3").restart_policy("Never");
     timed(&mut cluster.muster(&["run", "--rm", &install.write(cluster.path()).to_string_lossy()]));
     for groups in if is_measurement() { &[1, 32][..] } else { &[2] } {
-        let (mut ours, mut theirs) = (Times::default(), Times::default());
+        let mut ours = Times::default();
+        let mut theirs = Times::default();
         for _ in 0..rounds(3) {
             measure(&cluster, *groups, None, &mut ours);
             if is_measurement() {

@@ -106,7 +106,8 @@ fn idle_cost(cluster: &Cluster) {
         ]));
     }
     let coordinator = cluster.pids()[0];
-    let (before, started) = (cpu_time(coordinator), Instant::now());
+    let before = cpu_time(coordinator);
+    let started = Instant::now();
     std::thread::park_timeout(Duration::from_secs(seconds));
     let share = (cpu_time(coordinator) - before) / started.elapsed().as_secs_f64();
     println!("{count} idle notebooks: {:.2} % of a core in the coordinator", share * 100.0);

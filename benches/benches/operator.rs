@@ -171,7 +171,8 @@ impl Bench<'_> {
         for round in 0..rounds(10) {
             let name = format!("large-{round}");
             let mut watch = self.watch(&name).await;
-            let (mut admin, manifest) = (self.admin.connect().await, job(&name, replicas, &fields));
+            let mut admin = self.admin.connect().await;
+            let manifest = job(&name, replicas, &fields);
             let started = Instant::now();
             admin.request("POST", JOBS, &manifest.to_string()).await;
             events(&mut watch, r#""type":"ADDED""#, replicas).await;
@@ -185,7 +186,8 @@ impl Bench<'_> {
 
             let model = self.cluster.get(&format!("{PODS}/{}", pod_name(&name, 1))).ok();
             let name = format!("bare-{round}");
-            let (mut watch, calls) = (self.watch(&name).await, copies(&model, &name, replicas));
+            let mut watch = self.watch(&name).await;
+            let calls = copies(&model, &name, replicas);
             let mut client = connect(&self.client, CONCURRENT_REQUESTS).await;
             let started = Instant::now();
             let seen = events(&mut watch, r#""type":"ADDED""#, replicas);
@@ -224,7 +226,8 @@ impl Bench<'_> {
     /// Fails the last rank of a gang, and returns the time until all other pods are terminating.
     /// The bare client deletes them if it is given, and the operator otherwise.
     async fn fail(&self, name: &str, client: Option<&mut Vec<Connection>>) -> Duration {
-        let (mut watch, mut kubelet) = (self.watch(name).await, self.admin.connect().await);
+        let mut watch = self.watch(name).await;
+        let mut kubelet = self.admin.connect().await;
         events(&mut watch, r#""type":"ADDED""#, GANG_SIZE).await;
         let failed = pod_name(name, GANG_SIZE - 1);
         let failure = status(&failed, "Failed", &json!({"terminated": {"exitCode": 137}}));
@@ -257,7 +260,8 @@ impl Bench<'_> {
         let names: Vec<String> = (0..rounds(100)).map(|round| format!("gang-{round}")).collect();
         let model = self.start_gangs(&names).await;
         let mut client = connect(&self.client, GANG_SIZE).await;
-        let (mut ours, mut theirs) = (Samples::default(), Samples::default());
+        let mut ours = Samples::default();
+        let mut theirs = Samples::default();
         for name in &names {
             ours.add(self.fail(name, None).await);
             let name = format!("bare-{name}");

@@ -52,7 +52,8 @@ fn stepped(folder: &Path, restarts: usize) -> Stepped {
 
 /// Repeatedly kills a rank that is training. Returns the time of each recovery.
 fn kills(folder: &Path, times: usize, every: Duration) -> Samples {
-    let (mut samples, mut victim) = (Samples::default(), stepped(folder, 0));
+    let mut samples = Samples::default();
+    let mut victim = stepped(folder, 0);
     let mut killed = Instant::now();
     for restarts in 1..=times {
         until("the next fault is due", || (killed.elapsed() >= every).then_some(()));
@@ -109,7 +110,8 @@ fn submit(cluster: &Cluster, name: &str, script: &str) -> PathBuf {
 
 fn restarts(cluster: &Cluster, script: &str) {
     let unmodified = format!("{BENCHES}/scripts/recovery_unmodified.py");
-    let (mut ours, mut torch) = (Samples::default(), PathBuf::new());
+    let mut ours = Samples::default();
+    let mut torch = PathBuf::new();
     // Without checkpoints, consecutive restarts are delayed on purpose, so each job is killed once.
     for round in 0..5 {
         let name = format!("unmodified-{round}");

@@ -72,7 +72,8 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// crashed, but not one that was stopped.
 pub(crate) fn reconnect_or_restart(global: &Global) -> Result<Client, Failure> {
     if configured_client(global)?.is_none() {
-        let (data, started) = (data_dir(global)?, Instant::now());
+        let data = data_dir(global)?;
+        let started = Instant::now();
         while !Endpoint::file_exists(&data) {
             if started.elapsed() > RESTART_TIMEOUT {
                 let text =

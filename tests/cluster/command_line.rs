@@ -156,7 +156,8 @@ fn a_bundle_for_whoever_helps_has_everything_but_secrets() {
 
 #[test]
 fn a_data_directory_that_is_typed_counts_more_than_what_the_environment_names() {
-    let (here, other) = (Instance::up(), Instance::up());
+    let here = Instance::up();
+    let other = Instance::up();
     let file = Job::shell("here", 0, "true").write(here.data());
     here.muster(&["run", &file.to_string_lossy()]).ok();
     let typed = here.data().to_string_lossy().into_owned();

@@ -68,7 +68,8 @@ fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("it is allowed");
     let mut instance = Instance::up();
-    let (grpc, http) = (instance.server().replace("http://", ""), instance.http());
+    let grpc = instance.server().replace("http://", "");
+    let http = instance.http();
     let pid = instance.daemon(Role::Up).pid();
     let before = resident_bytes(pid);
     let many = |address: &str, bytes: &[u8]| -> Vec<TcpStream> {

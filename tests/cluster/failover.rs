@@ -33,8 +33,10 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
     let written = Arc::new(AtomicUsize::new(0));
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITER_COUNT {
-        let (client, manifest) = (client.clone(), manifest.clone());
-        let (is_over, written) = (Arc::clone(&is_over), Arc::clone(&written));
+        let client = client.clone();
+        let manifest = manifest.clone();
+        let is_over = Arc::clone(&is_over);
+        let written = Arc::clone(&written);
         let write = async move {
             let mut names = Vec::new();
             while !is_over.load(Ordering::Relaxed) {

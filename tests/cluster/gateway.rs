@@ -35,7 +35,8 @@ fn the_certificate_names_the_host_of_the_shown_url() {
     if !has_programs(&["curl"]) {
         return;
     }
-    let (listen, url) = (format!("127.0.0.1:{}", free_port()), "https://models.example.com");
+    let listen = format!("127.0.0.1:{}", free_port());
+    let url = "https://models.example.com";
     let instance = Instance::up_with(&["--gateway-listen", &listen, "--gateway-url", url]);
     let mut curl = Command::new("curl");
     curl.args(["-fsS", "--noproxy", "*", "--connect-to", &format!("::{listen}"), "--cacert"]);

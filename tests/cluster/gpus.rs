@@ -218,7 +218,8 @@ fn cards_that_need_a_reset_are_not_offered() {
 
 #[test]
 fn gpus_are_offered_once_the_driver_and_the_fabric_work() {
-    let (without_driver, without_fabric) = (Gpus::new(2), Gpus::new(2));
+    let without_driver = Gpus::new(2);
+    let without_fabric = Gpus::new(2);
     without_driver.set("init", 9);
     without_fabric.set("fabric.1", 2);
     let instances = [&without_driver, &without_fabric].map(|gpus| start(gpus.instance()));
@@ -256,7 +257,8 @@ fn an_image_gets_the_driver_and_the_network_settings_of_the_node() {
     instance.environment.push(("NCCL_IB_GID_INDEX".into(), "3".into()));
     let instance = start(instance);
     let script = "echo $NCCL_IB_GID_INDEX $LD_LIBRARY_PATH $(readlink /usr/lib/libcuda.so.1).";
-    let (host, compat) = ("/.muster/nvidia", "/usr/local/cuda/compat");
+    let host = "/.muster/nvidia";
+    let compat = "/usr/local/cuda/compat";
     for (name, version, expected) in [
         ("older", "535.54.03", format!("3 /opt/efa:{host} {host}/libcuda.so.1.")),
         ("newer", "580.65.06", format!("3 /opt/efa:{compat}:{host} {compat}/libcuda.so.1.")),
@@ -319,7 +321,8 @@ fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     let gpus = with_slices(8);
     gpus.set("nvlink.5", 1);
     gpus.set("nvlink.7", 1);
-    let (mut instance, root) = (gpus.instance(), gpus.path());
+    let mut instance = gpus.instance();
+    let root = gpus.path();
     write_sysfs(root);
     instance.environment.push(("MUSTER_SYSFS".into(), root.display().to_string()));
     instance.start(Role::Up);

@@ -57,7 +57,8 @@ impl Registry {
     /// Starts a registry that serves the folder `images`. Records a skip and returns `None` if it
     /// cannot.
     pub(crate) fn of(images: &Path) -> Option<Self> {
-        let (port, folder) = (free_port(), tempfile::tempdir().expect("a directory"));
+        let port = free_port();
+        let folder = tempfile::tempdir().expect("a directory");
         let config = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: 127.0.0.1:{port}}}\n",
             images.display()

@@ -162,7 +162,8 @@ fn set_mode(path: &Path, mode: u32) {
 /// GPUs that behave like `/dev/null`.
 fn write_wrapper(folder: &Path) {
     let read = |path| fs::read_to_string(path).expect("it is readable");
-    let (mut users, mut groups) = (read("/etc/passwd"), read("/etc/group"));
+    let mut users = read("/etc/passwd");
+    let mut groups = read("/etc/group");
     for (name, id) in ACCOUNTS {
         let home = folder.join(format!("home-{name}"));
         users += &format!("{name}:x:{id}:{id}::{}:/bin/sh\n", home.display());

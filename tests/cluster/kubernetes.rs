@@ -293,7 +293,8 @@ fn kubectl_runs_programs_in_pods_and_copies_files() {
     let here = clients.instance.data().join("much");
     let much: Vec<u8> = (0..=255).cycle().take(1_500_000).collect();
     std::fs::write(&here, &much).expect("the file system is writable");
-    let (there, back) = (here.with_extension("there"), here.with_extension("back"));
+    let there = here.with_extension("there");
+    let back = here.with_extension("back");
     let in_pod = format!("open-master-0:{}", there.display());
     clients.run(&["cp", &here.to_string_lossy(), &in_pod]).ok();
     clients.run(&["cp", &in_pod, &back.to_string_lossy()]).ok();

@@ -77,7 +77,8 @@ fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
     let printed = members.instances[0].muster(&["kubeconfig"]).ok().stdout;
     std::fs::write(&config, printed).expect("the file system is writable");
     let busy = CpuLoad::start();
-    let (first, leader) = (term(&members), members.leader());
+    let first = term(&members);
+    let leader = members.leader();
     // For 30 seconds, list pods and jobs continuously while another client writes.
     let deadline = Instant::now() + Duration::from_secs(30);
     while Instant::now() < deadline {

@@ -36,7 +36,8 @@ fn ranks_get_the_environment_of_the_training_operator() {
             .filter_map(|l| l.strip_prefix(&*prefix).map(ToOwned::to_owned))
             .collect()
     };
-    let (master, worker) = (of("master-0"), of("worker-0"));
+    let master = of("master-0");
+    let worker = of("worker-0");
     for expected in [
         "MASTER_ADDR=127.0.0.1",
         "PET_MASTER_ADDR=127.0.0.1",

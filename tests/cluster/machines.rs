@@ -17,7 +17,8 @@ struct CountingJob {
 impl CountingJob {
     fn submit(machines: &Machines, workers: u32) -> Self {
         let shared = machines.shared();
-        let (count, gate) = (shared.join("count"), shared.join("gate"));
+        let count = shared.join("count");
+        let gate = shared.join("gate");
         let script = format!(
             "while [ ! -e {} ]; do echo $RANK >> {}; sleep 0.1; done",
             gate.display(),
@@ -173,7 +174,8 @@ fn machines_of(machines: &Machines, job: &str) -> BTreeSet<usize> {
 
 #[test]
 fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
-    let (lease, cut_off) = (["--lease", "2"], ["--cut-off-after", "10s"]);
+    let lease = ["--lease", "2"];
+    let cut_off = ["--cut-off-after", "10s"];
     let Some(machines) = Machines::start_with(3, &lease, 4, &cut_off) else { return };
     let counting = CountingJob::submit(&machines, 1);
     let placed = machines_of(&machines, "counting");
@@ -205,7 +207,8 @@ fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_
     if !muster_tests::is_long_run("a training without any coordinator") {
         return;
     }
-    let (lease, cut_off) = (["--lease", "2"], ["--cut-off-after", "10s"]);
+    let lease = ["--lease", "2"];
+    let cut_off = ["--cut-off-after", "10s"];
     let Some(mut machines) = Machines::start_with(3, &lease, 4, &cut_off) else { return };
     let counting = CountingJob::submit(&machines, 3);
     for member in machines.coordinators() {

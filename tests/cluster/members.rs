@@ -14,7 +14,8 @@ fn apply(members: &Members, name: &str) {
 /// files.
 fn counting(members: &Members) -> (Job, std::path::PathBuf, std::path::PathBuf) {
     let data = members.agent.data();
-    let (count, gate) = (data.join("count"), data.join("gate"));
+    let count = data.join("count");
+    let gate = data.join("gate");
     let script = format!(
         "while [ ! -e {} ]; do echo tick >> {}; sleep 0.1; done",
         gate.display(),

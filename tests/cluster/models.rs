@@ -28,7 +28,8 @@ impl Storage {
     /// Listens on loopback, or on the first machine of `net`.
     pub(crate) fn start(folder: &Path, net: Option<&Net>) -> Self {
         let host = net.map_or_else(|| "127.0.0.1".to_owned(), |_| Net::address(0));
-        let (port, log) = (free_port().to_string(), folder.join("storage.log"));
+        let port = free_port().to_string();
+        let log = folder.join("storage.log");
         let placed = |program: &str, arguments: &[&str]| {
             let mut command = Command::new(program);
             command.args(arguments);
@@ -195,7 +196,8 @@ fn the_readme_leads_from_a_training_to_a_prediction() {
     if !has_programs(&["curl"]) {
         return;
     }
-    let (instance, folder) = (Instance::up(), tempfile::tempdir().expect("a directory"));
+    let instance = Instance::up();
+    let folder = tempfile::tempdir().expect("a directory");
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples");
     shell(&format!("cp -r '{examples}' '{}'", folder.path().display()));
     let muster = |words: &[&str]| {

@@ -118,7 +118,8 @@ fn a_step_runs_on_a_tensorflow_that_conflicts_with_the_dependencies_of_kfp() {
     if !is_long_run("a step with TensorFlow 2.13") {
         return;
     }
-    let (instance, source) = (Instance::up(), script("pipelines_source.py"));
+    let instance = Instance::up();
+    let source = script("pipelines_source.py");
     let mut command = instance.command(&["pipeline", "run", "--function=old_tensorflow"]);
     let done = Outcome::of(command.arg(source).output().expect("muster runs"));
     assert_eq!(done.ok().stdout, "Output=2.13.0 3.0\n");
@@ -205,10 +206,8 @@ impl Drop for Minio {
 
 #[test]
 fn artifacts_travel_through_a_bucket() {
-    let (folder, server) = (
-        tempfile::tempdir().expect("the file system is writable"),
-        format!("127.0.0.1:{}", free_port()),
-    );
+    let folder = tempfile::tempdir().expect("the file system is writable");
+    let server = format!("127.0.0.1:{}", free_port());
     let Some(_minio) = Minio::start(folder.path(), &server) else { return };
     let instance = Instance::up_with(&["--pipeline-root", "s3://runs/ours"]);
     let log_in = |key: &str| {

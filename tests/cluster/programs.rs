@@ -63,7 +63,8 @@ fn a_program_in_a_replica_has_its_input_output_and_end() {
 fn a_program_does_not_notice_that_coordinator_and_agent_are_replaced() {
     let mut instance = Instance::up_separately();
     idle(&instance, "idle");
-    let (started, file) = (instance.data().join("there"), instance.data().join("go"));
+    let started = instance.data().join("there");
+    let file = instance.data().join("go");
     let script = format!(
         "echo first; touch {}; while [ ! -e {} ]; do sleep 0.1; done; read line; echo $line; exit 5",
         started.display(),

@@ -22,7 +22,8 @@ struct Machines {
 impl Machines {
     /// Records a skip and returns `None` if the machines cannot be created.
     fn new(count: usize) -> Option<Self> {
-        let (programs, net) = (programs()?, Net::new(count)?);
+        let programs = programs()?;
+        let net = Net::new(count)?;
         let homes = tempfile::Builder::new()
             .prefix("muster-readme-")
             .tempdir()

@@ -166,8 +166,10 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let Some(earlier) = released_binary() else { return };
     let mut members = Members::start_with_binary(3, Some(&earlier));
     let data = members.agent.data().to_path_buf();
-    let (count, gate) = (data.join("count"), data.join("gate"));
-    let (ticks, open) = (count.display(), gate.display());
+    let count = data.join("count");
+    let gate = data.join("gate");
+    let ticks = count.display();
+    let open = gate.display();
     let script = format!("while [ ! -e {open} ]; do echo tick >> {ticks}; sleep 0.1; done");
     let trains = Job::shell("trains", 1, &script).write(&data);
     members.muster(&["apply", "-f", &trains.to_string_lossy()]).ok();

@@ -35,7 +35,8 @@ fn registry(machines: &Machines, address: &str, log: &Path) -> Result<Child, Str
         let size = file.metadata().expect("it was made").len();
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "size": size, "digest": blob(&storage, &file)})
     };
-    let (kind, layer) = ("application/vnd.oci.image.manifest.v1+json", "layer.v1.tar");
+    let kind = "application/vnd.oci.image.manifest.v1+json";
+    let layer = "layer.v1.tar";
     let manifest = json!({
         "schemaVersion": 2, "mediaType": kind, "config": described("config.json", "config.v1+json"),
         "layers": [described("layer.tar", layer)],

@@ -109,7 +109,8 @@ fn work_is_done_once_and_the_footprint_levels_off_through_an_upgrade_and_faults(
     upgrade(&mut machines);
 
     let mut users = Users::start(&machines);
-    let (mut faults, mut footprints) = (Faults::new(), Vec::new());
+    let mut faults = Faults::new();
+    let mut footprints = Vec::new();
     let start = Instant::now();
     while start.elapsed() < duration {
         let begun = Instant::now();

@@ -64,7 +64,8 @@ struct Project {
 
 impl Project {
     fn create(instance: &Instance) -> Self {
-        let (folder, environment) = (instance.data().join("project"), instance.data().join("venv"));
+        let folder = instance.data().join("project");
+        let environment = instance.data().join("venv");
         fs::create_dir(&folder).expect("the file system is writable");
         let mut venv = Command::new("python3");
         let created = venv.args(["-m", "venv", "--without-pip"]).arg(&environment).output();

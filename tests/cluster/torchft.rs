@@ -181,7 +181,8 @@ impl LighthouseCaller {
     /// Starts a quorum call and returns once the shim has received it, which is proven by the
     /// refusal of a later call on the same connection.
     fn start_call(&self, member: Vec<u8>) -> Call {
-        let (mut client, mut later) = (self.client.clone(), self.client.clone());
+        let mut client = self.client.clone();
+        let mut later = self.client.clone();
         let call = self.runtime.spawn(async move {
             let reply = client.quorum(QuorumRequest { member: member.into() }).await?;
             Ok(Quorum::decode(reply.into_inner().quorum).expect("a quorum"))

@@ -30,8 +30,8 @@ impl SmallDisk {
     fn under(machines: &mut Machines, machine: usize) -> Option<Self> {
         machines.kill(machine);
         let mount_point = machines.data(machine).join("coordinator");
-        let (aside, here) =
-            (mount_point.with_extension("aside"), mount_point.to_string_lossy().into_owned());
+        let aside = mount_point.with_extension("aside");
+        let here = mount_point.to_string_lossy().into_owned();
         fs::rename(&mount_point, &aside).expect("the same file system");
         fs::create_dir(&mount_point).expect("the file system is writable");
         let is_mounted = succeeds("mount", &["-t", "tmpfs", "-o", "size=88m", "tmpfs", &here]);
@@ -109,7 +109,8 @@ fn with_a_full_disk(machines: &mut Machines, member: usize) -> Option<SmallDisk>
 
 /// A leader with a slow disk hands over leadership and logs why.
 fn with_a_slow_disk(machines: &mut Machines, member: usize) {
-    let (library, slow) = (machines.shared().join("slow_disk.so"), machines.shared().join("slow"));
+    let library = machines.shared().join("slow_disk.so");
+    let slow = machines.shared().join("slow");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/slow_disk.c");
     let library = library.to_string_lossy().into_owned();
     assert!(succeeds("cc", &["-shared", "-fPIC", "-o", &library, source]), "a linker is there");
@@ -189,7 +190,8 @@ fn a_job_trains_through_slow_networks_slow_and_full_disks_and_clocks_that_are_se
         return;
     }
     let Some(mut machines) = Machines::start(3, 2) else { return };
-    let (count, gate) = (machines.shared().join("count"), machines.shared().join("gate"));
+    let count = machines.shared().join("count");
+    let gate = machines.shared().join("gate");
     let script = format!(
         "while [ ! -e {} ]; do echo $RANK >> {}; sleep 0.1; done",
         gate.display(),

@@ -33,7 +33,8 @@ impl Upstream {
         }
         let mut instance = Instance::new();
         let at = registry.address();
-        let (docker, google) = (format!("docker.io={at}"), format!("gcr.io={at}"));
+        let docker = format!("docker.io={at}");
+        let google = format!("gcr.io={at}");
         let flags = ["--runtime", "container", "--engine", "/none", "--insecure-registry", &at];
         // Upstream's jobs request more CPUs than some test machines have.
         let mirrors =

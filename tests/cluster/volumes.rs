@@ -136,7 +136,8 @@ fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names
     }
     let apart =
         |file, text: String| write(&instance, file, &[text.replace("\"own\"", "\"apart\"")]);
-    let (first, second) = (apart("1.yaml", runtime.to_string()), apart("2.yaml", job("apart")));
+    let first = apart("1.yaml", runtime.to_string());
+    let second = apart("2.yaml", job("apart"));
     instance.muster(&["apply", "-f", &first, "-f", &second]).ok();
     instance.muster(&["delete", "-f", &second]).ok();
     let all = write(&instance, "all.yaml", &[runtime.to_string(), job("team")]);

@@ -70,7 +70,8 @@ fn request(line: &str, bearer: &str) -> String {
 fn send(instance: &Instance, head: &str) -> (u16, BufReader<TcpStream>) {
     let mut stream = TcpStream::connect(instance.http()).expect("it listens");
     stream.write_all(format!("{head}\r\n").as_bytes()).expect("it reads");
-    let (mut response, mut line) = (BufReader::new(stream), String::new());
+    let mut response = BufReader::new(stream);
+    let mut line = String::new();
     response.read_line(&mut line).expect("it answers");
     (line.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status"), response)
 }

@@ -165,7 +165,8 @@ impl Controllers {
         decided: &Decided,
         now: SimTime,
     ) -> Option<ServiceAction> {
-        let (manager, concern) = (self.manager.as_mut()?, self.commands.remove(&command)?);
+        let manager = self.manager.as_mut()?;
+        let concern = self.commands.remove(&command)?;
         let outcome = match decided {
             Ok(_) => Ok(()),
             Err(Refused::Rejected(reason)) => Err(Some(reason.clone())),
@@ -245,7 +246,8 @@ pub(crate) fn put(key: ObjectKey, uid: String) -> PutObject {
         RUNS => RUN,
         _ => "{}",
     };
-    let (uid, json) = (Uid(uid), json.into());
+    let uid = Uid(uid);
+    let json = json.into();
     PutObject { key, based_on: None, uid, json, held: false, quota: None, owner: None }
 }
 

@@ -212,7 +212,8 @@ impl Disk {
 
     /// Returns the state for the next start: the log, the applied state, and its position.
     pub(crate) fn boot(&self) -> Option<(Boot, State, Position)> {
-        let (image, state) = (&self.durable, self.records.clone());
+        let image = &self.durable;
+        let state = self.records.clone();
         let applied = image.position_of(state.applied().0)?;
         let boot = Boot {
             hard_state: image.hard_state,

@@ -63,7 +63,8 @@ impl World {
             if self.plan.resumes_partitioned {
                 let until = until + self.fault_rng.span(Span::default(), Span::seconds(1));
                 for other in members.iter().filter(|other| **other != id) {
-                    let (here, there) = (Address::Member(id), Address::Member(*other));
+                    let here = Address::Member(id);
+                    let there = Address::Member(*other);
                     self.network.cut(here, there, until);
                     self.network.cut(there, here, until);
                 }

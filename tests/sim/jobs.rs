@@ -33,7 +33,8 @@ pub(crate) fn large_gang(size: u32) -> GangSpec {
     (role.replicas, role.restart) = (size, RestartPolicy::OnFailure);
     role.pod.containers[0].requests = Resources::new().with("cpu", 10);
     role.pod.annotations.insert(SPREAD.into(), "true".into());
-    let (success, run_policy) = (SuccessRule::All(RoleIndex(0)), RunPolicy::default());
+    let success = SuccessRule::All(RoleIndex(0));
+    let run_policy = RunPolicy::default();
     gang.scheduling.array = None;
     GangSpec { success, run_policy, parallelism: None, elastic: None, ..gang }
 }

@@ -43,7 +43,8 @@ impl World {
     }
 
     pub(crate) fn crash_member(&mut self, id: u64, down: Span) {
-        let (now, last_observed) = (self.now, self.history.state.applied().0);
+        let now = self.now;
+        let last_observed = self.history.state.applied().0;
         let Some(member) = self.members.get_mut(&id).filter(|member| member.core.is_some()) else {
             return;
         };
@@ -61,7 +62,8 @@ impl World {
         self.after(down, Event::StartMember(id));
         for other in self.known_members().into_iter().filter(|other| *other != id && !is_power_cut)
         {
-            let (from, to) = (Address::Member(id), Address::Member(other));
+            let from = Address::Member(id);
+            let to = Address::Member(other);
             if let Some(at) = self.network.closed(from, to, now) {
                 self.at(at, Event::Arrive(Box::new(Packet { from, to, body: Payload::Closed })));
             }
@@ -116,7 +118,8 @@ impl World {
             return;
         };
         if !std::mem::replace(&mut member.wakes, true) {
-            let (at, incarnation) = (member.busy_until.max(now + pause), member.incarnation);
+            let at = member.busy_until.max(now + pause);
+            let incarnation = member.incarnation;
             self.at(at, Event::Wake(id, incarnation));
         }
     }
@@ -241,7 +244,8 @@ impl World {
             match action {
                 ServiceAction::Input(input) => self.put(id, *input),
                 ServiceAction::Tell(session, agent, message) => {
-                    let (from, to) = (Address::Member(id), Address::Agent(agent));
+                    let from = Address::Member(id);
+                    let to = Address::Agent(agent);
                     if let Some(at) = self.network.stream(from, to, session, self.now) {
                         let body = Payload::ToAgent(session, message);
                         let packet = Packet { from, to, body };
@@ -267,7 +271,8 @@ impl World {
     }
 
     fn deliver_output(&mut self, alive: Incarnation, output: Output) -> Result<(), Violation> {
-        let (id, now) = (alive.0, self.now);
+        let id = alive.0;
+        let now = self.now;
         let Some(member) = self.alive(alive) else { return Ok(()) };
         let clock = member.clock_at(now);
         let actions = match output {
@@ -299,7 +304,9 @@ impl World {
             }
             Output::Role(role) => {
                 one_leader::holds(&mut self.history, role)?;
-                let (term, leader, leads) = (role.term, role.leader, role.leads);
+                let term = role.term;
+                let leader = role.leader;
+                let leads = role.leads;
                 if let Some(since) = self.leader_died.take_if(|_| leads) {
                     self.counts.leader_deaths += 1;
                     self.counts.quick_failovers += u64::from(since + QUICK_FAILOVER > now);
@@ -349,7 +356,8 @@ impl World {
         message: Message,
         snapshot_data: Option<SnapshotData>,
     ) {
-        let (from, to) = (Address::Member(id), Address::Member(message.to.0));
+        let from = Address::Member(id);
+        let to = Address::Member(message.to.0);
         let has_snapshot = message.snapshot.is_some();
         let mut arrivals = self.network.datagram(from, to, self.now);
         if has_snapshot {
@@ -374,7 +382,8 @@ impl World {
     /// Reports a snapshot's outcome to its sender. If the report is lost, the sender assumes a
     /// failure.
     fn report_snapshot(&mut self, sender: Incarnation, about: u64, outcome: SnapshotOutcome) {
-        let (from, to) = (Address::Member(about), Address::Member(sender.0));
+        let from = Address::Member(about);
+        let to = Address::Member(sender.0);
         let (at, outcome) = match self.network.request(from, to, self.now) {
             Some(at) => (at, outcome),
             None => (self.now + Span::seconds(1), SnapshotOutcome::Failed),

@@ -117,7 +117,8 @@ impl Network {
     }
 
     fn delay(&mut self) -> Span {
-        let (late, usual) = (self.links.late, self.links.delay);
+        let late = self.links.late;
+        let usual = self.links.delay;
         let longest = if self.rng.hits(self.links.lateness) { late } else { usual };
         self.rng.span(Span::micros(50), longest)
     }

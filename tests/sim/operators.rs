@@ -72,7 +72,8 @@ impl World {
                     if let ToMember::Beat(_, silent) = &mut message {
                         *silent = self.poll_watcher(index);
                     }
-                    let (from, to) = (Address::Agent(index), Address::Member(to));
+                    let from = Address::Agent(index);
+                    let to = Address::Member(to);
                     if let Some(at) = self.network.stream(from, to, session, self.now) {
                         let body = Payload::ToMember(session, message);
                         let packet = Packet { from, to, body };
@@ -173,7 +174,8 @@ impl World {
         let members = self.known_members();
         let (send, end) = self.clients[index].beat(&members, self.history.acknowledged, now);
         if let Some((to, ticket, ask)) = send {
-            let (from, to) = (Address::Client(index), Address::Member(to));
+            let from = Address::Client(index);
+            let to = Address::Member(to);
             if let Some(at) = self.network.request(from, to, now) {
                 let body = Payload::Ask(ticket, ask);
                 self.at(at, Event::Arrive(Box::new(Packet { from, to, body })));

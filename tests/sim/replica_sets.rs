@@ -55,7 +55,8 @@ impl Controller for Services {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let (completed, stage) = (completed(view.object), stage(view.object));
+        let completed = completed(view.object);
+        let stage = stage(view.object);
         let template = json!({"spec": {
             "terminationGracePeriodSeconds": 3,
             "containers": [{

@@ -46,7 +46,8 @@ pub(crate) fn run(plan: Plan, options: RunOptions) -> Result<Report, String> {
     let seed = plan.seed;
     let mut world = World::new(plan, options.verbose);
     run_faults_then_calm(&mut world, options.until).map_err(|violation| {
-        let (now, tail) = (world.now, world.trace.tail());
+        let now = world.now;
+        let tail = world.trace.tail();
         let millis = now.as_millis() + 1;
         format!(
             "seed {seed}: {violation}\n  at {now}, under {:#?}\n  the last events:\n{tail}  seed {seed}: {violation}\n  \

@@ -68,7 +68,8 @@ fn members_come_and_go_while_everything_else_goes_on() {
 #[test]
 fn a_leader_that_stood_still_answers_no_read_from_what_it_knew() {
     let rates = Rates { member_pause: 600, ..Rates::default() };
-    let (think, fault_phase) = (Span::seconds(1), Span::seconds(90));
+    let think = Span::seconds(1);
+    let fault_phase = Span::seconds(90);
     let reports = run_seeds(|plan| Plan {
         rates,
         resumes_partitioned: true,
@@ -78,7 +79,8 @@ fn a_leader_that_stood_still_answers_no_read_from_what_it_knew() {
         ..plan
     });
     let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
-    let (terms, reads) = (sum(|r| r.terms), sum(|r| r.counts.reads));
+    let terms = sum(|r| r.terms);
+    let reads = sum(|r| r.counts.reads);
     assert!(terms > 5 * seeds() && reads > 50 * seeds(), "{terms} terms, {reads} reads");
 }
 
@@ -99,8 +101,8 @@ fn gangs_of_cut_off_nodes_start_elsewhere_without_an_operator() {
     };
     let sum = |reports: &[Report], of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
     let reports = run_seeds(|plan| cut(plan, Some(Span::seconds(6))));
-    let (overdue, given_up) =
-        (sum(&reports, |r| r.counts.overdue), sum(&reports, |r| r.counts.given_up));
+    let overdue = sum(&reports, |r| r.counts.overdue);
+    let given_up = sum(&reports, |r| r.counts.given_up);
     assert!(overdue > 0 && given_up > 0, "{overdue} replicas stopped, {given_up} gangs given up");
 
     let reports = run_seeds(|plan| cut(plan, None));
@@ -111,7 +113,9 @@ fn gangs_of_cut_off_nodes_start_elsewhere_without_an_operator() {
 #[test]
 fn a_leader_whose_process_dies_is_replaced_before_its_silence_tells() {
     let rates = Rates { member_crash: 200, ..Rates::default() };
-    let (mut deaths, mut quick, mut seed) = (0, 0, 0);
+    let mut deaths = 0;
+    let mut quick = 0;
+    let mut seed = 0;
     // Not every seed hits a leader.
     while seed < seeds() || deaths < seeds() && seed < 100 {
         let report = run(Plan { rates, ..Plan::quiet(seed) }, RunOptions::default());
@@ -144,7 +148,8 @@ fn gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die() {
     };
     let programs = |programs| Programs { longest: Span::seconds(30), ..programs };
     let links = |links| Links { delay: Span::millis(30), ..links };
-    let (think, fault_phase) = (Span::seconds(4), Span::seconds(90));
+    let think = Span::seconds(4);
+    let fault_phase = Span::seconds(90);
     let reports = run_seeds(|plan| Plan {
         trains: true,
         rates,

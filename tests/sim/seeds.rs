@@ -86,7 +86,8 @@ fn assert_enough_activity(reports: &[Report]) {
 /// Runs the seeds in parallel on all cores. Returns the failure with the lowest seed, if any.
 fn run_all(seeds: Range<u64>, watch: RunOptions) -> Result<Vec<Report>, String> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let (next, done) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    let next = Mutex::new(seeds);
+    let done = Mutex::new(Vec::new());
     let work = || {
         loop {
             let seed = next.lock().expect("nobody panics with it").next();

@@ -13,7 +13,8 @@ const MACHINE_COUNT: usize = 3;
 const OUTAGE: Span = Span::seconds(25);
 
 fn default_timeouts(seed: u64) -> Plan {
-    let (lease, cut_off) = (Span::seconds(10), Some(Span::seconds(60)));
+    let lease = Span::seconds(10);
+    let cut_off = Some(Span::seconds(60));
     Plan { lease, cut_off, watches: true, ..Plan::quiet(seed) }
 }
 
@@ -33,7 +34,8 @@ fn generations(world: &World) -> Vec<u32> {
 /// Returns a cluster in which a gang runs with one rank on each machine.
 fn running_gang(seed: u64) -> World {
     let plan = default_timeouts(seed);
-    let (shortest, longest) = (Span::seconds(1000), Span::seconds(1001));
+    let shortest = Span::seconds(1000);
+    let longest = Span::seconds(1001);
     let programs = Programs { shortest, longest, ..plan.programs };
     let mut world = World::new(Plan { agents: MACHINE_COUNT, programs, ..plan }, false);
     // Clients submit nothing until all machines have joined.

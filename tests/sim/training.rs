@@ -81,7 +81,8 @@ impl World {
     }
 
     fn train_one(&mut self, index: usize, key: Key) -> Result<(), Violation> {
-        let (agent, now) = (&mut self.agents[index], Millis(self.now.as_millis()));
+        let agent = &mut self.agents[index];
+        let now = Millis(self.now.as_millis());
         let Some(shim) = agent.processes.shims.get_mut(&key) else { return Ok(()) };
         let program = self.trainings.advance(shim, &self.history.state, now)?;
         let adopted = program.survive(shim, now);
@@ -123,8 +124,10 @@ impl Trainings {
         state: &State,
         now: Millis,
     ) -> Result<&mut Program, Violation> {
-        let (id, size) = (shim.spec.id, shim.spec.gang_size);
-        let (key, fence) = ((id, shim.spec.fence), shim.under.unwrap_or_default());
+        let id = shim.spec.id;
+        let size = shim.spec.gang_size;
+        let key = (id, shim.spec.fence);
+        let fence = shim.under.unwrap_or_default();
         // A step is a collective, so it completes only when every rank has finished the previous
         // one.
         let done = |rank| self.done.get(&(ReplicaId { rank: Rank(rank), ..id }, fence)).copied();

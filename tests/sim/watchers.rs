@@ -89,7 +89,8 @@ impl World {
 
     /// Returns the connection, unless it is closed now.
     fn check_at_shim(&mut self, key: Key, mut watch: Watch) -> Result<Option<Watch>, Violation> {
-        let (machine, watcher) = (watch.machine, watch.watcher);
+        let machine = watch.machine;
+        let watcher = watch.watcher;
         let arrives = self.delivers(machine, watcher);
         let is_answered = arrives && self.delivers(watcher, machine);
         let is_open_at_watcher = self.agents[watcher].incarnation == watch.incarnation;
@@ -117,7 +118,8 @@ impl World {
     /// Serves an agent's connections, and returns the replicas that it reports as silent.
     pub(crate) fn poll_watcher(&mut self, watcher: usize) -> Vec<SilentReplica> {
         let agent = &self.agents[watcher];
-        let (now, incarnation) = (agent.clock(self.now), agent.incarnation);
+        let now = agent.clock(self.now);
+        let incarnation = agent.incarnation;
         let mut watches = std::mem::take(&mut self.watches);
         let mut silent = Vec::new();
         for watch in watches.values_mut() {

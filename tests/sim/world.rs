@@ -243,7 +243,8 @@ impl World {
     }
 
     fn arrive(&mut self, packet: Packet) -> Result<(), Violation> {
-        let (from, to) = (packet.from, packet.to);
+        let from = packet.from;
+        let to = packet.to;
         self.note(TraceEvent::Packet {
             from,
             to,

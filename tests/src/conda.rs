@@ -23,7 +23,8 @@ pub fn conda_programs(name: &str, packages: &[&str]) -> Result<PathBuf, String> 
     let cache = cache().canonicalize().expect("the cache exists");
     let lock = File::create(cache.join(format!("{name}.lock"))).expect("the cache is writable");
     lock.lock().expect("the file system supports locks");
-    let (prefix, wanted) = (cache.join(name), packages.join(" "));
+    let prefix = cache.join(name);
+    let wanted = packages.join(" ");
     // Written last, so that an interrupted installation is repeated.
     let record = prefix.join("packages.txt");
     if fs::read_to_string(&record).is_ok_and(|installed| installed == wanted) {

@@ -113,7 +113,8 @@ impl Net {
     }
 
     fn rule(&self, verb: &str, from: usize, to: usize) {
-        let (from, to) = (Self::address(from), Self::address(to));
+        let from = Self::address(from);
+        let to = Self::address(to);
         let router = self.router();
         ip(&format!("-n {router} rule {verb} from {from} to {to} blackhole")).expect("a rule");
     }
@@ -183,7 +184,8 @@ impl Net {
     /// machines have no netem in their kernel.
     #[must_use]
     pub fn delay_packets(&self, delay: u32, jitter: u32) -> Option<DelayGuard> {
-        let (router, (device, table)) = (self.router(), DELAY_DEVICE_AND_TABLE);
+        let router = self.router();
+        let (device, table) = DELAY_DEVICE_AND_TABLE;
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/slow_network.py");
         let mut relay = Command::new("nsenter");
         relay.arg(format!("--net=/run/netns/{router}")).args(["--", "python3", script, device]);

@@ -65,8 +65,8 @@ impl Changes {
         change: Change,
     ) -> Result<Outcome, Status> {
         let request = api::ChangeRequest { number: 0, change: Some(change) };
-        let (length, max_length) =
-            (request.encoded_len(), muster_proto::MAX_MESSAGE_BYTES - MAX_SEQUENCE_NUMBER_BYTES);
+        let length = request.encoded_len();
+        let max_length = muster_proto::MAX_MESSAGE_BYTES - MAX_SEQUENCE_NUMBER_BYTES;
         if length > max_length {
             // An oversized message would end the stream for all callers.
             return Err(Status::out_of_range(format!(

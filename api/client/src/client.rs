@@ -120,7 +120,8 @@ impl Client {
     /// If an address is invalid or its scheme does not match the credentials.
     pub fn new(addresses: &str, credentials: Credentials) -> Result<Self, Error> {
         let channel = LeaderChannel::new(addresses, credentials)?;
-        let (changes, retry) = (Changes::default(), RetryPolicy::default());
+        let changes = Changes::default();
+        let retry = RetryPolicy::default();
         Ok(Self { channel, changes, retry, on_retry: None })
     }
 
@@ -253,7 +254,8 @@ impl Client {
     /// # Errors
     /// If the call fails or the node does not exist.
     pub async fn cordon_node(&self, name: &str, cordon: bool) -> Result<api::NodeReply, Error> {
-        let (name, request_id) = (name.to_owned(), new_request_id());
+        let name = name.to_owned();
+        let request_id = new_request_id();
         let request = api::CordonNodeRequest { name, cordon, request_id };
         change!(self, CordonNode, Node, request)
     }
@@ -402,7 +404,8 @@ impl Client {
         namespace: &str,
         trial: &str,
     ) -> Result<api::GetMetricsReply, Error> {
-        let (namespace, trial) = (namespace.to_owned(), trial.to_owned());
+        let namespace = namespace.to_owned();
+        let trial = trial.to_owned();
         call!(self, muster, get_metrics, api::GetMetricsRequest { namespace, trial })
     }
 
@@ -417,7 +420,8 @@ impl Client {
         run: &str,
         once: bool,
     ) -> Result<PipelineRunStream, Error> {
-        let (namespace, run) = (namespace.to_owned(), run.to_owned());
+        let namespace = namespace.to_owned();
+        let run = run.to_owned();
         let request = api::FollowPipelineRunRequest { namespace, run, once };
         with_retries!(self, |address, service: muster| async {
             let mut service = service;

@@ -90,7 +90,8 @@ impl LeaderChannel {
             next: 1,
             channels: channels?,
         };
-        let (members, current) = (Arc::new(members), Arc::new(Mutex::new(current)));
+        let members = Arc::new(members);
+        let current = Arc::new(Mutex::new(current));
         Ok(Self { credentials, on_member_change: Arc::new(|_| ()), members, current })
     }
 

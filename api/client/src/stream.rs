@@ -34,7 +34,8 @@ impl<T> ServerStream<T> {
         address: &str,
         channel: &LeaderChannel,
     ) -> Self {
-        let (address, channel) = (address.to_owned(), channel.clone());
+        let address = address.to_owned();
+        let channel = channel.clone();
         Self { messages: response.into_inner(), address, channel }
     }
 

@@ -276,7 +276,8 @@ pub fn record_update(live: &Value, new: &mut Value, manager: &Manager<'_>) {
         Value::Null => entries(live),
         _ => entries(new),
     };
-    let (before, after) = (ownable_fields(live), ownable_fields(new));
+    let before = ownable_fields(live);
+    let after = ownable_fields(new);
     let changed = after.differing(Some(live), Some(new), "");
     let touched = changed.union(&before.difference(&after));
     let mut own = FieldSet::default();

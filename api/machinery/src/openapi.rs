@@ -65,7 +65,8 @@ pub fn openapi_v3(
     types: impl Fn(&ResourceInfo, &str) -> Map<String, Value>,
 ) -> Option<Value> {
     let prefix = schema_prefix(group, version);
-    let (mut paths, mut schemas) = (Map::new(), Map::new());
+    let mut paths = Map::new();
+    let mut schemas = Map::new();
     let found =
         resources.iter().filter(|resource| resource.group == group && resource.version == version);
     for resource in found {

@@ -95,7 +95,9 @@ static MESSAGES: LazyLock<BTreeMap<&str, Message>> = LazyLock::new(|| {
 
 fn field(text: &'static str) -> Option<(u64, Field)> {
     let mut parts = text.split(':');
-    let (number, name, kind) = (parts.next()?.parse().ok()?, parts.next()?, parts.next()?);
+    let number = parts.next()?.parse().ok()?;
+    let name = parts.next()?;
+    let kind = parts.next()?;
     let forms = [("[]", Form::List), ("{}", Form::Map), ("+", Form::Inline), ("?", Form::OmitZero)];
     let found = forms.iter().find_map(|(mark, form)| Some((kind.strip_suffix(mark)?, *form)));
     let (kind, form) = found.unwrap_or((kind, Form::Single));
@@ -170,7 +172,9 @@ pub fn message_schemas(kind: &str, prefix: &str) -> Map<String, Value> {
 /// See [`ProtobufError`].
 pub fn decode_protobuf(body: &[u8]) -> Result<Value, ProtobufError> {
     let body = body.strip_prefix(MAGIC).ok_or(ProtobufError::Magic)?;
-    let (mut kind, mut version, mut raw) = (String::new(), String::new(), &[][..]);
+    let mut kind = String::new();
+    let mut version = String::new();
+    let mut raw = &[][..];
     for item in Items(body) {
         match item? {
             (1, Item::Bytes(type_meta)) => {
@@ -218,7 +222,8 @@ fn decode_message(
         };
         match (form, item) {
             (Form::Map, Item::Bytes(entry)) => {
-                let (mut key, mut value) = (String::new(), Item::Bytes(&[]));
+                let mut key = String::new();
+                let mut value = Item::Bytes(&[]);
                 for item in Items(entry) {
                     match item? {
                         (1, Item::Bytes(bytes)) => key = utf8(bytes)?,
@@ -285,7 +290,8 @@ fn decode_value(kind: Type, item: Item<'_>, remaining_depth: u8) -> Result<Value
             texts.collect::<Result<Vec<Value>, _>>()?.into()
         }
         Type::Time | Type::MicroTime => {
-            let (mut seconds, mut nanos) = (None, 0);
+            let mut seconds = None;
+            let mut nanos = 0;
             for item in Items(bytes) {
                 match item? {
                     (1, Item::Number(number)) => seconds = Some(number),
@@ -306,7 +312,9 @@ fn decode_value(kind: Type, item: Item<'_>, remaining_depth: u8) -> Result<Value
             _ => return Err(ProtobufError::Malformed),
         },
         Type::IntOrString => {
-            let (mut is_text, mut number, mut text) = (false, 0, String::new());
+            let mut is_text = false;
+            let mut number = 0;
+            let mut text = String::new();
             for item in Items(bytes) {
                 match item? {
                     (1, Item::Number(kind)) => is_text = kind == 1,

@@ -168,7 +168,8 @@ impl FieldSelector {
 /// Splits at commas outside of parentheses.
 fn split(text: &str) -> Result<Vec<&str>, SelectorError> {
     let mut parts = Vec::new();
-    let (mut depth, mut start) = (0, 0);
+    let mut depth = 0;
+    let mut start = 0;
     for (at, c) in text.char_indices() {
         match c {
             '(' => depth += 1,

@@ -27,7 +27,9 @@ pub(crate) fn written(seconds: u64, micros: Option<u64>) -> Option<String> {
 /// An age in seconds as `k8s.io/apimachinery/pkg/util/duration.HumanDuration` writes it: two units while it is young.
 #[must_use]
 pub fn age(seconds: u64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     let two = |first: u64, unit: &str, rest: u64, small: &str| match rest {
         0 => format!("{first}{unit}"),
         rest => format!("{first}{unit}{rest}{small}"),

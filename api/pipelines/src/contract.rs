@@ -100,7 +100,9 @@ impl ExecutorOutput {
     /// # Errors
     /// If the text is not such JSON.
     pub fn read(mut text: &str) -> serde_json::Result<Self> {
-        let (mut strict, mut is_quoted, mut is_escaped) = (String::new(), false, false);
+        let mut strict = String::new();
+        let mut is_quoted = false;
+        let mut is_escaped = false;
         while let Some(next) = text.chars().next() {
             let mut words = ["NaN", "Infinity", "-Infinity"].into_iter();
             if let Some(word) = words.find(|word| !is_quoted && text.starts_with(word)) {

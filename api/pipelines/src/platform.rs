@@ -169,7 +169,8 @@ impl Reader<'_> {
             };
             tolerations.iter().for_each(|item| push(pod, "tolerations", camel_case(item)));
         }
-        let (mut affinity, mut required) = (Map::new(), Vec::new());
+        let mut affinity = Map::new();
+        let mut required = Vec::new();
         for source in items(&self.config["nodeAffinity"]) {
             let term = pick(source, &["matchExpressions", "matchFields"]);
             if let Some(whole) = source.get("nodeAffinityJson") {

@@ -28,7 +28,8 @@ pub(crate) fn resolve(
         ..Program::default()
     };
     let resources = &container.resources;
-    let (requests, limits) = (&mut program.requests, &mut program.limits);
+    let requests = &mut program.requests;
+    let limits = &mut program.limits;
     set_quantity(
         requests,
         "cpu",

@@ -166,7 +166,8 @@ impl Resource {
         let errors = match self.job() {
             Some(kind) => update::immutable(stored, status, new, kind),
             None => {
-                let (mut findings, mut old) = (Findings::default(), stored.clone());
+                let mut findings = Findings::default();
+                let mut old = stored.clone();
                 old["status"] = status.clone();
                 self.definition().check_change(&Node::root(&old), &Node::root(new), &mut findings);
                 findings.finish().err().unwrap_or_default()

@@ -86,7 +86,8 @@ pub(crate) fn read(
 /// Describes a stored object for messages: `Kind namespace/name`.
 pub(crate) fn describe(stored: &Value) -> String {
     let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
-    let (kind, metadata) = (text(&stored["kind"]), &stored["metadata"]);
+    let kind = text(&stored["kind"]);
+    let metadata = &stored["metadata"];
     match metadata["namespace"].as_str() {
         Some(namespace) => format!("{kind} {namespace}/{}", text(&metadata["name"])),
         None => format!("{kind} {}", text(&metadata["name"])),

@@ -65,7 +65,8 @@ pub(crate) fn admit(
     manifest: &Value,
     context: &AdmitContext,
 ) -> Result<AdmittedObject, Rejection> {
-    let (info, definition) = (resource.info(), resource.definition());
+    let info = resource.info();
+    let definition = resource.definition();
     let mut findings = Findings::default();
     let root = Node::root(manifest);
     let metadata = metadata::read(&root.field("metadata"), definition, context, &mut findings);

@@ -120,8 +120,10 @@ pub fn config_of(manifests: &[Value]) -> SchedulerConfig {
 }
 
 fn apply(config: &mut SchedulerConfig, key: &ObjectKey, manifest: Option<&Value>) -> bool {
-    let (object, name) = (manifest.map(Node::root), key.name.clone());
-    let (object, findings) = (object.as_ref(), &mut Findings::default());
+    let object = manifest.map(Node::root);
+    let name = key.name.clone();
+    let object = object.as_ref();
+    let findings = &mut Findings::default();
     match key.resource.as_str() {
         CLUSTER_QUEUES => {
             let queue = object.map(|queue| cluster_queue::read(queue, findings));

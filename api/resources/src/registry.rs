@@ -78,7 +78,8 @@ impl Resource {
     /// It is unknown; the error says what was probably meant.
     pub fn of_manifest(manifest: &Value) -> Result<Self, UnknownKind> {
         let text = |key: &str| manifest.get(key).and_then(Value::as_str).unwrap_or_default();
-        let (api_version, kind) = (text("apiVersion"), text("kind"));
+        let api_version = text("apiVersion");
+        let kind = text("kind");
         let found = Self::of_kind(api_version, kind).filter(|resource| resource.is_creatable());
         found.ok_or_else(|| UnknownKind::of(api_version, kind))
     }
@@ -225,7 +226,8 @@ impl Resource {
     /// form `#/components/schemas/PREFIX.NAME`.
     #[must_use]
     pub fn schemas(self, prefix: &str) -> Map<String, Value> {
-        let (spec, fields) = (self.definition().spec(), self.definition().fields());
+        let spec = self.definition().spec();
+        let fields = self.definition().fields();
         if spec.is_none() && fields.is_empty() {
             // Clients do not write these objects, so they have no validation schema.
             return message_schemas(self.info().kind, prefix);

@@ -147,7 +147,8 @@ pub(crate) fn check_table(
     let mut cases = 0;
     let mut mismatches = String::new();
     for case in table.split("\n\n") {
-        let (mut changes, mut expected) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut expected = Vec::new();
         for line in case.lines() {
             match line.split_once(' ').unwrap_or((line, "")) {
                 ("#", _) | ("ok" | "", _) => {}

@@ -131,7 +131,8 @@ mod tests {
     fn only_the_exact_name_is_that_of_a_checkpoint() {
         for seed in 0..1000_u64 {
             let bits = seed.wrapping_mul(6_364_136_223_846_793_005) >> (seed % 64);
-            let (generation, step) = (Generation(bits as u32), TrainingStep(bits));
+            let generation = Generation(bits as u32);
+            let step = TrainingStep(bits);
             let id = CheckpointId { generation, step, revision: seed as u32 % 3 };
             let mut name = id.to_string();
             assert_eq!(CheckpointId::of_folder(&name), Some(id));

@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn a_long_curve_keeps_its_ends_and_has_no_gaps() {
-        let (mut reported, mut stored) = (Curves::default(), Curves::default());
+        let mut reported = Curves::default();
+        let mut stored = Curves::default();
         for step in 1..=20_000 {
             reported.push("loss", TrainingStep(step), "0.5");
             if step % 1000 == 0 {
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn a_resumed_generation_replaces_the_steps_that_were_lost() {
-        let (mut stored, mut resumed) = (Curves::default(), Curves::default());
+        let mut stored = Curves::default();
+        let mut resumed = Curves::default();
         (1..=6).for_each(|step| stored.push("loss", TrainingStep(step), "1"));
         resumed.push("loss", TrainingStep(3), "nan");
         resumed.push("loss", TrainingStep(4), "0.25");

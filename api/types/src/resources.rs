@@ -139,7 +139,8 @@ fn show_bytes(bytes: u64) -> String {
         return format!("{value}{suffix}");
     }
     // Not a round number: one decimal in the largest unit that fits, rounded down.
-    let (mut scale, mut name) = (1u64, "");
+    let mut scale = 1u64;
+    let mut name = "";
     for (index, next) in ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().enumerate() {
         let candidate = 1u64 << (10 * (index as u32 + 1));
         if bytes < candidate {

@@ -122,7 +122,8 @@ impl Taint {
         value: impl Into<String>,
         effect: TaintEffect,
     ) -> Result<Self, TaintError> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         if !is_label_key(&key) {
             return Err(TaintError::Key(key));
         }
@@ -234,7 +235,8 @@ mod tests {
             effect,
             duration: None,
         };
-        let (schedule, execute) = (taint("gpu=a100:NoSchedule"), taint("gpu=a100:NoExecute"));
+        let schedule = taint("gpu=a100:NoSchedule");
+        let execute = taint("gpu=a100:NoExecute");
         assert!(toleration(None, None, None).covers(&schedule));
         assert!(toleration(Some("gpu"), None, None).covers(&execute));
         assert!(toleration(Some("gpu"), Some("a100"), None).covers(&schedule));

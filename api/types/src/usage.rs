@@ -118,8 +118,11 @@ mod tests {
 
     #[test]
     fn recent_usage_halves_every_week_however_it_was_added() {
-        let (start, middle, end) = (Timestamp(0), Timestamp(40_000), Timestamp(60_000));
-        let (mut whole, mut parts) = (RecentUsage::default(), RecentUsage::default());
+        let start = Timestamp(0);
+        let middle = Timestamp(40_000);
+        let end = Timestamp(60_000);
+        let mut whole = RecentUsage::default();
+        let mut parts = RecentUsage::default();
         whole.add(2000, start, end);
         parts.add(2000, middle, end);
         parts.add(2000, start, middle);

@@ -239,7 +239,8 @@ impl fmt::Display for Wait {
             Self::BehindOlder { .. } => f.write_str("waiting behind another job"),
             Self::Reserved { gap, .. } => {
                 if let Some(gap) = gap {
-                    let (hours, minutes) = (gap.0 / 3_600_000, gap.0 / 60_000 % 60);
+                    let hours = gap.0 / 3_600_000;
+                    let minutes = gap.0 / 60_000 % 60;
                     write!(f, "only a time limit of up to {hours}h{minutes:02}m would fit: ")?;
                 }
                 f.write_str("the free resources are reserved for another job")

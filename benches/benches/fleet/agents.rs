@@ -93,7 +93,8 @@ impl Agents {
                 agent: format!("agent-{number}"),
                 ..api::Hello::default()
             };
-            let (server, token) = (server.to_owned(), token.to_owned());
+            let server = server.to_owned();
+            let token = token.to_owned();
             runtime.spawn(run(server, token, hello, agent, outbound, ends));
         }
         agents
@@ -135,7 +136,8 @@ async fn run(
     drop(permit);
     let mut session = session.into_inner();
     let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
-    let (mut number, mut awaited) = (0, None);
+    let mut number = 0;
+    let mut awaited = None;
     loop {
         tokio::select! {
             message = session.message() => match message {

@@ -32,7 +32,8 @@ struct LoadedCluster {
 impl LoadedCluster {
     fn start(runtime: &Runtime, count: usize, each: usize, jobs: usize) -> Self {
         let cluster = Cluster::start(0, "");
-        let (pid, token) = (cluster.pids()[0], cluster.secret());
+        let pid = cluster.pids()[0];
+        let token = cluster.secret();
         let alone = resident_bytes(pid);
         let client = Client::new(cluster.server(), Credentials::plain(&token).expect("a token"));
         let client = client.expect("an address");
@@ -62,7 +63,8 @@ impl LoadedCluster {
     /// Measures the time from the first acknowledgement until every replica is notified of the
     /// commit.
     fn barriers(&self, runtime: &Runtime) -> Samples {
-        let (mut samples, barrier) = (Samples::default(), &self.agents.barrier);
+        let mut samples = Samples::default();
+        let barrier = &self.agents.barrier;
         for step in 1..=rounds(100) {
             let start = Instant::now();
             barrier.step.send_replace(step as u64);
@@ -78,7 +80,8 @@ impl LoadedCluster {
     /// Returns the fraction of a core that the coordinator uses for heartbeats alone.
     fn heartbeats(&self, span: Duration) -> f64 {
         let pid = self.cluster.pids()[0];
-        let (start, before) = (Instant::now(), cpu_time(pid));
+        let start = Instant::now();
+        let before = cpu_time(pid);
         until("the time is over", || (start.elapsed() >= span).then_some(()));
         (cpu_time(pid) - before) / start.elapsed().as_secs_f64()
     }
@@ -108,7 +111,8 @@ fn main() {
         let gang = LoadedCluster::start(&runtime, agents, each, 1);
         let barriers = gang.barriers(&runtime);
         let [median, p99] = [0.5, 0.99].map(|share| barriers.quantile(share) * 1000.0);
-        let (size, start) = (agents * each, gang.start.as_secs_f64());
+        let size = agents * each;
+        let start = gang.start.as_secs_f64();
         println!(
             "a gang of {size} on {agents} agents: start {start:.2} s; barrier {median:.0} ms, p99 {p99:.0} ms"
         );

@@ -82,7 +82,8 @@ pub(super) async fn run(
     let mut client = AgentsClient::new(endpoint.connect_lazy());
     let mut session = client.session(request).await.expect("the agent is welcome").into_inner();
     let mut agent = Agent { record, replicas: BTreeMap::new(), exits: BTreeMap::new() };
-    let (mut heartbeats, mut number) = (tokio::time::interval(HEARTBEAT_INTERVAL), 0);
+    let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
+    let mut number = 0;
     loop {
         let next_exit = agent.exits.first_key_value().map(|((at, _), _)| *at);
         let now = tokio::time::Instant::now();
@@ -146,7 +147,8 @@ impl Agent {
 
     fn due_exits(&mut self) -> Vec<api::Report> {
         let mut record = self.record.lock().expect("no thread panics");
-        let (now, mut reports) = (tokio::time::Instant::now(), Vec::new());
+        let now = tokio::time::Instant::now();
+        let mut reports = Vec::new();
         while let Some(entry) = self.exits.first_entry().filter(|entry| entry.key().0 <= now) {
             let ((_, key), replica) = entry.remove_entry();
             let Some((phase @ Phase::Running, index)) = self.replicas.get_mut(&key) else {

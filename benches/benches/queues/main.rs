@@ -175,7 +175,8 @@ fn measure(runtime: &Runtime, generator: &Generator) {
     let record = Arc::new(Mutex::new(record));
 
     let cluster = Cluster::start(0, "");
-    let (server, token) = (cluster.server(), cluster.secret());
+    let server = cluster.server();
+    let token = cluster.secret();
     let client =
         Client::new(server, Credentials::plain(&token).expect("a token")).expect("an address");
     // Kueue's test has no nodes. These have twice the room of the quotas, so only the quotas limit.
@@ -197,7 +198,8 @@ fn measure(runtime: &Runtime, generator: &Generator) {
         runtime.block_on(apply(&client, request(objects.iter().cloned())));
     }
 
-    let (start, cpu_before) = (Instant::now(), cpu_time(cluster.pids()[0]));
+    let start = Instant::now();
+    let cpu_before = cpu_time(cluster.pids()[0]);
     let submitted = runtime.block_on(async {
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT));
         let mut requests = tokio::task::JoinSet::new();

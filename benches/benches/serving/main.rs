@@ -114,14 +114,16 @@ impl Serving {
 
     /// Starts this program's server outside the cluster.
     fn bare(&self, work_millis: u32) -> (Running, Target) {
-        let (port, mut command) = (free_port(), Command::new(own_path()));
+        let port = free_port();
+        let mut command = Command::new(own_path());
         command.args(["serve", &port.to_string(), &work_millis.to_string()]);
         let target = self.direct(port);
         (Running::start(&mut command, &target), target)
     }
 
     fn nginx(&self, upstream: &str) -> (Running, Target) {
-        let (port, folder) = (free_port(), self.cluster.path());
+        let port = free_port();
+        let folder = self.cluster.path();
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let paths = paths.map(|kind| format!("{kind}_temp_path nginx-temp;")).concat();
         let config = format!(
@@ -132,7 +134,8 @@ impl Serving {
                  proxy_pass http://model; proxy_http_version 1.1; proxy_set_header Connection \"\"; }} }} }}"
         );
         fs::write(folder.join("nginx.conf"), config).expect("room for a file");
-        let (mut command, target) = (Command::new("nginx"), self.direct(port));
+        let mut command = Command::new("nginx");
+        let target = self.direct(port);
         command.args(["-c", "nginx.conf", "-p"]).arg(folder);
         (Running::start(&mut command, &target), target)
     }
@@ -217,7 +220,8 @@ fn goodput(target: &Target, rate: u32, seconds: usize) -> f64 {
 
 fn overload(serving: &Serving, has_nginx: bool) {
     let report = |name: &str, target: &Target| {
-        let (peak, twice) = (goodput(target, 48, 2), goodput(target, 100, 12));
+        let peak = goodput(target, 48, 2);
+        let twice = goodput(target, 100, 12);
         println!(
             "| good answers/s of a model that takes 20 ms, {name} | {peak:.1} of 48 | {twice:.1} of 100 |"
         );
@@ -235,7 +239,8 @@ fn overload(serving: &Serving, has_nginx: bool) {
 
 /// Returns the requests per second of eight clients.
 fn throughput(target: &Target) -> f64 {
-    let (start, span) = (Instant::now(), Duration::from_secs(1));
+    let start = Instant::now();
+    let span = Duration::from_secs(1);
     let client = || {
         let mut connection = target.connect(RESPONSE_TIMEOUT).expect("it listens");
         let requests = std::iter::repeat_with(|| assert!(connection.succeeds()));
@@ -268,7 +273,8 @@ fn iris(serving: &Serving) {
     let predictor = json!({"minReplicas": 0, "maxReplicas": 1, "model": model});
     let mut cold = predictor.clone();
     cold["annotations"] = json!({"muster.dev/warm": "false"});
-    let (cold, ours) = (serving.serve("cold", &cold), serving.serve("iris", &predictor));
+    let cold = serving.serve("cold", &cold);
+    let ours = serving.serve("iris", &predictor);
     let mut from_zero = [Samples::default(), Samples::default()];
     for _ in 0..rounds(3) {
         serving.wait_for_zero();
@@ -281,7 +287,8 @@ fn iris(serving: &Serving) {
     let [warm, cold] = from_zero;
     println!("| from zero replicas to the first answer | {warm} | without a fork server: {cold} |");
 
-    let (mut targets, mut peers) = (vec![("Muster", ours)], Vec::new());
+    let mut targets = vec![("Muster", ours)];
+    let mut peers = Vec::new();
     if Peer::find("kserve", || describe("version")).is_present() {
         let port = free_port();
         let target = serving.direct(port);
@@ -289,7 +296,8 @@ fn iris(serving: &Serving) {
         targets.push(("kserve SDK", target));
     }
     if Peer::find("mlserver", || version("mlserver", "--version")).is_present() {
-        let (port, mut command) = (free_port(), Command::new("mlserver"));
+        let port = free_port();
+        let mut command = Command::new("mlserver");
         command.arg("start").arg(&folder).current_dir(serving.cluster.path());
         command.envs([("MLSERVER_HOST", "127.0.0.1"), ("MLSERVER_PARALLEL_WORKERS", "0")]);
         command.env("MLSERVER_DEBUG", "false").env("MLSERVER_HTTP_PORT", port.to_string());
@@ -331,7 +339,8 @@ fn idle(serving: &mut Serving) {
     serving.wait_for_zero();
     let pid = serving.cluster.pids()[0];
     pause(Duration::from_secs(rounds(6) as u64));
-    let (start, used) = (Instant::now(), cpu_time(pid));
+    let start = Instant::now();
+    let used = cpu_time(pid);
     pause(Duration::from_secs(rounds(5) as u64));
     let share = 100.0 * (cpu_time(pid) - used) / start.elapsed().as_secs_f64();
     let after = megabytes(serving) - before;

@@ -10,7 +10,8 @@ const FIXED_RESPONSE: &[u8] =
 
 /// Reads a message with a `Content-Length`, and returns its first line.
 fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
-    let (mut first, mut length) = (String::new(), 0);
+    let mut first = String::new();
+    let mut length = 0;
     loop {
         let mut line = String::new();
         if stream.read_line(&mut line)? == 0 {

@@ -97,7 +97,8 @@ fn summarize(
     mut search: impl FnMut(&mut Run<'_>, usize),
 ) -> String {
     let trials = if is_measurement() { budget.trials } else { 12 };
-    let (mut best, mut lost) = (Vec::new(), 0.0);
+    let mut best = Vec::new();
+    let mut lost = 0.0;
     for seed in 0..rounds(budget.seeds) as u64 {
         let mut run = Run::new(function, seed);
         search(&mut run, trials);
@@ -155,7 +156,8 @@ fn main() {
         let selected: Vec<&'static str> = names.iter().copied().filter(is_chosen).collect();
         if selected.is_empty() { names.to_vec() } else { selected }
     };
-    let (algorithms, parts) = (select(&ALGORITHM_NAMES), select(&PART_NAMES));
+    let algorithms = select(&ALGORITHM_NAMES);
+    let parts = select(&PART_NAMES);
     let mut optuna = Optuna::start();
     let classic = functions::all();
     for function in classic.iter().filter(|_| parts.contains(&"classic")) {

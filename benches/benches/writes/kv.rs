@@ -32,7 +32,8 @@ impl Client {
     /// Puts a value and waits until it is committed. Failures are retried for as long as Muster's
     /// client would.
     pub(super) async fn put(&self, key: Vec<u8>, value: Vec<u8>) {
-        let (request, begin) = (PutRequest { key, value }, Instant::now());
+        let request = PutRequest { key, value };
+        let begin = Instant::now();
         while let Err(status) = self.try_to_put(request.clone()).await {
             assert!(begin.elapsed() < Duration::from_secs(15), "etcd takes no writes: {status}");
             eprintln!("etcd did not take a write, which is tried again: {status}");

@@ -120,7 +120,8 @@ static NUMBERS: AtomicU64 = AtomicU64::new(0);
 
 /// Writes for a while.
 async fn measure<W: Writer>(writers: Vec<W>, program: &str, totals: &mut Totals) {
-    let (begin, before) = (Instant::now(), cpu_times(program));
+    let begin = Instant::now();
+    let before = cpu_times(program);
     let end = begin + span();
     let mut tasks = tokio::task::JoinSet::new();
     for writer in writers {
@@ -200,7 +201,8 @@ fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
     let job = job.with("/spec/runPolicy", serde_json::json!({ "suspend": true }));
     let manifest: Arc<str> =
         std::fs::read_to_string(job.write(leader.data())).expect("it is there").into();
-    let (folder, node) = (tempfile::tempdir().expect("room"), node(&members));
+    let folder = tempfile::tempdir().expect("room");
+    let node = node(&members);
     let client = || {
         let credentials = owner(&members.instances[0], is_tls);
         Client::new(&leader.own_server(), credentials).expect("an address")
@@ -235,7 +237,8 @@ struct Comparison<'a> {
 impl Comparison<'_> {
     fn run<W: Writer>(&self, load: Load, what: &str, connect: impl Fn() -> W) {
         let Self { runtime, transport, etcd, dialler } = self;
-        let (mut puts, mut writes) = (Totals::default(), Totals::default());
+        let mut puts = Totals::default();
+        let mut writes = Totals::default();
         for _ in 0..rounds(ROUND_COUNT) {
             if let Some(etcd) = etcd {
                 let address = etcd.leader_address();

@@ -33,7 +33,8 @@ fn main() {
         }
     };
     let mut shares: Vec<f64> = Vec::new();
-    let (start, mut arrived) = (cpu_time(), 0);
+    let start = cpu_time();
+    let mut arrived = 0;
     let capacity: u64 = nodes.iter().map(|node| node[2] * u64::from(WHOLE_GPU)).sum();
     for seed in SEEDS {
         let arrivals = arrivals(&pods, capacity * REQUESTED_PERCENT / 100, seed);

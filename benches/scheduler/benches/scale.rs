@@ -122,7 +122,8 @@ impl Bench {
             config.priority_classes.insert(format!("class-{value}"), class);
         }
         for index in (0..QUEUE_COUNT).filter(|_| self.has_queues) {
-            let (name, flavor) = (format!("queue-{index}"), FlavorName("default".into()));
+            let name = format!("queue-{index}");
+            let flavor = FlavorName("default".into());
             config.flavors.insert(flavor.clone(), Flavor::default());
             let quota =
                 Quota { nominal: u64::from(NODE_COUNT) * 8 / QUEUE_COUNT, ..Quota::default() };
@@ -209,7 +210,8 @@ impl Bench {
             since,
             is_releasing: false,
         };
-        let (placed, admission) = ((0..).zip(slots).map(replica).collect(), Some(admission));
+        let placed = (0..).zip(slots).map(replica).collect();
+        let admission = Some(admission);
         self.cluster.set_job(JobView {
             placed,
             admission,

@@ -42,8 +42,10 @@ fn main() {
         };
         let mut rounds: Vec<_> = (0..if is_measurement() { 21 } else { 1 }).map(decide).collect();
         rounds.sort();
-        let ((median, victims), count) = (rounds[rounds.len() / 2], rounds.len());
-        let (min, max) = (rounds[0].0, rounds[count - 1].0);
+        let (median, victims) = rounds[rounds.len() / 2];
+        let count = rounds.len();
+        let min = rounds[0].0;
+        let max = rounds[count - 1].0;
         println!("{name}: {median:.1?} ({min:.1?} to {max:.1?}, n = {count}), {victims} victims");
     }
 }

@@ -181,7 +181,9 @@ fn first_program_option(arguments: &[String]) -> Option<&String> {
 /// arguments.
 fn reorder(arguments: &[String]) -> String {
     let run = run_command();
-    let (mut muster_words, mut program, mut misplaced) = (Vec::new(), Vec::new(), Vec::new());
+    let mut muster_words = Vec::new();
+    let mut program = Vec::new();
+    let mut misplaced = Vec::new();
     let mut words = arguments.iter().map(String::as_str).peekable();
     while let Some(word) = words.next() {
         if word == "--" || is_program(word) {

@@ -22,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Requests a checkpoint and waits for it. The coordinator times out every request, so no timeout
 /// is needed here.
 pub(super) async fn save(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
-    let (job, client) = (request(global, args.target()?), connect(global)?);
+    let job = request(global, args.target()?);
+    let client = connect(global)?;
     let mut training: TrainingStatus = decode(&client.request_checkpoint(job.clone()).await?.json)?;
     let request_id = training.requested;
     let answer = Spinner::show_during("waiting for all ranks to save", async {
@@ -152,7 +153,8 @@ fn find<'a>(
 }
 
 async fn pin(global: &Global, args: &NamedPin, word: &str) -> Result<ExitCode, Failure> {
-    let (job, client) = (request(global, Target::parse(&args.job)), connect(global)?);
+    let job = request(global, Target::parse(&args.job));
+    let client = connect(global)?;
     let training: TrainingStatus = decode(&client.training(job.clone()).await?.json)?;
     let checkpoint = &find(&training, &args.job, word)?.name;
     client.pin_checkpoint(job, args.name.clone(), Some(checkpoint.clone())).await?;
@@ -160,7 +162,8 @@ async fn pin(global: &Global, args: &NamedPin, word: &str) -> Result<ExitCode, F
 }
 
 async fn unpin(global: &Global, args: &NamedPin) -> Result<ExitCode, Failure> {
-    let (job, client) = (request(global, Target::parse(&args.job)), connect(global)?);
+    let job = request(global, Target::parse(&args.job));
+    let client = connect(global)?;
     let training: TrainingStatus = decode(&client.training(job.clone()).await?.json)?;
     let Some(pinned) =
         training.checkpoints.iter().find(|checkpoint| checkpoint.pins.contains(&args.name))
@@ -227,7 +230,8 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
         return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
     let is_structured = matches!(selection.output.output, Format::Json | Format::Yaml);
-    let (mut results, mut exit) = (Vec::new(), ExitCode::SUCCESS);
+    let mut results = Vec::new();
+    let mut exit = ExitCode::SUCCESS;
     for checkpoint in &checkpoints {
         let damage = match &upload {
             Some(upload) => files::verify_upload(upload, checkpoint).await?,

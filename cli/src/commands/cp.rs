@@ -206,7 +206,8 @@ impl<'a> WrittenFiles<'a> {
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", to.display())))?;
         let staging = StagingDir(to.join(format!(".muster-{}", uuid::Uuid::new_v4().simple())));
         fs::create_dir(&staging.0)?;
-        let (mut taken, mut has_rank_folders) = (BTreeSet::new(), false);
+        let mut taken = BTreeSet::new();
+        let mut has_rank_folders = false;
         for replica in &self.replicas {
             let folder = staging.0.clone();
             let copying = self.read(replica, move |archive| unpack(archive, &folder, max_bytes));

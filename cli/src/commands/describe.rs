@@ -17,7 +17,8 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     let target = args.target()?;
     let client = connect(global)?;
     let target = inference::qualify(&client, global, target).await;
-    let (kind, name) = (target.kind.clone(), target.name.clone());
+    let kind = target.kind.clone();
+    let name = target.name.clone();
     let namespace = global.namespace.clone();
     let found = client.get(api::GetRequest { kind: kind.clone(), namespace, name }).await?;
     let object: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
@@ -43,7 +44,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     match &found.summary {
         Some(summary) => {
             let reference = found.r#ref.clone().unwrap_or_default();
-            let (kind, namespace, name) = (reference.kind, reference.namespace, reference.name);
+            let kind = reference.kind;
+            let namespace = reference.namespace;
+            let name = reference.name;
             let explained = client.explain(api::ExplainRequest { kind, namespace, name }).await?;
             print_job(&object, summary, &explained.replicas);
             training.map_or(Ok(()), training::show)?;

@@ -167,7 +167,8 @@ pub(super) async fn send_files(
     origin: &Path,
     files: BTreeMap<PathBuf, PathBuf>,
 ) -> Result<String, Failure> {
-    let (empty, additions) = (tempfile::tempdir()?, Additions { files, ..Additions::default() });
+    let empty = tempfile::tempdir()?;
+    let additions = Additions { files, ..Additions::default() };
     scan_and_send(client, global, empty.path(), origin, additions).await
 }
 
@@ -209,7 +210,8 @@ async fn scan_folder(
     additions: Additions,
     scan_cache: &Path,
 ) -> Result<Arc<Scan>, Failure> {
-    let (from, scan_cache) = (directory.to_owned(), scan_cache.to_owned());
+    let from = directory.to_owned();
+    let scan_cache = scan_cache.to_owned();
     let reading = tokio::task::spawn_blocking(move || {
         Scan::read_with(&from, &additions, &scan_cache, FOLDER_LIMITS).map(Arc::new)
     });
@@ -225,7 +227,8 @@ async fn upload_missing(
     scan: &Arc<Scan>,
     directory: &Path,
 ) -> Result<usize, ClientError> {
-    let (digest, namespace) = (scan.digest.to_bytes(), global.namespace.clone());
+    let digest = scan.digest.to_bytes();
+    let namespace = global.namespace.clone();
     let name = api::FolderName { digest, namespace };
     let sent = Arc::new(AtomicUsize::new(0));
     let mut missing = client.missing_parts(name.clone()).await?;
@@ -233,7 +236,9 @@ async fn upload_missing(
         let parts: Vec<Digest> =
             missing.iter().filter_map(|bytes| Digest::from_bytes(bytes)).collect();
         let (sender, messages) = mpsc::channel(CHANNEL_CAPACITY);
-        let (from, first, count) = (Arc::clone(scan), name.clone(), Arc::clone(&sent));
+        let from = Arc::clone(scan);
+        let first = name.clone();
+        let count = Arc::clone(&sent);
         let reading = tokio::task::spawn_blocking(move || {
             let first = api::FolderPart { folder: Some(first), ..api::FolderPart::default() };
             // If the request has already ended, its reply carries the error.

@@ -40,11 +40,13 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
         };
         return watch(&client, global, args, selection).await;
     }
-    let (mut found, mut missing) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut missing = None;
     let mut omitted = 0;
     for selection in &selections {
         for name in &selection.names {
-            let (kind, name) = (selection.kind.clone(), name.clone());
+            let kind = selection.kind.clone();
+            let name = name.clone();
             let namespace = global.namespace.clone();
             match client.get(api::GetRequest { kind, namespace, name }).await {
                 Ok(object) => found.push(object),

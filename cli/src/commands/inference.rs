@@ -33,7 +33,8 @@ pub(super) fn is_type(kind: &str, resource: &str) -> bool {
 /// Resolves a bare name that no unfinished job has: to the service of that name, or to the pod of such a notebook.
 pub(super) async fn qualify(client: &Client, global: &Global, target: Target) -> Target {
     let get = |kind: &str| {
-        let (kind, namespace) = (kind.to_owned(), global.namespace.clone());
+        let kind = kind.to_owned();
+        let namespace = global.namespace.clone();
         client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
     };
     if !target.kind.is_empty() {
@@ -56,7 +57,8 @@ pub(super) async fn qualify(client: &Client, global: &Global, target: Target) ->
 }
 
 async fn fetch(client: &Client, global: &Global, target: &Target) -> Result<Value, Failure> {
-    let (kind, name) = (target.kind.clone(), target.name.clone());
+    let kind = target.kind.clone();
+    let name = target.name.clone();
     Ok(parse(
         &client.get(api::GetRequest { kind, namespace: global.namespace.clone(), name }).await?,
     ))
@@ -229,7 +231,8 @@ pub(super) async fn explain(
     format: Format,
 ) -> Result<ExitCode, Failure> {
     let object = fetch(client, global, target).await?;
-    let (status, replicas) = (status_of(&object), explain_replicas(client, global, &object).await?);
+    let status = status_of(&object);
+    let replicas = explain_replicas(client, global, &object).await?;
     let is_ready = status.conditions.is_true(ConditionType::Ready);
     let [ready, latest] = unmet(&status);
     if matches!(format, Format::Json | Format::Yaml) {

@@ -22,8 +22,8 @@ impl Interrupts {
     /// # Errors
     /// If the signal handler cannot be installed.
     pub(super) fn listen() -> std::io::Result<Self> {
-        let (mut interrupt, mut terminate) =
-            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
         let (sender, count) = watch::channel(0);
         let mut listener = JoinSet::new();
         listener.spawn(async move {

@@ -126,7 +126,8 @@ async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Fa
     if request.generation != 0 {
         return Ok(true);
     }
-    let (kind, namespace) = (request.kind.clone(), request.namespace.clone());
+    let kind = request.kind.clone();
+    let namespace = request.namespace.clone();
     let job = api::GetRequest { kind, namespace, name: request.name.clone() };
     match client.get(job).await {
         Ok(object) => {
@@ -177,7 +178,8 @@ async fn resolve_pod(
     target: &Target,
 ) -> Result<Option<(Target, String)>, Failure> {
     let get = |kind: &str| {
-        let (kind, namespace) = (kind.to_owned(), namespace.to_owned());
+        let kind = kind.to_owned();
+        let namespace = namespace.to_owned();
         client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
     };
     let is_pod = Resource::named(&target.kind)
@@ -195,11 +197,13 @@ async fn resolve_pod(
         Err(error) => return Err(error.into()),
     };
     let pod: Value = serde_json::from_slice(&pod.json).unwrap_or_default();
-    let (owner, rank) = (&pod["metadata"]["ownerReferences"][0], &pod["metadata"]["annotations"]);
+    let owner = &pod["metadata"]["ownerReferences"][0];
+    let rank = &pod["metadata"]["annotations"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let job = Target { kind: text(&owner["kind"]), name: text(&owner["name"]) };
     let rank = text(&rank[RANK]).parse::<usize>().unwrap_or_default();
-    let (kind, name) = (job.kind.clone(), job.name.clone());
+    let kind = job.kind.clone();
+    let name = job.name.clone();
     let request = api::ExplainRequest { kind, namespace: namespace.to_owned(), name };
     let replica = client.explain(request).await?.replicas.into_iter().nth(rank);
     // The coordinator may no longer list a replica that has ended, so fall back to the pod's name.

@@ -200,7 +200,8 @@ impl Notebooks<'_> {
 
     /// Returns why the notebook's pod waits, or the progress of its environment.
     async fn pod_detail(&self, name: &str) -> Option<String> {
-        let (namespace, name) = (self.namespace().to_owned(), format!("{name}-0"));
+        let namespace = self.namespace().to_owned();
+        let name = format!("{name}-0");
         let request = api::ExplainRequest { kind: "Pod".into(), namespace, name };
         let reply = self.client.explain(request).await.ok()?;
         let details = reply.replicas.into_iter().map(|replica| replica.detail);

@@ -74,7 +74,8 @@ async fn progress(
 
 /// Fetches the object of a run.
 async fn fetch_run(client: &Client, global: &Global, run: &str) -> Result<Value, Failure> {
-    let (namespace, name) = (global.namespace.clone(), run.to_owned());
+    let namespace = global.namespace.clone();
+    let name = run.to_owned();
     let object = client.get(api::GetRequest { kind: KIND.into(), namespace, name }).await?;
     Ok(serde_json::from_slice(&object.json).unwrap_or_default())
 }

@@ -35,7 +35,8 @@ async fn objects(
     resource: &str,
     namespace: &str,
 ) -> Result<Vec<Value>, muster_client::Error> {
-    let (kind, namespace) = (resource.to_owned(), namespace.to_owned());
+    let kind = resource.to_owned();
+    let namespace = namespace.to_owned();
     let reply = client.list(api::ListRequest { kind, namespace, ..Default::default() }).await?;
     Ok(reply.items.iter().filter_map(|item| serde_json::from_slice(&item.json).ok()).collect())
 }
@@ -48,7 +49,8 @@ fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {
 fn refuse_queue_of_team(queue: &Value) -> Result<(), Failure> {
     let mut owners = queue["metadata"]["ownerReferences"].as_array().into_iter().flatten();
     let Some(team) = owners.find(|owner| owner["kind"] == "Profile") else { return Ok(()) };
-    let (name, team) = (metadata(queue, "name"), team["name"].as_str().unwrap_or_default());
+    let name = metadata(queue, "name");
+    let team = team["name"].as_str().unwrap_or_default();
     Err(Failure::usage(format!(
         "the queue {name} belongs to the team {team}; change its GPUs with `muster team update {team}`, and its \
          other settings with `kubectl edit clusterqueue {name}`"

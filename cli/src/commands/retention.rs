@@ -47,7 +47,8 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
         let policies = std::slice::from_ref(&policy);
         objects::write(&client, "the retention policy", policies, Default::default()).await?;
     }
-    let (spec, format) = (&policy["spec"], args.output.output);
+    let spec = &policy["spec"];
+    let format = args.output.output;
     if matches!(format, Format::Json | Format::Yaml) {
         let periods = settings.iter().map(|Setting { field, .. }| (*field, spec[*field].clone()));
         print_value(&periods.collect::<Value>(), format)?;

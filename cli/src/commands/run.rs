@@ -275,7 +275,8 @@ async fn create(
         let Some(existing) = existing else {
             return Err(refused(manifest, &reply.refused));
         };
-        let (mut any_deleted, mut suspended) = (false, Vec::new());
+        let mut any_deleted = false;
+        let mut suspended = Vec::new();
         for job in existing {
             match delete_ended(client, global, &job).await? {
                 Existing::Gone => any_deleted = true,

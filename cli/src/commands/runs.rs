@@ -109,7 +109,8 @@ pub(super) async fn last(client: &Client, global: &Global) -> Result<LastRun, Fa
 }
 
 fn jobs_request(global: &Global) -> api::ListRequest {
-    let (kind, namespace) = ("jobs".to_owned(), global.namespace.clone());
+    let kind = "jobs".to_owned();
+    let namespace = global.namespace.clone();
     api::ListRequest { kind, namespace, ..api::ListRequest::default() }
 }
 

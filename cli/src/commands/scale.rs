@@ -11,7 +11,8 @@ use crate::exit::Failure;
 use crate::output::{line, print_value};
 
 pub(super) async fn run(global: &Global, args: &Scale) -> Result<ExitCode, Failure> {
-    let (target, replicas) = (args.job.target()?, args.replicas);
+    let target = args.job.target()?;
+    let replicas = args.replicas;
     let name = &target.name;
     let change = |job: &mut Value| {
         let workers = job.pointer_mut("/spec/pytorchReplicaSpecs/Worker").ok_or_else(|| {

@@ -30,7 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failure> {
     let model = Model::parse(&args.model)?;
     let service = Service::new(args, &model)?;
-    let (format, name) = (args.output.output, service.name.as_str());
+    let format = args.output.output;
+    let name = service.name.as_str();
     if args.dry_run {
         let format = if format == Format::Json { format } else { Format::Yaml };
         print_value(&service.manifest(&model.in_place()), format)?;
@@ -114,7 +115,8 @@ pub(super) async fn follow(
         namespace: namespace.to_owned(),
         name: name.to_owned(),
     };
-    let (bar, mut last_step) = (StatusBar::new(), String::new());
+    let bar = StatusBar::new();
+    let mut last_step = String::new();
     // A watch of the service would miss the progress of downloads, which is not in its status.
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

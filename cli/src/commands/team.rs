@@ -125,7 +125,9 @@ async fn remove(client: &Client, team: &str) -> Result<(), Failure> {
     let profile = delete::delete(client, "", &target, DeleteOptions::default()).await?;
     let metadata = &namespace["metadata"];
     if metadata["ownerReferences"][0]["uid"] == profile.uid.as_str() {
-        let (kind, name, uid) = ("Namespace".into(), team.to_owned(), cell(&metadata["uid"]));
+        let kind = "Namespace".into();
+        let name = team.to_owned();
+        let uid = cell(&metadata["uid"]);
         wait_until_gone(client, &api::Ref { kind, namespace: String::new(), name, uid }).await?;
     } else if !namespace.is_null() {
         print_message(format!(

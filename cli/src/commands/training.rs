@@ -133,7 +133,8 @@ pub(super) fn show(training: Value) -> Result<(), Failure> {
     let values: String =
         training.values.iter().map(|(name, value)| format!(", {name} {value}")).collect();
     let latest = training.latest.map_or("none".into(), |name| training.folder.join(name));
-    let (productive, held) = (span(training.productive_seconds), span(training.held_seconds));
+    let productive = span(training.productive_seconds);
+    let held = span(training.held_seconds);
     line("\nTraining:");
     line(format!(
         "  Step:        {}{values}",

@@ -88,7 +88,8 @@ async fn wait_for_any_kind(
     if !inference::is_type(&target.kind, SERVICES) {
         return wait(client, namespace, target, &holds("Ready")).await;
     }
-    let (kind, name) = (target.kind.clone(), target.name.clone());
+    let kind = target.kind.clone();
+    let name = target.name.clone();
     client.get(api::GetRequest { kind, namespace: namespace.to_owned(), name }).await?;
     serve::follow(client, namespace, &target.name, false).await.map(drop)
 }

@@ -244,7 +244,8 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
     if node["metadata"]["labels"][CONTAINERS] == "false" {
         status.push_str(",NoContainers");
     }
-    let (capacity, free) = (&node["status"]["capacity"], &node["status"]["free"]);
+    let capacity = &node["status"]["capacity"];
+    let free = &node["status"]["free"];
     let share = |name: &str| match &capacity[name] {
         Value::Null => "-".to_owned(),
         total if name == "memory" => {
@@ -298,8 +299,9 @@ fn taints(node: &Value) -> Vec<String> {
     let taints = node["spec"]["taints"].as_array().into_iter().flatten();
     let part = |taint: &Value, name: &str| taint[name].as_str().unwrap_or_default().to_owned();
     let shown = taints.map(|taint| {
-        let (key, value, effect) =
-            (part(taint, "key"), part(taint, "value"), part(taint, "effect"));
+        let key = part(taint, "key");
+        let value = part(taint, "value");
+        let effect = part(taint, "effect");
         let equals = if value.is_empty() { "" } else { "=" };
         format!("{key}{equals}{value}:{effect}")
     });

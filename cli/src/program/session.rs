@@ -116,7 +116,8 @@ mod tests {
     use super::*;
 
     fn sent(session: &mut Session) -> (Vec<u8>, bool) {
-        let (mut bytes, mut ended) = (Vec::new(), false);
+        let mut bytes = Vec::new();
+        let mut ended = false;
         while let Some(message) = session.next_input() {
             match message.body {
                 Some(Body::Stdin(piece)) => bytes.extend(&piece),

@@ -73,7 +73,8 @@ impl Transport {
                 }
             }
             Self::Agent(path) => {
-                let (directory, name) = (path.parent(), path.file_name().and_then(|n| n.to_str()));
+                let directory = path.parent();
+                let name = path.file_name().and_then(|n| n.to_str());
                 let (Some(directory), Some(name)) = (directory, name) else {
                     return Err(Error::Permanent(Failure::usage(format!(
                         "{} is not a socket",

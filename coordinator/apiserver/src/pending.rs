@@ -102,7 +102,9 @@ impl Reader<'_> {
             Self::Caller(caller) => {
                 let resource = Resource::all().find(|known| known.info().kind == job.key.kind.0);
                 resource.is_some_and(|resource| {
-                    let (name, subresource, namespace) = ("", "", Some(namespace));
+                    let name = "";
+                    let subresource = "";
+                    let namespace = Some(namespace);
                     AccessRequest { resource, name, subresource, verb: "list", namespace }
                         .is_allowed(caller)
                 })

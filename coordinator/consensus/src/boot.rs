@@ -156,7 +156,9 @@ impl Boot {
             }
             previous = entry.position();
         }
-        let (snapshot, base, last) = (self.snapshot.at, self.base, self.last());
+        let snapshot = self.snapshot.at;
+        let base = self.base;
+        let last = self.last();
         if self.position_at(snapshot.index) != Some(snapshot) {
             return Err(Error::SnapshotOutside { snapshot, base, last });
         }
@@ -196,7 +198,8 @@ mod tests {
     use crate::ids::MemberId;
 
     fn entry(index: u64, term: u64) -> Entry {
-        let (index, term) = (Index(index), Term(term));
+        let index = Index(index);
+        let term = Term(term);
         Entry { index, term, kind: EntryKind::Data, data: [1][..].into(), context: [][..].into() }
     }
 

@@ -148,7 +148,8 @@ impl Node {
         if message.get_msg_type() != MessageType::MsgRequestPreVote {
             return;
         }
-        let (now, raft) = (self.ticks, &self.raw.raft);
+        let now = self.ticks;
+        let raft = &self.raw.raft;
         if raft.leader_id != raft::INVALID_ID {
             self.failover.ignored = Some((now, message.clone()));
         } else if let Some(campaign) = &mut self.failover.campaign {

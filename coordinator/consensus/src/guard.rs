@@ -190,7 +190,8 @@ fn check_append(message: &pb::Message) -> Result<(), &'static str> {
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
         return Err("an append after an impossible position");
     }
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     for entry in message.get_entries() {
         if entry.index != index + 1 || entry.index > MAX_TERM_OR_INDEX {
             return Err("entries that are not contiguous");

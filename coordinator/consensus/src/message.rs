@@ -47,7 +47,8 @@ fn encode(message: &pb::Message) -> Message {
 fn split(mut message: pb::Message, max_bytes: usize, encoded: &mut Vec<Message>) {
     let mut entries = message.take_entries().into_iter().peekable();
     loop {
-        let (mut part, mut size) = (Vec::new(), 0);
+        let mut part = Vec::new();
+        let mut size = 0;
         while let Some(entry) = entries.peek() {
             size += entry.compute_size() as usize;
             if !part.is_empty() && (size > max_bytes || part.len() == MAX_ENTRIES) {

@@ -264,7 +264,8 @@ impl Node {
     pub fn supply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), SupplySnapshotError> {
         let at = snapshot.meta.at;
         let log = &self.raw.raft.raft_log;
-        let (base, applied) = (log.store.base(), Index(log.applied));
+        let base = log.store.base();
+        let applied = Index(log.applied);
         let fits = at.index <= applied && log.store.term_at(at.index) == Some(at.term);
         if !fits || at.index == Index(0) || snapshot.meta.membership.validate().is_err() {
             return Err(SupplySnapshotError { at, base, applied });

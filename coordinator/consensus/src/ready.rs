@@ -98,7 +98,8 @@ impl<'n> Ready<'n> {
         // Raft lets a leader send before writing, because its term is normally durable by then.
         // However, a sole voter with learners becomes leader in the same round that starts the
         // term. If it lost that term in a crash, it could use the term twice.
-        let (mut immediate, mut held) = (round.take_messages(), round.take_persisted_messages());
+        let mut immediate = round.take_messages();
+        let mut held = round.take_persisted_messages();
         if new_vote {
             held.splice(..0, immediate.drain(..));
         }
@@ -223,8 +224,10 @@ fn commit(node: &mut Node, entry: pb::Entry) -> Committed {
 }
 
 fn data_entry(entry: pb::Entry) -> Committed {
-    let (index, term) = (Index(entry.index), Term(entry.term));
-    let (data, context): (Bytes, Bytes) = (entry.data, entry.context);
+    let index = Index(entry.index);
+    let term = Term(entry.term);
+    let data: Bytes = entry.data;
+    let context: Bytes = entry.context;
     let payload = if data.is_empty() && context.is_empty() {
         Payload::Nothing
     } else {

@@ -23,10 +23,12 @@ pub(crate) struct VoterIndex {
 /// not aligned.
 pub(crate) fn election_ticks(seed: u64, voter: VoterIndex, term: Term, ticks: usize) -> usize {
     let VoterIndex { index, voters } = voter;
-    let (voters, range) = (voters.max(1), ticks.saturating_sub(1).max(1));
+    let voters = voters.max(1);
+    let range = ticks.saturating_sub(1).max(1);
     let draw = mix(mix(seed) ^ term.0);
     let part = (index + (draw >> 32) as usize) % voters;
-    let (begin, end) = (part * range / voters, (part + 1) * range / voters);
+    let begin = part * range / voters;
+    let end = (part + 1) * range / voters;
     let spread = mix(draw ^ index as u64) as usize % (end - begin).max(1);
     (ticks + 1 + begin + spread).min(2 * ticks - 1)
 }

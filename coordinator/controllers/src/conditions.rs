@@ -41,8 +41,8 @@ impl Conditions {
         reason_and_message: (&str, &str),
         now: Timestamp,
     ) {
-        let (status, (reason, message)) =
-            (if is_true { "True" } else { "False" }, reason_and_message);
+        let status = if is_true { "True" } else { "False" };
+        let (reason, message) = reason_and_message;
         let now = rfc3339(now);
         let position = self.0.iter().position(|condition| condition.r#type == kind);
         if let Some(old) = position.and_then(|position| self.0.get_mut(position))

@@ -150,7 +150,8 @@ impl Experiment<'_> {
 
     /// Ends the experiment if it reached its goal, its failure limit or its budget.
     fn complete_if_done(&self, status: &mut ExperimentStatus, tally: &Tally) {
-        let (now, failed) = (self.view.now, tally.failed + tally.unavailable);
+        let now = self.view.now;
+        let failed = tally.failed + tally.unavailable;
         let is_reached = status.best().is_some_and(|best| self.spec.objective.is_reached(best));
         if is_reached {
             let message = "Experiment has succeeded because Objective goal has reached";

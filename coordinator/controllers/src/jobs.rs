@@ -65,7 +65,9 @@ pub fn is_held(manifest: &Value) -> bool {
 /// readiness of its only replica.
 #[must_use]
 pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) -> Option<Value> {
-    let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let status = state.status(id)?;
+    let gang = state.gang(id)?;
     // Only manifests that parsed are stored.
     let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or(Value::Null);
     Some(show(&JobView {

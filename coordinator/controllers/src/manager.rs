@@ -226,7 +226,8 @@ impl Manager {
     }
 
     fn mark_changes(&mut self, old: &State, new: &State) {
-        let (before, after) = (old.tables(), new.tables());
+        let before = old.tables();
+        let after = new.tables();
         for key in after.objects.changed_since(&before.objects) {
             match (before.objects.get(key), after.objects.get(key)) {
                 (Some(old), Some(new)) if old.uid == new.uid => {
@@ -335,7 +336,8 @@ impl Manager {
 
     /// Marks a namespace as due if it is being deleted, because its contents have changed.
     fn namespace_changed(&mut self, state: &State, namespace: &str) {
-        let (resource, name) = ("namespaces".to_owned(), namespace.to_owned());
+        let resource = "namespaces".to_owned();
+        let name = namespace.to_owned();
         let key = ObjectKey { resource, namespace: String::new(), name };
         if state.tables().objects.get(&key).is_some_and(|object| object.deleting.is_some()) {
             self.due.insert(Concern::Object(key));
@@ -428,7 +430,8 @@ impl Manager {
         let body =
             if step != Step::default() && (step.status != object.status || has_effects(&step)) {
                 tracked.used = tracked.answers.keys().cloned().collect();
-                let (object, uid) = (key.clone(), object.uid.clone());
+                let uid = object.uid.clone();
+                let object = key.clone();
                 Some(Body::Reconcile(Box::new(Reconcile { object, uid, based_on, step })))
             } else {
                 for question in outcome.questions {

@@ -49,7 +49,9 @@ fn may_exist(state: &State, reference: &Value) -> bool {
 /// Returns whether a uid, of the form JOB-RANK-ATTEMPT, is that of a current replica's pod.
 fn is_replica(state: &State, uid: &str) -> Option<bool> {
     let mut parts = uid.rsplitn(3, '-');
-    let (attempt, rank, job) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?);
+    let attempt = parts.next()?;
+    let rank = parts.next()?.parse().ok()?;
+    let job = parts.next()?;
     let job = state.job_by_uid(&Uid(job.into()))?;
     let replica = state.replica(ReplicaId { job, rank: muster_model::Rank(rank) })?;
     Some(replica.fence.attempt.to_string() == attempt)

@@ -48,7 +48,8 @@ impl Controller for Profiles {
             return Outcome::finished();
         }
         let parts = parts::of_team(&namespace, &spec, is_older_than_profile(view, &namespace));
-        let (mut step, mut errors) = (Step::default(), Vec::new());
+        let mut step = Step::default();
+        let mut errors = Vec::new();
         for part in &parts {
             match put(view, &namespace, part) {
                 Ok(object) => {

@@ -37,7 +37,8 @@ pub(crate) fn pass(state: &State, now: Timestamp) -> Pass {
     let policy = state.tables().objects.get(&Retention::key()).and_then(Object::spec);
     let policy =
         policy.map(|spec: serde_json::Value| Retention::of_spec(&spec)).unwrap_or_default();
-    let (mut targets, mut next_expiry) = (Vec::new(), None);
+    let mut targets = Vec::new();
+    let mut next_expiry = None;
     for (target, expiry) in expiries(state, policy) {
         if expiry > now {
             next_expiry = Some(expiry.min(next_expiry.unwrap_or(expiry)));

@@ -216,7 +216,8 @@ fn plan(
         let latest_attempt = |path: &str| records::latest_attempt(view.state, run, status, path);
         let mut progress = pipeline.progress(run, &latest_attempt);
         let mut starts = Vec::new();
-        let (mut reused, mut unstartable) = (Vec::new(), Vec::new());
+        let mut reused = Vec::new();
+        let mut unstartable = Vec::new();
         let (due, later): (Vec<_>, Vec<_>) =
             progress.start.drain(..).partition(|step| step.not_before <= view.now.0);
         for step in due.into_iter().take(MAX_STEPS_PER_COMMAND) {

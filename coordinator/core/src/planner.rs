@@ -107,7 +107,8 @@ impl Planner {
     /// Returns the running gangs that may grow in this round: those that were scaled or whose timer
     /// has fired. Nodes that join within one interval of that timer then cause a single restart.
     fn growth_candidates(&self, state: &State) -> BTreeSet<JobId> {
-        let (old, new) = (self.seen.tables(), state.tables());
+        let old = self.seen.tables();
+        let new = state.tables();
         // The timer is also set when a generation opens, which is too early to restart again.
         let has_kept_running = |job: &JobId| {
             old.gangs.get(job).zip(new.gangs.get(job)).is_some_and(|(old, new)| {
@@ -127,7 +128,8 @@ impl Planner {
     /// Notes what has changed since the previous call.
     fn observe(&mut self, state: &State, connected: &BTreeSet<NodeId>) {
         let previous = std::mem::replace(&mut self.seen, state.clone());
-        let (old, new) = (previous.tables(), state.tables());
+        let old = previous.tables();
+        let new = state.tables();
         let mut jobs: BTreeSet<JobId> = new.jobs.changed_since(&old.jobs).copied().collect();
         jobs.extend(new.statuses.changed_since(&old.statuses));
         jobs.extend(new.gangs.changed_since(&old.gangs));

@@ -237,7 +237,8 @@ mod tests {
 
     impl World {
         fn new(scaling: Scaling, desired: u32) -> Self {
-            let (autoscaler, reason) = (Autoscaler::new(0.0), String::new());
+            let autoscaler = Autoscaler::new(0.0);
+            let reason = String::new();
             Self { autoscaler, scaling, now: 0.0, desired, is_starting: false, usage: None, reason }
         }
 
@@ -246,7 +247,8 @@ mod tests {
             for _ in 0..seconds {
                 self.now += 1.0;
                 for member in [1, 2].into_iter().filter(|_| load > 0.0) {
-                    let (busy, requests) = (load / 2.0, load * 5.0);
+                    let busy = load / 2.0;
+                    let requests = load * 5.0;
                     let sample = Sample { end: self.now, span: 1.0, busy, requests };
                     self.autoscaler.record(MemberId(member), sample);
                 }

@@ -301,7 +301,8 @@ mod tests {
         let slow = granted(&balancer);
         assert!((0..5).all(|_| granted(&balancer).replica() != slow.replica()));
         let _others = [granted(&balancer), granted(&balancer), granted(&balancer)];
-        let (given_up, mut second) = (queued(&balancer), queued(&balancer));
+        let given_up = queued(&balancer);
+        let mut second = queued(&balancer);
         let refused = balancer.acquire(Instant::now(), Place::Back);
         assert_eq!(refused.err(), Some(Refusal::QueueFull(2)));
         drop(given_up);

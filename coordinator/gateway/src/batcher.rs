@@ -97,8 +97,11 @@ fn add(
     let mut open = backend.batcher.0.lock();
     let batch = Arc::clone(open.entry(target.to_string()).or_insert_with(|| {
         let batch = Arc::new(Batch::default());
-        let (gateway, backend, target) = (Arc::clone(gateway), Arc::clone(backend), target.clone());
-        let (tasks, waiting) = (gateway.dialer.tasks.clone(), Arc::clone(&batch));
+        let gateway = Arc::clone(gateway);
+        let backend = Arc::clone(backend);
+        let target = target.clone();
+        let tasks = gateway.dialer.tasks.clone();
+        let waiting = Arc::clone(&batch);
         tasks.spawn(BATCH_TASK, async move {
             let is_full = waiting.is_full.notified();
             let _ = tokio::time::timeout(duration(batching.max_latency), is_full).await;

@@ -118,7 +118,8 @@ impl Policy {
 /// Checks the very addresses that are dialled, so that a name cannot change after its check.
 impl Resolve for Policy {
     fn resolve(&self, name: Name) -> Resolving {
-        let (policy, host) = (self.clone(), name.as_str().to_owned());
+        let policy = self.clone();
+        let host = name.as_str().to_owned();
         Box::pin(async move {
             let found = tokio::net::lookup_host((host.clone(), 0)).await?;
             let permitted: Vec<SocketAddr> =

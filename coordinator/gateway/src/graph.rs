@@ -118,7 +118,8 @@ impl Execution<'_> {
         }
         let mut entries = Vec::new();
         while let Some(reply) = replies.next().await {
-            let (reply, step) = (reply?, &node.steps[entries.len()]);
+            let reply = reply?;
+            let step = &node.steps[entries.len()];
             if step.is_hard && !reply.status.is_success() {
                 return Ok(reply);
             }

@@ -174,7 +174,9 @@ impl Term {
     /// Moves on to a newer state. Returns whether it concerns the gateways of other members.
     fn observe(&mut self, new: Arc<State>) -> bool {
         let old = std::mem::replace(&mut self.state, Arc::clone(&new));
-        let (before, after, now) = (old.tables(), new.tables(), self.now());
+        let before = old.tables();
+        let after = new.tables();
+        let now = self.now();
         let mut has_changed = false;
         for object in after.routings.changed_since(&before.routings) {
             has_changed = true;
@@ -196,7 +198,9 @@ impl Term {
 
     fn record(&mut self, report: LoadReport) -> Vec<Body> {
         let LoadReport { member, url, backends } = report;
-        let (member, state, now) = (MemberId(member), Arc::clone(&self.state), self.now());
+        let member = MemberId(member);
+        let state = Arc::clone(&self.state);
+        let now = self.now();
         let mut commands = Vec::new();
         if state.member(member).is_some_and(|known| known.gateway.as_ref() != Some(&url)) {
             commands.push(Body::AnnounceGateway(AnnounceGateway { member, url }));

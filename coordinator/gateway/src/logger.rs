@@ -82,7 +82,8 @@ pub(crate) async fn begin(
     if call.method != Method::POST || call.is_grpc || call.lineage.is_event {
         return Ok(None);
     }
-    let (url, headers) = (logging.url.clone(), attributes(logging, &gateway.url, &call.headers));
+    let url = logging.url.clone();
+    let headers = attributes(logging, &gateway.url, &call.headers);
     let event = Event { gateway: Arc::clone(gateway), backend: Arc::clone(backend), url, headers };
     if logging.requests {
         call.body.fill(&gateway.budget).await?;
@@ -161,7 +162,8 @@ impl Event {
         let mut failure = DeliveryError::Timeout;
         for delay in ATTEMPT_DELAYS {
             tokio::time::sleep(delay).await;
-            let (headers, body) = (self.headers.clone(), data.clone());
+            let headers = self.headers.clone();
+            let body = data.clone();
             let post = Post { headers, body, lineage: Lineage::of_event() };
             let sent = egress::post(&self.gateway, &self.backend.id.object, &self.url, post);
             failure = match tokio::time::timeout(DELIVERY_TIMEOUT, sent).await {

@@ -116,7 +116,8 @@ impl Meter {
     /// Returns the load since the previous call, unless there was none.
     pub(crate) fn take_load(&self) -> Option<BackendLoad> {
         let mut counts = self.counts.lock();
-        let (period, now) = (counts.period.take()?, Instant::now());
+        let period = counts.period.take()?;
+        let now = Instant::now();
         let busy = period.busy + (now - period.counted) * counts.totals.in_flight;
         if busy.is_zero() && period.requests == 0 && period.log_error.is_empty() {
             return None;

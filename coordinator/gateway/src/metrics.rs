@@ -101,8 +101,8 @@ impl Collector for Meters {
         for (object, routing) in state.tables().routings.iter() {
             for (name, backend) in &routing.backends {
                 let id = BackendId { object: object.clone(), name: name.clone() };
-                let (desired, ready) =
-                    (id.desired_replicas(&state), ready_replicas(&state, backend));
+                let desired = id.desired_replicas(&state);
+                let ready = ready_replicas(&state, backend);
                 for (kind, count) in [("desired", desired), ("ready", ready)] {
                     family
                         .encode_family(&with(&labels(&id), "state", kind))?
@@ -124,21 +124,25 @@ fn encode_requests(encoder: &mut DescriptorEncoder<'_>, all: &[(Labels, Totals)]
             family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
         }
     }
-    let (name, help) = ("gateway_request_duration", "Time until the start of a response");
+    let name = "gateway_request_duration";
+    let help = "Time until the start of a response";
     let mut family =
         encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
     for (labels, totals) in all {
         let bounds = LATENCY_BOUNDS.into_iter().chain([f64::MAX]);
         let buckets: Vec<(f64, u64)> = bounds.zip(totals.latencies).collect();
-        let (sum, count) = (totals.latency_sum.as_secs_f64(), totals.latencies.iter().sum());
+        let sum = totals.latency_sum.as_secs_f64();
+        let count = totals.latencies.iter().sum();
         family.encode_family(labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
     }
-    let (name, help) = ("gateway_requests_in_flight", "Requests that wait or are being handled");
+    let name = "gateway_requests_in_flight";
+    let help = "Requests that wait or are being handled";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for (labels, totals) in all {
         family.encode_family(labels)?.encode_gauge(&totals.in_flight)?;
     }
-    let (name, help) = ("gateway_lost_log_events", "Events that a logger could not deliver");
+    let name = "gateway_lost_log_events";
+    let help = "Events that a logger could not deliver";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for (labels, totals) in all.iter().filter(|(_, totals)| totals.lost_events > 0) {
         family

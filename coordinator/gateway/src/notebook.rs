@@ -140,7 +140,8 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
             let user = credentials.caller(gateway)?.to_string();
             let host = text(&call.headers, "host").split(':').next().unwrap_or_default();
             let notebook = notebook.as_ref().filter(|notebook| notebook.host() == host);
-            let (notebook, now) = (notebook.ok_or_else(not_logged_in)?, Clock.now());
+            let notebook = notebook.ok_or_else(not_logged_in)?;
+            let now = Clock.now();
             let mut cookies = cookies(&call.headers).filter_map(session_in);
             let has_session =
                 cookies.any(|cookie| gateway.links.is_session(cookie, notebook, &user, now));
@@ -220,7 +221,8 @@ async fn browser_of(entrance: Entrance<'_>) -> Option<Credentials> {
     match entrance {
         Entrance::Proxy(credentials) => Some(credentials.clone()),
         Entrance::Listener { peer, is_own_socket } => {
-            let (from, at) = (peer.address, peer.at);
+            let from = peer.address;
+            let at = peer.at;
             let is_own = is_own_socket.get_or_init(|| is_own_connection(from, at)).await;
             is_own.then_some(Credentials::Owner)
         }
@@ -333,7 +335,8 @@ async fn send(
 
 /// Returns where the requests for a notebook's replica go.
 pub(crate) fn destination(replica: ReadyReplica) -> Destination {
-    let (endpoint, grpc_endpoint) = (ENDPOINT.to_owned(), ENDPOINT.to_owned());
+    let endpoint = ENDPOINT.to_owned();
+    let grpc_endpoint = ENDPOINT.to_owned();
     Destination::Replica { replica, endpoint, grpc_endpoint, is_http2: false }
 }
 
@@ -383,8 +386,10 @@ fn close_with_access(
     address: Address<'_>,
     connection: CancellationToken,
 ) {
-    let (namespace, name) = (address.namespace.to_owned(), address.name.to_owned());
-    let (owned, mut changes) = (Arc::clone(gateway), gateway.api.guard.changes());
+    let namespace = address.namespace.to_owned();
+    let name = address.name.to_owned();
+    let owned = Arc::clone(gateway);
+    let mut changes = gateway.api.guard.changes();
     gateway.dialer.tasks.spawn(WATCH_TASK, async move {
         let _close = connection.clone().drop_guard();
         loop {

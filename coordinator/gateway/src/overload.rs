@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn requests_are_shed_only_after_a_run_of_abandoned_ones() {
-        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let start = Instant::now();
+        let second = Duration::from_secs(1);
         let mut patience = Patience::default();
         for _ in 0..100 {
             assert!(!patience.abandoned(second, start));

@@ -101,7 +101,8 @@ pub(crate) async fn pass_on(gateway: &Gateway, id: &BackendId, call: &mut Call) 
         if call.lineage.is_event {
             call.headers.insert(EVENT_HEADER, HeaderValue::from_static("true"));
         }
-        let (started, has_body) = (Instant::now(), call.body.bytes().is_some());
+        let started = Instant::now();
+        let has_body = call.body.bytes().is_some();
         let sent = pool.send(&gateway.dialer, call).await;
         call.headers.remove(BACKEND_HEADER);
         call.headers.remove(EVENT_HEADER);
@@ -127,7 +128,9 @@ pub(crate) async fn pass_on(gateway: &Gateway, id: &BackendId, call: &mut Call) 
 pub(crate) async fn receive(gateway: &Arc<Gateway>, call: &mut Call) -> Outcome {
     let id = call.headers.remove(BACKEND_HEADER).and_then(|value| {
         let mut parts = value.to_str().ok()?.splitn(4, '/').map(str::to_owned);
-        let (resource, namespace, name) = (parts.next()?, parts.next()?, parts.next()?);
+        let resource = parts.next()?;
+        let namespace = parts.next()?;
+        let name = parts.next()?;
         let object = ObjectKey { resource, namespace, name };
         Some(BackendId { object, name: BackendName(parts.next()?) })
     });

@@ -249,7 +249,8 @@ async fn authenticate(
             if call.method == Method::POST || is_reserved(&host) => {}
         Err(origin) => return Err(refusal(&origin.to_string())),
     }
-    let (from, at) = (peer.address, peer.at);
+    let from = peer.address;
+    let at = peer.at;
     let check = is_local.get_or_init(|| async move {
         let checked = tokio::task::spawn_blocking(move || check_program(from, at)).await;
         checked.unwrap_or_else(|error| Err(UntrustedOrigin::Lookup(error.into())))
@@ -369,7 +370,8 @@ fn switch_protocols(
     gateway.dialer.tasks.spawn(UPGRADE_TASK, async move {
         let _guards = (observers, draining.clone().drop_guard());
         if let (Ok(client), Ok(replica)) = tokio::join!(client, replica) {
-            let (mut client, mut replica) = (TokioIo::new(client), TokioIo::new(replica));
+            let mut client = TokioIo::new(client);
+            let mut replica = TokioIo::new(replica);
             let copy = tokio::io::copy_bidirectional(&mut client, &mut replica);
             let _ = draining.run_until_cancelled(copy).await;
         }

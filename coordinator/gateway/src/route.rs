@@ -61,7 +61,8 @@ impl Gateway {
             }
             Target::Graph(_) if !call.purpose.is_load() => return Ok(healthy(call)),
             Target::Graph(graph) => {
-                let (object, graph) = (Arc::clone(&found.object), graph.clone());
+                let object = Arc::clone(&found.object);
+                let graph = graph.clone();
                 let id = BackendId { object: (*object).clone(), name: BackendName(found.name) };
                 drop(found.state);
                 let measurement = self.meters.meter(&id).begin();

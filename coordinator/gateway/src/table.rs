@@ -47,7 +47,8 @@ impl Table {
     pub(crate) fn find(&self, address: Address<'_>) -> Option<Found> {
         let mut objects = self.names.get(address.name)?.iter();
         let object = objects.find(|object| object.namespace == address.namespace)?;
-        let (state, object) = (Arc::clone(&self.state), Arc::clone(object));
+        let state = Arc::clone(&self.state);
+        let object = Arc::clone(object);
         Some(Found { state, object, name: address.name.to_owned() })
     }
 

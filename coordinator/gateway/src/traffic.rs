@@ -71,7 +71,8 @@ impl Sums {
     /// Interpolates within a bucket, as Prometheus does.
     fn quantile_millis(&self, quantile: f64) -> Option<f64> {
         let total = self.latencies.iter().map(|count| f64::from(*count)).sum::<f64>();
-        let (mut rank, mut lower) = (total * quantile, 0.0);
+        let mut rank = total * quantile;
+        let mut lower = 0.0;
         for (count, upper) in self.latencies.map(f64::from).into_iter().zip(LATENCY_BOUNDS) {
             if count > 0.0 && rank <= count {
                 return Some(1e3 * (lower + (upper - lower) * rank / count));
@@ -94,7 +95,8 @@ struct Bucket {
 /// Returns the figures of the last minute, or `None` if no bucket is that recent.
 fn recent_figures<'b>(buckets: impl Iterator<Item = &'b Bucket>, now: u64) -> Option<Figures> {
     let first = (now / STEP_MILLIS).saturating_sub(CURRENT_STEPS);
-    let (mut sums, mut start) = (Sums::default(), u64::MAX);
+    let mut sums = Sums::default();
+    let mut start = u64::MAX;
     for bucket in buckets.filter(|bucket| bucket.step >= first) {
         sums.add(&bucket.sums);
         start = start.min(bucket.start_millis);

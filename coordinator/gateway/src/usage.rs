@@ -59,7 +59,8 @@ impl Usage {
     /// Returns the average use of the backend's metric by its replicas, in percent of their request.
     pub(crate) fn percent(&self, state: &State, backend: &Backend) -> Option<f64> {
         let of_job = |job: &JobId| {
-            let (latest, request) = (self.latest.get(job)?, state.job(*job)?.gang.request());
+            let latest = self.latest.get(job)?;
+            let request = state.job(*job)?.gang.request();
             let (used, requested) = if backend.scaling.metric == ScaleMetric::Cpu {
                 let previous = self.previous.get(job)?;
                 let span = latest.at_millis.checked_sub(previous.at_millis)?;

@@ -98,7 +98,8 @@ impl DbManager for TrialMetrics {
                 Status::invalid_argument(format!("the time {text:?} is not RFC 3339: {error}"))
             }),
         };
-        let (start, end) = (bound(&start_time)?, bound(&end_time)?);
+        let start = bound(&start_time)?;
+        let end = bound(&end_time)?;
         let mut logs = Vec::new();
         for metric in reported.metrics {
             if !metric_name.is_empty() && metric.name != metric_name {

@@ -39,13 +39,14 @@ impl EarlyStopping for EarlyStoppingService {
     ) -> Result<Response<wire::GetEarlyStoppingRulesReply>, Status> {
         let request = request.into_inner();
         let spec = request.experiment.and_then(|experiment| experiment.spec).unwrap_or_default();
-        let (stopping, objective) =
-            (parse_spec(spec.early_stopping)?, spec.objective.unwrap_or_default());
+        let stopping = parse_spec(spec.early_stopping)?;
+        let objective = spec.objective.unwrap_or_default();
         let (goal, comparison) = match objective.r#type() {
             wire::ObjectiveType::Maximize => (Goal::Maximize, wire::ComparisonType::Less),
             _ => (Goal::Minimize, wire::ComparisonType::Greater),
         };
-        let (name, address) = (objective.objective_metric_name, request.db_manager_address);
+        let name = objective.objective_metric_name;
+        let address = request.db_manager_address;
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_| Status::invalid_argument("db_manager_address must be HOST:PORT"))?;
         let mut metrics = DbManagerClient::new(

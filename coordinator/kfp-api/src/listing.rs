@@ -59,7 +59,8 @@ pub(super) fn page(
         None => None,
         Some(token) => Some(read_token(token)?),
     };
-    let (mut sort, mut filter) = (given("sort_by"), given("filter"));
+    let mut sort = given("sort_by");
+    let mut filter = given("filter");
     if let Some(token) = &token {
         for (name, given, in_token) in
             [("sort_by", &mut sort, &token.sort), ("filter", &mut filter, &token.filter)]
@@ -219,7 +220,8 @@ fn compare(actual: &Value, other: &Value) -> Ordering {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
-    let (actual, other) = (text(actual), text(other));
+    let actual = text(actual);
+    let other = text(other);
     if let Some(at) = parse_time(&actual)
         && let Some(other) = parse_time(&other).or_else(|| other.parse().ok())
     {
@@ -268,7 +270,8 @@ mod tests {
     #[test]
     fn pages_follow_each_other_without_gaps() {
         for sort in ["", "created_at desc", "display_name", "ID DESC"] {
-            let (mut seen, mut token) = (Vec::new(), String::new());
+            let mut seen = Vec::new();
+            let mut token = String::new();
             loop {
                 let query = match &*token {
                     "" => query(&[("page_size", "7"), ("sort_by", sort)]),

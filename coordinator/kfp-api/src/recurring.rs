@@ -77,7 +77,8 @@ pub(super) async fn create(request: &Request<'_>) -> Result {
         spec["pipelineVersion"]["pipelineVersionId"] = "".into();
     }
     let trigger = field(&body, "trigger");
-    let (cron, periodic) = (field(trigger, "cron_schedule"), field(trigger, "periodic_schedule"));
+    let cron = field(trigger, "cron_schedule");
+    let periodic = field(trigger, "periodic_schedule");
     let schedule = match (cron.is_object(), periodic.is_object()) {
         (true, false) => {
             spec["cron"] = text(cron, "cron").into();

@@ -38,7 +38,8 @@ impl<'r> Request<'r> {
         };
         let path = rest.split('/').map(decode).collect::<Option<Vec<_>>>();
         let path = path.ok_or_else(|| ApiStatus::bad_request("the path is not valid UTF-8"))?;
-        let (verb, query) = (verb.to_owned(), Query::parse(query));
+        let verb = verb.to_owned();
+        let query = Query::parse(query);
         Ok(Self { context, caller, method, path, verb, query, headers, bytes })
     }
 

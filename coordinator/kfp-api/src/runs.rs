@@ -126,8 +126,8 @@ pub(super) async fn common_spec(request: &Request<'_>, body: &Value, experiment:
     let reference = field(body, "pipeline_version_reference");
     let given = field(body, "pipeline_spec");
     let (pipeline, platform) = if reference.is_object() {
-        let (pipeline, version) =
-            (text(reference, "pipeline_id"), text(reference, "pipeline_version_id"));
+        let pipeline = text(reference, "pipeline_id");
+        let version = text(reference, "pipeline_version_id");
         let version = uploads::resolve_version(request, &pipeline, &version).await?;
         spec["pipelineVersion"] =
             json!({"pipelineId": pipeline, "pipelineVersionId": version.id.0});

@@ -102,7 +102,8 @@ fn times(state: &State, task: &TaskProgress) -> Option<[(&'static str, String); 
         return None;
     }
     let id = state.job_by_uid(&Uid(task.step.as_ref()?.0.clone()))?;
-    let (job, status) = (state.job(id)?, state.status(id)?);
+    let job = state.job(id)?;
+    let status = state.status(id)?;
     let time = |at: Option<muster_model::Timestamp>| at.map(rfc3339).unwrap_or_default();
     Some([
         ("create_time", rfc3339(job.created)),

@@ -76,7 +76,8 @@ impl RequestedInfo {
 
     /// Reads the JSON body of a request.
     fn from_body(body: &Value) -> Result<Self> {
-        let (name, display_name) = (text(body, "name"), text(body, "display_name"));
+        let name = text(body, "name");
+        let display_name = text(body, "display_name");
         Self {
             name: if name.is_empty() { display_name.clone() } else { name },
             display_name,

@@ -232,7 +232,8 @@ impl Disk {
     /// Whether the log has grown enough for a new snapshot.
     pub(crate) fn snapshot_is_due(&self) -> bool {
         let entries = self.applied.index.0.saturating_sub(self.snapshot_at);
-        let (bytes, last) = (self.bytes_since_snapshot, self.snapshot_bytes);
+        let bytes = self.bytes_since_snapshot;
+        let last = self.snapshot_bytes;
         let has_many_entries = entries >= SNAPSHOT_ENTRIES && bytes >= last / 4;
         has_many_entries
             || (entries > 0 && (bytes >= SNAPSHOT_BYTES.max(last) || self.is_idle_with_long_log()))
@@ -264,7 +265,8 @@ impl Disk {
             at: to_position(raft_meta.at),
             meta: raft_meta.membership.to_bytes().into(),
         };
-        let (snapshots, state) = (self.log.snapshots(), state.clone());
+        let snapshots = self.log.snapshots();
+        let state = state.clone();
         let write = move || {
             let mut writer = snapshots.begin(&meta)?;
             let mut bytes = 0;

@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_noticed_after_some_writes_and_a_single_late_one_is_not() {
-        let (mut latency, now) = (DiskLatency::default(), Instant::now());
+        let mut latency = DiskLatency::default();
+        let now = Instant::now();
         let mut observe = |ms, after| {
             latency.observe(Duration::from_millis(ms));
             latency.report_if_slow(now + Duration::from_secs(after)).is_some()

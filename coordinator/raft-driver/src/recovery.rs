@@ -226,7 +226,8 @@ fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatch
         let state = State::import(Index(applied.index.0), rows);
         (reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), state)
     });
-    let (batches, state) = (batches?, state?);
+    let batches = batches?;
+    let state = state?;
     if state.digest().to_string().as_bytes() == &applied.digest[..] {
         Ok((state, batches))
     } else {
@@ -239,7 +240,9 @@ fn read_records(
     records: &RecordStore,
     chunks: &SyncSender<Vec<Record>>,
 ) -> Result<RequestBatches, LoadError> {
-    let (mut rows, mut reader, mut is_complete) = (Vec::new(), BatchReader::default(), true);
+    let mut rows = Vec::new();
+    let mut reader = BatchReader::default();
+    let mut is_complete = true;
     // The receiver goes away only if a record does not decode, and reports that itself.
     let send = |rows: Vec<Record>| drop(chunks.send(rows));
     records.load(|record| {

@@ -197,7 +197,8 @@ mod tests {
 
     /// Reads all outcomes as recovery does.
     fn read(rows: &Rows) -> (BTreeMap<Bytes, Bytes>, RequestBatches) {
-        let (mut found, mut reader) = (BTreeMap::new(), BatchReader::default());
+        let mut found = BTreeMap::new();
+        let mut reader = BatchReader::default();
         for ((table, key), value) in rows {
             let record = Record { table: *table, key: key.clone(), value: value.clone() };
             match *table {
@@ -228,7 +229,9 @@ mod tests {
             .iter()
             .map(|(key, value)| ((REQUESTS_TABLE, key.clone()), value.clone()))
             .collect();
-        let (mut batches, mut next, mut max_rows) = (RequestBatches::default(), 50, 0);
+        let mut batches = RequestBatches::default();
+        let mut next = 50;
+        let mut max_rows = 0;
         for round in 0..400 {
             let mut writes = Vec::new();
             for _ in 0..1 + roll(59) {

@@ -141,7 +141,8 @@ impl Cluster {
     }
 
     fn put_job(&mut self, job: Box<Job>) {
-        let (id, records) = (job.view.id, &mut self.records);
+        let id = job.view.id;
+        let records = &mut self.records;
         for replica in &job.view.placed {
             self.nodes.take(&job.shape, replica.role, replica.slot);
         }

@@ -189,8 +189,10 @@ impl Job {
     }
 
     pub(crate) fn holding(&self, part: Part) -> Option<Holding> {
-        let (view, replicas) = (&self.view, self.replicas(part));
-        let (first, terms) = (replicas.first()?, &self.held.as_ref()?.terms);
+        let view = &self.view;
+        let replicas = self.replicas(part);
+        let first = replicas.first()?;
+        let terms = &self.held.as_ref()?.terms;
         let grip = if matches!(view.demand, Demand::Repair { .. }) {
             Grip::Changing
         } else if view.is_releasing || first.is_releasing {

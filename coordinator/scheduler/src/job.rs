@@ -90,7 +90,8 @@ impl Job {
         if !matches!(view.demand, Demand::Repair { .. }) {
             view.placed.sort_by_key(|replica| (replica.is_releasing, replica.rank));
         }
-        let (core_size, is_array) = (core_size(&view, &shape), is_array(&view));
+        let core_size = core_size(&view, &shape);
+        let is_array = is_array(&view);
         let view = StoredView::new(view, users.settings(user));
         Self { view, shape, user, core_size, is_array, held, need, former: Box::default() }
     }
@@ -212,7 +213,8 @@ fn position(
     terms: &Terms,
     quotas: &Quotas,
 ) -> Position {
-    let (is_array, is_preemptible) = (is_array(view), view.policy.preemptible);
+    let is_array = is_array(view);
+    let is_preemptible = view.policy.preemptible;
     let seniority = if is_array {
         Seniority::New
     } else if is_preemptible && view.earlier_run_time >= TIME_SLICE {

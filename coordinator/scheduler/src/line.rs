@@ -94,7 +94,8 @@ impl Position {
 
 impl Line {
     pub(crate) fn insert(&mut self, position: &Position) {
-        let ((group, key), entry) = (position.keys(), position.entry);
+        let (group, key) = position.keys();
+        let entry = position.entry;
         let rows = self.groups.entry(group).or_default();
         match rows.binary_search_by_key(&key, |row| row.key) {
             Ok(index) => {

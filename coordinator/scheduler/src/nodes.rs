@@ -308,7 +308,8 @@ impl Nodes {
     }
 
     fn change(&mut self, shape: &Shape, role: RoleIndex, slot: Slot, step: Step) {
-        let (row, shared_gpu) = (self.row_for(slot.node), slot.shared_gpu);
+        let row = self.row_for(slot.node);
+        let shared_gpu = slot.shared_gpu;
         self.rows[row].change(shape.need(role.0), shared_gpu, step);
         self.touch(row);
         if self.open_marks > 0 {

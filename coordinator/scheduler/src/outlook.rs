@@ -59,7 +59,8 @@ pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, 
         };
         let terms = round.quotas.terms(&job.full_view());
         let queue = terms.queue.map(|queue| round.quotas.queue_name(queue).clone());
-        let (ahead, priority) = (Vec::new(), terms.priority);
+        let ahead = Vec::new();
+        let priority = terms.priority;
         let pending =
             Pending { cause, position: None, ahead, estimated_start: None, queue, priority };
         outlook.insert(job.view.id, pending);
@@ -145,7 +146,8 @@ impl<'c> Examiner<'c> {
         if let Some(wait) = self.misfits.get(&shape.id()) {
             return wait.clone();
         }
-        let (nodes, known) = (&mut *self.round.nodes, &self.round.records.holdings.by_node);
+        let nodes = &mut *self.round.nodes;
+        let known = &self.round.records.holdings.by_node;
         self.examined_nodes += known.len();
         let mut wait = nodes.misfit(shape);
         let need = gpu_millis(shape);

@@ -64,7 +64,9 @@ pub fn replay(trace: &[TraceJob], mut setup: Setup, progress: &mut dyn FnMut(usi
     run.add_nodes(setup.gpus.into());
     run.cluster.set_config(setup.config);
 
-    let (mut arrived, mut wake, mut now) = (0, None, first);
+    let mut arrived = 0;
+    let mut wake = None;
+    let mut now = first;
     loop {
         let next_arrival = run.trace.get(arrived).map(|job| job.submitted);
         let next_stop = run.stops.first().map(|(at, _)| *at);

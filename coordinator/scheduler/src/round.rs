@@ -59,7 +59,9 @@ impl Memory {
     /// What holds for any cluster with the same jobs and nodes.
     pub(crate) fn commitments(&self) -> Commitments {
         let Self { turns, bookings, homes, .. } = self;
-        let (turns, bookings, homes) = (turns.clone(), bookings.clone(), homes.clone());
+        let turns = turns.clone();
+        let bookings = bookings.clone();
+        let homes = homes.clone();
         Commitments(Self { turns, bookings, homes, ..Self::default() })
     }
 
@@ -206,7 +208,8 @@ impl<'c> Round<'c> {
             return true;
         }
         let mut order = self.order();
-        let (mut is_complete, mut turns) = (true, 0usize);
+        let mut is_complete = true;
+        let mut turns = 0usize;
         self.memory.rounds = self.memory.rounds.wrapping_add(1);
         while let Some(turn) = self.next_turn(&mut order) {
             if self.grants.len() >= MAX_STARTS && self.grants.iter().any(|grant| grant.is_start) {
@@ -255,7 +258,8 @@ impl<'c> Round<'c> {
     }
 
     pub(crate) fn order(&self) -> Order<'c> {
-        let (line, usage) = (&self.records.line, self.records.users.usage(self.now));
+        let line = &self.records.line;
+        let usage = self.records.users.usage(self.now);
         Order::new(line, self.now, usage, self.memory.turns.clone(), &|job| self.precedence(job))
     }
 
@@ -353,7 +357,8 @@ impl<'c> Round<'c> {
     /// Takes slots and quota for a waiting job, which starts or awaits the room.
     fn grant(&mut self, candidate: Candidate<'c>, slots: &[Slot], is_start: bool) {
         let Candidate { job, waiter, choice } = candidate;
-        let (shape, claim) = (candidate.shape(), self.claim_to_charge(job, waiter, choice));
+        let shape = candidate.shape();
+        let claim = self.claim_to_charge(job, waiter, choice);
         self.push_grant(Grant { job, shape, claim, replicas: by_role(shape, slots), is_start });
         let served = self.served.entry(candidate.id()).or_default();
         *served =
@@ -392,7 +397,8 @@ impl<'c> Round<'c> {
             .partition(|action| matches!(action, Action::Rebind(_) | Action::Requeue { .. }));
         let mut extensions: BTreeMap<JobId, Placement> = BTreeMap::new();
         for grant in self.grants.iter().filter(|grant| grant.is_start) {
-            let (view, slots) = (&grant.job.view, grant.replicas.iter().map(|(_, slot)| *slot));
+            let view = &grant.job.view;
+            let slots = grant.replicas.iter().map(|(_, slot)| *slot);
             let placement = || Placement {
                 job: view.id,
                 attempt: view.attempt,

@@ -72,7 +72,8 @@ impl Artifacts {
     pub(crate) async fn collect_garbage(self, driver: Driver) -> Result<Infallible, DriverError> {
         let mut ticks = tokio::time::interval(SCAN_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut scans, mut warned) = (0, false);
+        let mut scans = 0;
+        let mut warned = false;
         loop {
             ticks.tick().await;
             driver.leads().await?;
@@ -211,7 +212,8 @@ impl Cache for StepFolders {
 /// Returns the time of last use of each run's outputs, and of each folder that a run has reused
 /// from another run.
 fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByStep) {
-    let (mut runs, mut reused) = (BTreeMap::new(), LastUseByStep::new());
+    let mut runs = BTreeMap::new();
+    let mut reused = LastUseByStep::new();
     for (_, run) in state.objects_of(RUNS) {
         let status = RunStatus::read(run.status.as_deref());
         let ended = timestamp(&status.completion_time).filter(|_| state::is_final(&status.state));
@@ -260,7 +262,8 @@ mod tests {
 
     #[test]
     fn a_step_folder_is_not_removed_through_a_link() {
-        let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         let run = root.path().join("pipeline/run");
         fs::create_dir_all(run.join("task/step")).unwrap();
         fs::create_dir(other.path().join("step")).unwrap();

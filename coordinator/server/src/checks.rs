@@ -46,7 +46,8 @@ impl Check {
     pub(crate) async fn run(&self, driver: &Driver, nodes: &[NodeId]) -> Report {
         let evidence = Mutex::default();
         let ring = Ring::listen(self, &evidence, nodes).await;
-        let (notes, mut groups) = (ring.notes(), ring.nccl_groups());
+        let notes = ring.notes();
+        let mut groups = ring.nccl_groups();
         let mut parts = Vec::new();
         if groups.first().is_some_and(|group| group == ring.nodes()) {
             parts.push(self.examine(driver, ring, Transport::Nccl, self.min_bandwidth).await);
@@ -79,7 +80,9 @@ impl Check {
         transport: Transport,
         min_bandwidth: u64,
     ) -> Part {
-        let (nodes, evidence, nccl) = (ring.nodes().to_vec(), ring.evidence(), ring.nccl_version());
+        let nodes = ring.nodes().to_vec();
+        let evidence = ring.evidence();
+        let nccl = ring.nccl_version();
         let outcome = ring.run(transport).await;
         let measurement = match outcome {
             Outcome::Passed { bandwidth: bandwidth @ 1.., gpus }

@@ -51,7 +51,9 @@ pub(crate) async fn replicate(
     store: Store,
     arrivals: Arrivals,
 ) -> Result<Infallible, DriverError> {
-    let (mut present, mut failed, mut last_applied) = (HashSet::new(), HashSet::new(), None);
+    let mut present = HashSet::new();
+    let mut failed = HashSet::new();
+    let mut last_applied = None;
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
         ticks.tick().await;

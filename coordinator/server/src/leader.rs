@@ -60,7 +60,9 @@ impl Leader {
         lease: Duration,
     ) -> Self {
         let services = Mutex::new(LeaderServices::new(lease.into()));
-        let (epoch, changed, round_ended) = (Instant::now(), Notify::new(), Notify::new());
+        let epoch = Instant::now();
+        let changed = Notify::new();
+        let round_ended = Notify::new();
         Self { driver, hub, pending_reasons, lease, epoch, services, changed, round_ended }
     }
 
@@ -280,7 +282,8 @@ impl Leader {
         let shared = SharedPlanner::default();
         loop {
             self.round_ended.notified().await;
-            let (planner, reasons) = (Arc::clone(&shared), Arc::clone(&self.pending_reasons));
+            let planner = Arc::clone(&shared);
+            let reasons = Arc::clone(&self.pending_reasons);
             let connected = self.hub.connected();
             let deciding = Arc::clone(&deciding);
             let publish = move |state: &State| {

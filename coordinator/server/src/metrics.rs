@@ -174,12 +174,14 @@ impl Metrics {
         for (phase, count) in counts {
             self.jobs.get_or_create(&PhaseLabel { phase }).set(count);
         }
-        let (mut productive, mut held) = (0, 0);
+        let mut productive = 0;
+        let mut held = 0;
         for (id, timeline) in state.tables().timelines.iter() {
             if let (Some(job), Some(status)) = (state.job(*id), state.status(*id))
                 && !status.phase.is_final()
             {
-                let (goodput, size) = (timeline.goodput(Clock.now()), u64::from(job.gang.size()));
+                let goodput = timeline.goodput(Clock.now());
+                let size = u64::from(job.gang.size());
                 productive += goodput.productive.0 * size;
                 held += goodput.held.0 * size;
             }

@@ -96,7 +96,8 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
 
 impl Handler {
     async fn serve_http(&self, mut request: Request<Incoming>) -> Response<Body> {
-        let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
+        let path = request.uri().path();
+        let query = request.uri().query().unwrap_or_default();
         let names_namespace = query.split('&').any(|pair| {
             pair.strip_prefix("namespace=").is_some_and(|namespace| !namespace.is_empty())
         });

@@ -18,7 +18,8 @@ pub(crate) struct HttpApis {
 impl HttpApis {
     /// Answers a client.
     pub(crate) async fn serve(&self, peer: &Peer, request: Request) -> HttpResponse {
-        let (log, source) = (self.context.guard.audit_log(), Some(peer.address.ip()));
+        let log = self.context.guard.audit_log();
+        let source = Some(peer.address.ip());
         let entry = Entry::http(log, request.method(), request.uri().path(), source);
         let response = entry.record(async move {
             let response = Box::pin(self.route(peer, request)).await;

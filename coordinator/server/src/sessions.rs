@@ -558,7 +558,8 @@ async fn taint_full_disk(context: &SessionContext, node: NodeId, is_full: bool) 
         Some((node.name.to_string(), is_tainted))
     });
     let Some((name, _)) = known.filter(|(_, is_tainted)| *is_tainted != is_full) else { return };
-    let (key, effect) = (DISK_PRESSURE.to_owned(), TaintEffect::NoSchedule);
+    let key = DISK_PRESSURE.to_owned();
+    let effect = TaintEffect::NoSchedule;
     let change = match is_full {
         true => TaintChange::Set(Taint { key, value: String::new(), effect }),
         false => TaintChange::Remove { key, effect: Some(effect) },

@@ -46,7 +46,8 @@ impl ArchivedJob {
     pub(crate) fn pack(state: &State, id: JobId) -> Option<Self> {
         let tables = state.tables();
         let job = tables.jobs.row(&id).filter(|_| state.may_archive(id))?;
-        let (status, gang) = (tables.statuses.row(&id)?, tables.gangs.row(&id)?);
+        let status = tables.statuses.row(&id)?;
+        let gang = tables.gangs.row(&id)?;
         let mut rows = vec![
             (job.version, Change::Job(id, Some(Arc::clone(&job.value))).write()),
             (status.version, Change::Status(id, Some(Arc::clone(&status.value))).write()),
@@ -102,7 +103,8 @@ struct UnpackedJob {
 
 impl UnpackedJobs {
     pub(crate) fn get_or_unpack(&self, id: JobId, archived: &ArchivedJob) -> &State {
-        let (mut node, mut digits) = (self, id.0);
+        let mut node = self;
+        let mut digits = id.0;
         loop {
             let job = node.0.get_or_init(|| {
                 Box::new(UnpackedJob { id, state: archived.unpack(), children: Default::default() })

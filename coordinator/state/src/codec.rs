@@ -115,7 +115,9 @@ impl KeyCodec for ObjectKey {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let text = String::decode(bytes)?;
         let mut parts = text.splitn(3, '\0').map(str::to_owned);
-        let (resource, namespace, name) = (parts.next(), parts.next(), parts.next());
+        let resource = parts.next();
+        let namespace = parts.next();
+        let name = parts.next();
         match (resource, namespace, name) {
             (Some(resource), Some(namespace), Some(name)) => Ok(Self { resource, namespace, name }),
             _ => Err(CodecError::Key(bytes.len())),

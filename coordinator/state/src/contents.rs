@@ -73,13 +73,15 @@ pub(crate) fn missing_refs<'s>(
     key_cache: &mut KeyCache,
 ) -> Vec<MissingRef> {
     let namespace = &job.key.namespace;
-    let (mut missing, mut bytes) = (Vec::new(), 0);
+    let mut missing = Vec::new();
+    let mut bytes = 0;
     for (source, references) in references(job) {
         let key = source.key(namespace);
         let found = object(&key);
         let required = || references.iter().filter(|reference| !reference.optional);
         let keys = key_cache.entry(key).or_insert_with(|| found.map(keys));
-        let (namespace, source) = (namespace.clone(), source.clone());
+        let namespace = namespace.clone();
+        let source = source.clone();
         let Some(keys) = keys else {
             if required().next().is_some() {
                 missing.push(MissingRef::Object { namespace, source });

@@ -18,7 +18,8 @@ use crate::state::State;
 impl State {
     /// The scheduling gates or the dependency that keep a waiting job from being scheduled.
     pub(crate) fn blocker(&self, id: JobId) -> Option<Wait> {
-        let (job, status) = (self.job(id)?, self.status(id)?);
+        let job = self.job(id)?;
+        let status = self.status(id)?;
         let gates = &job.gang.scheduling.gates;
         if !gates.is_empty() {
             return Some(Wait::Gated { gates: gates.clone() });

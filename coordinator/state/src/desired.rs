@@ -224,7 +224,8 @@ impl State {
     }
 
     fn order_of(&self, id: ReplicaId, replica: &Replica) -> Option<Order> {
-        let (job, gang) = (self.job(id.job)?, self.gang(id.job)?);
+        let job = self.job(id.job)?;
+        let gang = self.gang(id.job)?;
         if replica.phase.is_exited() {
             return Some(Order::Clear);
         }

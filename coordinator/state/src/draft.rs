@@ -259,7 +259,8 @@ impl<'a> Draft<'a> {
 
     /// Refuses to create something in a namespace that is being deleted.
     pub(crate) fn check_namespace_active(&self, namespace: &str) -> Result<(), Reason> {
-        let (resource, name) = ("namespaces".into(), namespace.to_owned());
+        let resource = "namespaces".into();
+        let name = namespace.to_owned();
         let key = ObjectKey { resource, namespace: String::new(), name };
         match self.object(&key).is_some_and(|namespace| namespace.deleting.is_some()) {
             true => Err(Reason::NamespaceTerminating { namespace: namespace.to_owned() }),
@@ -348,7 +349,9 @@ impl<'a> Draft<'a> {
         }
         let id = self.meta.next_event;
         self.meta.next_event = id.next();
-        let (uid, first, last) = (uid.clone(), self.now, self.now);
+        let uid = uid.clone();
+        let first = self.now;
+        let last = self.now;
         let event = ObjectEvent { uid, severity, reason, message, first, last, count: 1 };
         self.object_events.set((key.clone(), id), Some(event));
     }

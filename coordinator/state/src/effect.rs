@@ -126,7 +126,8 @@ fn add_replica_effects(
     // A node's API object includes its free resources.
     let held =
         |replica: Option<&Replica>| Some(replica.filter(|record| record.holds_resources)?.node);
-    let (old_node, new_node) = (held(old), held(new));
+    let old_node = held(old);
+    let new_node = held(new);
     if old_node != new_node {
         effects.extend([old_node, new_node].into_iter().flatten().map(Effect::NodeChanged));
     }

@@ -147,7 +147,8 @@ pub(crate) fn taint_not_tolerated(draft: &Draft<'_>, job: JobId) -> String {
         let replica = draft
             .replica(id)
             .filter(|replica| replica.index.is_none() || replica.holds_resources)?;
-        let (rules, node) = (gang.node_rules(spec.role(replica.role)), draft.node(replica.node)?);
+        let rules = gang.node_rules(spec.role(replica.role));
+        let node = draft.node(replica.node)?;
         let node_taint = node.taints.iter().find(|node_taint| {
             let with_one_taint = Node { taints: vec![(*node_taint).clone()], ..node.clone() };
             eviction_due(gang, [(&rules, &with_one_taint)]).is_some_and(|at| at <= draft.now)

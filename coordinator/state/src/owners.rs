@@ -256,8 +256,8 @@ mod tests {
     #[test]
     fn jobs_are_counted_by_phase_and_found_by_their_last_change() {
         let mut owners = Owners::default();
-        let (owner, manifest) =
-            (Uid("o".into()), r#"{"metadata":{"ownerReferences":[{"uid":"o"}]}}"#);
+        let owner = Uid("o".into());
+        let manifest = r#"{"metadata":{"ownerReferences":[{"uid":"o"}]}}"#;
         let at = |phase, index| Some((phase, Index(index)));
         for id in 1..=3 {
             owners.job(JobId(id), Some(manifest), None);

@@ -60,8 +60,8 @@ pub(crate) fn decide(draft: &mut Draft<'_>, change: &ChangeQuorum) -> Result<Acc
         let reason = format!("the groups of lighthouse {lighthouse} have changed meanwhile");
         return Err(Reason::StalePlan { reason });
     }
-    let (old, new) =
-        (quorums.get(lighthouse).map(Quorum::hosts).unwrap_or_default(), quorum.hosts());
+    let old = quorums.get(lighthouse).map(Quorum::hosts).unwrap_or_default();
+    let new = quorum.hosts();
     for host in old.symmetric_difference(&new).filter(|host| state.job(host.id.job).is_some()) {
         let verb = if new.contains(host) { "Joined" } else { "Left" };
         let size = quorum.groups.len();

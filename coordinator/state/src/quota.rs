@@ -90,7 +90,8 @@ impl Usage {
 
     /// Returns the additional usage of a changed gang.
     pub(crate) fn growth(old: &GangSpec, new: &GangSpec) -> Self {
-        let (mut before, mut after) = (Self::default(), Self::default());
+        let mut before = Self::default();
+        let mut after = Self::default();
         before.add(old);
         after.add(new);
         after.requests = after.requests.saturating_sub(&before.requests);
@@ -163,7 +164,8 @@ impl State {
 
 /// Refuses a job, as the draft has it, that exceeds a quota for its priority class.
 pub(crate) fn check_class_quotas(draft: &Draft<'_>, id: JobId) -> Result<(), Reason> {
-    let (job, status) = (draft.expect_job(id), draft.expect_status(id));
+    let job = draft.expect_job(id);
+    let status = draft.expect_status(id);
     let namespace = &job.key.namespace;
     let quotas = draft.base.quotas(namespace.as_str());
     for (key, quota) in quotas.filter(|(_, quota)| !quota.class_rules.is_empty()) {
@@ -196,7 +198,9 @@ impl Quota {
                            show: &dyn Fn(u64) -> String| {
             if requested > 0 && used.saturating_add(requested) > limit {
                 let mut text = String::new();
-                let (requested, used, limit) = (show(requested), show(used), show(limit));
+                let requested = show(requested);
+                let used = show(used);
+                let limit = show(limit);
                 let _ = write!(
                     text,
                     "requested: {label}={requested}, used: {label}={used}, limited: {label}={limit}"

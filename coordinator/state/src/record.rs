@@ -541,7 +541,8 @@ impl fmt::Debug for Object {
 impl Replica {
     /// Creates a replica that its agent has yet to prepare.
     pub(crate) fn assigned(role: RoleIndex, slot: Slot, fence: Fence) -> Self {
-        let (phase, survivor) = (ReplicaPhase::Assigned, Survivor::No);
+        let phase = ReplicaPhase::Assigned;
+        let survivor = Survivor::No;
         Self {
             role,
             node: slot.node,

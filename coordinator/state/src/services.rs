@@ -51,7 +51,9 @@ impl State {
     /// Returns a job as a replica of a service, if it is one.
     #[must_use]
     pub fn service_replica(&self, id: JobId) -> Option<ServiceReplica<'_>> {
-        let (job, status, gang) = (self.job(id)?, self.status(id)?, self.gang(id)?);
+        let job = self.job(id)?;
+        let status = self.status(id)?;
+        let gang = self.gang(id)?;
         let spec = job.gang.service()?;
         let replica = self.replica(replica_id(id, Rank(0))).filter(|it| !it.phase.is_exited());
         let is_reachable = |node| self.node(node).is_some_and(|node| node.phase.is_ready());
@@ -112,7 +114,8 @@ impl State {
     /// Returns the replicas of services whose health may differ from that in `older`, including deleted ones.
     #[must_use]
     pub fn services_changed_since(&self, older: &Self) -> BTreeSet<JobId> {
-        let (before, after) = (older.tables(), self.tables());
+        let before = older.tables();
+        let after = self.tables();
         let mut jobs: BTreeSet<JobId> = after.gangs.changed_since(&before.gangs).copied().collect();
         jobs.extend(after.replicas.changed_since(&before.replicas).map(|id| id.job));
         for node in after.nodes.changed_since(&before.nodes) {

@@ -339,7 +339,8 @@ impl State {
     pub fn in_namespace(&self, namespace: &Namespace) -> impl Iterator<Item = Owned> {
         let name = JobName::new("a").expect("a letter is a name");
         let first = JobKey { namespace: namespace.clone(), kind: JobKind(String::new()), name };
-        let (job_namespace, object_namespace) = (namespace.clone(), namespace.clone());
+        let job_namespace = namespace.clone();
+        let object_namespace = namespace.clone();
         let jobs = self.indexes.job_by_key.range::<_, JobKey>(first..);
         let jobs = jobs.take_while(move |(key, _)| key.namespace == job_namespace);
         let jobs = jobs.map(|(_, id)| Owned::Job(*id));

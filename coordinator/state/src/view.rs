@@ -115,7 +115,8 @@ impl JobViews<'_> {
     /// The scheduler's view of a job, or `None` if the job neither waits nor holds resources.
     pub fn get(&mut self, id: JobId) -> Option<JobView> {
         let state = self.state;
-        let (job, gang) = (state.job(id)?, state.gang(id)?);
+        let job = state.job(id)?;
+        let gang = state.gang(id)?;
         if gang.phase == GangPhase::Released {
             return None;
         }
@@ -168,7 +169,9 @@ impl JobViews<'_> {
         job: &Job,
         gang: &Gang,
     ) -> (Demand, Vec<PlacedReplica>) {
-        let (state, id, spec) = (self.state, job.id, &job.gang);
+        let state = self.state;
+        let id = job.id;
+        let spec = &job.gang;
         let is_waiting = gang.phase == GangPhase::Waiting;
         if is_waiting && let Some(wait) = state.blocker(id).or_else(|| self.missing_refs(job)) {
             return (Demand::Blocked(wait), Vec::new());
@@ -188,7 +191,8 @@ impl JobViews<'_> {
             && let Some(kept) = lifecycle::kept_slots(draft, id)
         {
             let max_size = kept.len() as u32;
-            let (min_size, replaceable) = (*spec.sizes().start(), spec.size().min(max_size));
+            let min_size = *spec.sizes().start();
+            let replaceable = spec.size().min(max_size);
             let last_role = RoleIndex(spec.roles.len().saturating_sub(1));
             let placed = (0..).map(Rank).zip(kept).filter_map(|(rank, slot)| {
                 let role = spec.place(rank).map_or(last_role, |(role, _)| role);
@@ -219,7 +223,8 @@ impl JobViews<'_> {
 /// Returns the smallest size with which a gang can start or continue. An elastic gang may need more
 /// than its minimum to keep its checkpoints.
 fn min_size(draft: &Draft<'_>, job: &Job, gang: &Gang) -> u32 {
-    let (state, spec) = (draft.base, &job.gang);
+    let state = draft.base;
+    let spec = &job.gang;
     let sizes = spec.sizes();
     if spec.scheduling.array.is_some() {
         1

@@ -209,7 +209,8 @@ impl RecordStore {
         if stamp.cluster != cluster {
             return vacant(Rebuild::Cluster(stamp.cluster));
         }
-        let (applied, LogRange { snapshot, last }) = (stamp.applied.index, log_range);
+        let applied = stamp.applied.index;
+        let LogRange { snapshot, last } = log_range;
         if applied > last {
             return vacant(Rebuild::Ahead { applied, last });
         }
@@ -230,7 +231,8 @@ impl RecordStore {
                 let Some((table, key)) = split_key(&key) else {
                     return Ok(false);
                 };
-                let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(&value));
+                let key = Bytes::copy_from_slice(key);
+                let value = Bytes::copy_from_slice(&value);
                 visit(Record { table, key, value });
             }
             Ok(true)

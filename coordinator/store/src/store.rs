@@ -93,7 +93,8 @@ impl LogStore {
         options.validate().map_err(|error| Error::Refused(error.to_string()))?;
         make_dir(dir)?;
         let lock = DirLock::acquire(dir)?;
-        let (cluster, wal_dir) = (options.cluster, dir.join("wal"));
+        let cluster = options.cluster;
+        let wal_dir = dir.join("wal");
         let snapshots = Snapshots::open(&dir.join("snapshots"), cluster)?;
         if !wal_dir.exists() && !snapshots.positions().is_empty() {
             return Err(Error::LogMissing { dir: dir.to_owned() });

@@ -415,7 +415,8 @@ fn create_first(dir: &Path, cluster: ClusterId, segment_bytes: u64) -> Result<()
         true => disk_full(dir, segment_bytes),
         false => Error::io("create a segment in", dir)(error),
     })?;
-    let (number, salt) = (1, segment::salt());
+    let number = 1;
+    let salt = segment::salt();
     let head = segment::Head { cluster, number, salt, capacity: segment_bytes, first_batch: 1 };
     spare.file.write_all_at(&head.to_bytes(), 0).map_err(Error::io("write to", &spare.path))?;
     rename_segment(dir, &spare, &segment::path(dir, number))

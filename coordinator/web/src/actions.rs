@@ -28,7 +28,8 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
     if action == "checkpoint" {
         return request_checkpoint(context, &subject, uid).await;
     }
-    let (resource, name) = (subject.resource, subject.name.clone());
+    let resource = subject.resource;
+    let name = subject.name.clone();
     let result = if action == "delete" {
         let deletion = Deletion {
             resource,

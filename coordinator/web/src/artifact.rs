@@ -57,7 +57,8 @@ pub(super) async fn open(
     let run = Subject::from_query(query)?;
     require_access(caller, &run)?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
-    let (snapshot, key) = (Arc::clone(&state), run.key());
+    let snapshot = Arc::clone(&state);
+    let key = run.key();
     let progress = tokio::task::spawn_blocking(move || run_progress(&snapshot, &key)).await;
     let tasks = progress.ok().flatten().ok_or_else(|| run.missing())?.progress.tasks;
     let index = query.get("index").and_then(|text| text.parse::<usize>().ok()).unwrap_or(0);

@@ -93,7 +93,8 @@ impl BrowserGuard {
     /// # Errors
     /// When the key cannot be written.
     pub fn open(folder: &Path, address: SocketAddr) -> io::Result<Self> {
-        let (path, new) = (folder.join(KEY_FILE), BASE64.encode(Seed::random().expose()));
+        let path = folder.join(KEY_FILE);
+        let new = BASE64.encode(Seed::random().expose());
         // A key that is damaged or readable by others is replaced, which only invalidates existing
         // sessions.
         if let Some(key) = read_private(&path).ok().filter(|key| key.len() == new.len()) {
@@ -134,7 +135,8 @@ impl BrowserGuard {
         }
         let bearer = request.headers.get(header::AUTHORIZATION);
         let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-        let (bearer, now) = (bearer.unwrap_or_default(), Clock.now());
+        let bearer = bearer.unwrap_or_default();
+        let now = Clock.now();
         if request.method == Method::POST && path == "/web/login" {
             // Check the user first, so that another user cannot consume a code.
             self.check_user(from).await?;
@@ -224,7 +226,8 @@ mod tests {
 
     #[test]
     fn a_code_works_once_in_time_and_not_after_a_restart() {
-        let (issuer, now) = (guard("a", 1), Timestamp(5));
+        let issuer = guard("a", 1);
+        let now = Timestamp(5);
         let code = issuer.sign(LOGIN_CODE, now);
         assert_eq!(issuer.verify(SESSION, &code, now), None);
         assert_eq!(issuer.redeem(&code, now.plus(LOGIN_CODE.lifetime)), None);

@@ -65,8 +65,10 @@ fn observed(objective: &Value, observation: &Value) -> BTreeMap<String, String> 
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
     let experiment = parse_object(object);
-    let (spec, status) = (&experiment["spec"], &experiment["status"]);
-    let (objective, condition) = (&spec["objective"], last_condition(&experiment));
+    let spec = &experiment["spec"];
+    let status = &experiment["status"];
+    let objective = &spec["objective"];
+    let condition = last_condition(&experiment);
     let metric = objective["objectiveMetricName"].as_str().unwrap_or_default();
     let times = times_of(&experiment);
     let count = |field: &str| status[field].as_u64().unwrap_or(0);
@@ -92,7 +94,8 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let (mut experiments, matches) = (view.newest_first("Experiment"), view.filter());
+    let mut experiments = view.newest_first("Experiment");
+    let matches = view.filter();
     experiments.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
     json!({"objects": view.rows(&experiments, |(key, object)| row(view, key, object))})
 }
@@ -107,7 +110,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
-    let (mut trials, mut times) = (Vec::new(), BTreeMap::new());
+    let mut trials = Vec::new();
+    let mut times = BTreeMap::new();
     for key in keys {
         let Some(trial) = view.state.tables().objects.get(key).map(parse_object) else { continue };
         times.insert(key.name.as_str(), times_of(&trial));
@@ -255,7 +259,8 @@ fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> 
 pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let trial = parse_object(object);
-    let (spec, condition) = (&trial["spec"], last_condition(&trial));
+    let spec = &trial["spec"];
+    let condition = last_condition(&trial);
     let times = times_of(&trial);
     let metrics = view.state.tables().metrics.get(&object.uid);
     let job = job_of(view, object);
@@ -296,7 +301,8 @@ mod tests {
         };
         let trials = vec![trial("1", json!("2")), trial("2", Value::Null), trial("3", json!("10"))];
         let experiment = json!({"spec": {"objective": {"objectiveMetricName": "loss"}}});
-        let (results, times) = (ExperimentResults::read(&experiment, trials), Times::default());
+        let results = ExperimentResults::read(&experiment, trials);
+        let times = Times::default();
         let numbered = (1..).zip(&results.trials);
         let mut listed: Vec<_> =
             numbered.map(|(number, trial)| ListedTrial { number, trial, times }).collect();

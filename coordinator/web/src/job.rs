@@ -136,7 +136,8 @@ fn programs(job: &Job) -> Vec<Value> {
 /// Returns the history of each rank, or of their mean and the chosen rank if there are many, and
 /// the current readings of the ranks that do the least.
 fn utilization(view: View<'_>, job: &Job) -> Option<Value> {
-    let (records, now) = (view.utilization.records(), Clock.now());
+    let records = view.utilization.records();
+    let now = Clock.now();
     let record = records.jobs.get(&job.id)?;
     let line =
         |name: &str, meter: &Meter| json!({"name": name, "history": meter.history(usize::MAX)});

@@ -67,10 +67,13 @@ struct JobLists {
 
 pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     let View { state, caller, leader, .. } = view;
-    let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let status = state.status(id)?;
+    let gang = state.gang(id)?;
     let summary = job_summary(state, leader, id)?;
     let pending = leader.waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
-    let (pending, reader) = (pending.as_ref(), Reader::Caller(caller));
+    let pending = pending.as_ref();
+    let reader = Reader::Caller(caller);
     let cause = pending.map(|pending| wait_text(state, &pending.cause, reader));
     let ahead = pending.iter().flat_map(|pending| &pending.ahead).filter_map(|id| state.job(*id));
     let JobKey { kind, namespace, name } = &job.key;
@@ -133,7 +136,8 @@ fn selection<'v>(view: View<'v>) -> Option<impl FnMut(&'v JobKey, JobPhase) -> b
     if sees_all && view.text("filter").is_empty() {
         return None;
     }
-    let (mut may_list, matches) = (BTreeMap::new(), view.filter());
+    let mut may_list = BTreeMap::new();
+    let matches = view.filter();
     Some(move |key: &'v JobKey, phase: JobPhase| {
         let JobKey { kind, namespace, name } = key;
         *may_list
@@ -153,7 +157,8 @@ fn archived(view: View<'_>) -> impl Iterator<Item = JobId> {
 
 /// Collects the ids of the jobs outside the archive. Rows are built later for the few jobs that are sent.
 fn lists(view: View<'_>) -> JobLists {
-    let (tables, mut selection) = (view.state.tables(), selection(view));
+    let tables = view.state.tables();
+    let mut selection = selection(view);
     let mut is_shown = |id, phase: JobPhase| {
         selection
             .as_mut()

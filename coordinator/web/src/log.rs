@@ -30,7 +30,8 @@ pub(super) async fn open(
     let subject = Subject::from_query(query)?;
     subject.require_logs(caller)?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
-    let (is_whole, name) = (query.flag("whole"), query.get("rank").unwrap_or_default());
+    let is_whole = query.flag("whole");
+    let name = query.get("rank").unwrap_or_default();
     let empty = response::bytes(200, "text/plain; charset=utf-8", Vec::new());
     let job = match subject.job(&state) {
         // The page's stream will soon report that the job is gone.

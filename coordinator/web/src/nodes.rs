@@ -75,7 +75,8 @@ fn phase(node: &Node) -> &'static str {
 pub(super) fn totals(state: &State) -> Totals {
     let mut totals = Totals::default();
     for (id, node) in state.tables().nodes.iter() {
-        let (capacity, used) = (gpus(&node.capacity), gpus(&state.reserved(*id)));
+        let capacity = gpus(&node.capacity);
+        let used = gpus(&state.reserved(*id));
         totals.nodes += 1;
         totals.gpus += capacity;
         totals.used += used;
@@ -129,7 +130,8 @@ pub(super) fn bars(view: View<'_>) -> Vec<Value> {
 /// Returns how busy the GPUs of all nodes are on average, if the user may list nodes.
 pub(super) fn gpu_percent(view: View<'_>) -> Option<u64> {
     require(view.caller, "list", "").ok()?;
-    let (records, now) = (view.utilization.records(), Clock.now());
+    let records = view.utilization.records();
+    let now = Clock.now();
     let meters = records.nodes.values().filter(|meter| meter.gpu_percent(now).is_some());
     let percents = meters.flat_map(|meter| meter.gpus()).filter_map(|gpu| gpu.percent);
     let (sum, count) =
@@ -152,7 +154,8 @@ fn bar(view: View<'_>, id: NodeId, node: &Node) -> Value {
 
 pub(super) fn page(view: View<'_>) -> Result {
     require(view.caller, "list", "")?;
-    let (matches, nodes) = (view.filter(), view.state.tables().nodes.iter());
+    let matches = view.filter();
+    let nodes = view.state.tables().nodes.iter();
     let mut nodes: Vec<_> =
         nodes.filter(|(_, node)| matches(&[node.name.as_str(), phase(node)])).collect();
     // Nodes that need attention come first.
@@ -174,7 +177,8 @@ pub(super) fn node_page(view: View<'_>) -> Result {
     let (id, node) = found.ok_or_else(|| not_found(format!("There is no node {name}.")))?;
     let readings = readings(view, id, usize::MAX);
     let row = row(view, id, node);
-    let (records, now) = (view.utilization.records(), Clock.now());
+    let records = view.utilization.records();
+    let now = Clock.now();
     let ranks = view.state.replicas_on(id).filter_map(|replica| {
         let job = view.state.job(replica.job)?;
         let reading = records.jobs.get(&job.id)?.ranks.get(&replica.rank)?.current(now)?;
@@ -186,7 +190,8 @@ pub(super) fn node_page(view: View<'_>) -> Result {
     let gpus = meter.into_iter().flat_map(|meter| meter.gpus()).map(|gpu| {
         json!({"index": gpu.index, "busy": gpu.percent, "memory": gpu.memory, "total": gpu.memory_total})
     });
-    let (ranks, gpus): (Vec<Value>, Vec<Value>) = (ranks.take(PAGE_ROWS).collect(), gpus.collect());
+    let ranks: Vec<Value> = ranks.take(PAGE_ROWS).collect();
+    let gpus: Vec<Value> = gpus.collect();
     Ok(json!({"node": row, "readings": readings, "ranks": ranks, "gpus": gpus}))
 }
 

@@ -26,8 +26,8 @@ fn pod<'v>(view: View<'v>, notebook: &Object) -> Option<&'v Job> {
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
     let notebook = parse_object(object);
-    let (status, container) =
-        (&notebook["status"], &notebook["spec"]["template"]["spec"]["containers"][0]);
+    let status = &notebook["status"];
+    let container = &notebook["spec"]["template"]["spec"]["containers"][0];
     Some(json!({
         "kind": "Notebook",
         "namespace": key.namespace,
@@ -49,7 +49,8 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let (mut notebooks, matches) = (view.newest_first("Notebook"), view.filter());
+    let mut notebooks = view.newest_first("Notebook");
+    let matches = view.filter();
     notebooks.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
     json!({"objects": view.rows(&notebooks, |(key, object)| row(view, key, object))})
 }
@@ -84,7 +85,8 @@ pub(super) async fn link(
     query: &Query,
 ) -> Result {
     let subject = Subject::from_query(query)?;
-    let (namespace, name) = (subject.namespace.as_str(), subject.name.as_str());
+    let namespace = subject.namespace.as_str();
+    let name = subject.name.as_str();
     audit::object("notebooks", namespace, name);
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let link =

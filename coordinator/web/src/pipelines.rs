@@ -77,7 +77,8 @@ fn list(
     kind: &'static str,
     row: fn(View<'_>, &ObjectKey, &Object) -> Option<Value>,
 ) -> Value {
-    let (mut objects, matches) = (view.newest_first(kind), view.filter());
+    let mut objects = view.newest_first(kind);
+    let matches = view.filter();
     if !view.text("filter").is_empty() {
         objects.retain(|(key, object)| {
             matches(&[&key.name, &key.namespace, &BriefSpec::of(object).display_name])
@@ -95,7 +96,8 @@ pub(super) fn schedules(view: View<'_>) -> Value {
 }
 
 pub(super) fn pipeline_page(view: View<'_>, subject: &Subject) -> Result {
-    let (key, object) = (subject.key(), subject.object(view.state)?);
+    let key = subject.key();
+    let object = subject.object(view.state)?;
     let may = |verb, kind| is_allowed(view.caller, verb, kind, Some(&subject.namespace));
     let mut versions = versions(view.state, &key);
     versions.retain(|_| may("list", "PipelineVersion"));
@@ -212,7 +214,8 @@ fn next_time(
 }
 
 fn schedule_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    let (subject, spec) = (Subject::of_object(key)?, object.spec::<RecurringSpec>()?);
+    let subject = Subject::of_object(key)?;
+    let spec = object.spec::<RecurringSpec>()?;
     let status = RecurringStatus::read(object.status.as_deref());
     let next = next_time(&spec, &status, object.created);
     let phase = match next {

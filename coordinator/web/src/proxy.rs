@@ -90,7 +90,8 @@ impl WebProxy {
     }
 
     fn add_members(&self, list: &str) {
-        let (mut members, dialler) = (self.members(), self.credentials.dialler());
+        let mut members = self.members();
+        let dialler = self.credentials.dialler();
         for url in list.split(',') {
             let address = url.trim().trim_end_matches('/').rsplit('/').next().unwrap_or_default();
             if members.iter().all(|member| member.address != address)

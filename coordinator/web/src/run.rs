@@ -62,7 +62,8 @@ impl BriefSpec {
 }
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    let (spec, status) = (BriefSpec::of(object), RunStatus::read(object.status.as_deref()));
+    let spec = BriefSpec::of(object);
+    let status = RunStatus::read(object.status.as_deref());
     let phase = status.state_after(spec.retries);
     Some(json!({
         "kind": "PipelineRun",
@@ -86,7 +87,8 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
 
 /// Lists all runs, or the runs of one Kubeflow Pipelines experiment.
 pub(super) fn list(view: View<'_>) -> Value {
-    let (mut runs, matches) = (view.newest_first("PipelineRun"), view.filter());
+    let mut runs = view.newest_first("PipelineRun");
+    let matches = view.filter();
     if let Some(id) = view.query.get("id") {
         runs.retain(|(_, object)| BriefSpec::of(object).experiment == id);
     }
@@ -100,7 +102,8 @@ pub(super) fn list(view: View<'_>) -> Value {
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
-    let (key, object) = (subject.key(), subject.object(view.state)?);
+    let key = subject.key();
+    let object = subject.object(view.state)?;
     let run = run_progress(view.state, &key).ok_or_else(|| subject.missing())?;
     let pipeline = Pipeline::read(&run.spec.pipeline_spec).map_err(|_| subject.missing())?;
     let graph = graph(&pipeline);
@@ -194,7 +197,8 @@ fn parameters_of(pipeline: &Pipeline, given: &Map<String, Value>) -> Map<String,
 
 /// Returns all tasks of a pipeline, including those in groups that have not started.
 pub(super) fn graph(pipeline: &Pipeline) -> Vec<Step> {
-    let (mut steps, mut groups) = (Vec::new(), vec![(String::new(), pipeline.root())]);
+    let mut steps = Vec::new();
+    let mut groups = vec![(String::new(), pipeline.root())];
     while steps.len() < MAX_GRAPH_STEPS
         && let Some((prefix, group)) = groups.pop()
     {

@@ -66,15 +66,18 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
 }
 
 pub(super) fn list(view: View<'_>) -> Value {
-    let (mut services, matches) = (view.newest_first("InferenceService"), view.filter());
+    let mut services = view.newest_first("InferenceService");
+    let matches = view.filter();
     services.retain(|(key, _)| matches(&[&key.name, &key.namespace]));
     json!({"objects": view.rows(&services, |(key, object)| row(view, key, object))})
 }
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
-    let (key, object) = (subject.key(), subject.object(view.state)?);
+    let key = subject.key();
+    let object = subject.object(view.state)?;
     let status = status_of(object);
-    let (mut revisions, traffic) = (Vec::new(), view.traffic.figures(&key));
+    let mut revisions = Vec::new();
+    let traffic = view.traffic.figures(&key);
     for (component, of_component) in &status.components {
         for revision in of_component.revisions.iter().rev() {
             let targets =

@@ -123,7 +123,8 @@ fn subscribe(context: &RestContext, streams: &Arc<WebStreams>, key: ViewKey) -> 
     let (sender, sections) = watch::channel(Sections::default());
     let subscription = Arc::new(Subscription { key: key.clone(), sections });
     open.push(Arc::downgrade(&subscription));
-    let (context, streams) = (context.clone(), Arc::clone(streams));
+    let context = context.clone();
+    let streams = Arc::clone(streams);
     context.tasks.clone().spawn(RENDER_TASK, async move {
         tokio::select! {
             _ = keep_rendered(&context, &streams, &key, &sender) => {}
@@ -142,7 +143,8 @@ async fn keep_rendered(
     key: &ViewKey,
     sender: &watch::Sender<Sections>,
 ) -> Option<()> {
-    let (watcher, mut states) = (context.hub.watch(), context.driver.states());
+    let watcher = context.hub.watch();
+    let mut states = context.driver.states();
     let permissions = || match &key.caller {
         Caller::User { name, groups, .. } => Some(context.guard.forwarded_caller(name, groups)),
         _ => None,
@@ -165,10 +167,12 @@ async fn keep_rendered(
         let render_guard = Arc::clone(rendering).lock_owned().await;
         rendering = later_rendering;
         let (started, state) = (Instant::now(), Arc::clone(&states.borrow_and_update()));
-        let (pages, ViewKey { caller, query }) = (Arc::clone(streams), key.clone());
+        let pages = Arc::clone(streams);
+        let ViewKey { caller, query } = key.clone();
         let rendered = tokio::task::spawn_blocking(move || {
             let leader = LeaderView { waits: &pages.waits, details: &pages.details };
-            let (utilization, traffic) = (&pages.utilization, &pages.traffic);
+            let utilization = &pages.utilization;
+            let traffic = &pages.traffic;
             let view = View {
                 state: &state,
                 leader,

@@ -68,7 +68,9 @@ pub(super) async fn submit(
         Ok(documents) => documents,
         Err(error) => return single_problem(format!("the manifest cannot be read: {error}")),
     };
-    let (mut writes, mut sources, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    let mut writes = Vec::new();
+    let mut sources = Vec::new();
+    let mut problems = Vec::new();
     for document in &documents {
         match write(caller, document, &namespace) {
             Ok(write) => {
@@ -161,7 +163,8 @@ fn problems_of(document: &Document, refusal: &Refusal) -> Vec<Problem> {
 /// Describes the written objects, with what the scheduler would do with the jobs among them.
 fn preview(caller: &Caller, summary: &WriteSummary) -> Value {
     let state = &summary.state;
-    let (mut planner, now) = (Planner::default(), Clock.now());
+    let mut planner = Planner::default();
+    let now = Clock.now();
     let nodes = state.tables().nodes.iter().map(|(id, _)| *id).collect();
     let actions = planner.plan(state, &nodes, now).actions;
     let outlook = planner.outlook(state, &nodes, now);

@@ -16,7 +16,8 @@ const MAX_CANDIDATES: usize = 1000;
 /// Returns the progress and the checkpoints of a job that reports its steps.
 pub(super) fn summary(state: &State, job: &Job) -> Option<Value> {
     let tables = state.tables();
-    let (training, timeline) = (tables.trainings.get(&job.id)?, tables.timelines.get(&job.id)?);
+    let training = tables.trainings.get(&job.id)?;
+    let timeline = tables.timelines.get(&job.id)?;
     let Goodput { productive, held } = timeline.goodput(Clock.now());
     let latest = training.latest().map(|latest| latest.id);
     let checkpoints = training.kept.iter().rev().map(|checkpoint| {

@@ -281,7 +281,8 @@ mod tests {
 
     #[test]
     fn a_job_keeps_its_whole_life_and_a_node_its_last_hours() {
-        let (job, node) = (meter(10_000, Millis(u64::MAX)), meter(10_000, MAX_NODE_BUCKET_WIDTH));
+        let job = meter(10_000, Millis(u64::MAX));
+        let node = meter(10_000, MAX_NODE_BUCKET_WIDTH);
         assert!(job.buckets.len() <= MAX_BUCKETS);
         assert_eq!(job.buckets.iter().map(|bucket| bucket.count).sum::<u32>(), 10_000);
         assert_eq!((node.buckets.len(), node.width()), (MAX_BUCKETS, MAX_NODE_BUCKET_WIDTH.0));

@@ -115,7 +115,8 @@ impl Inquiry<'_> {
 
     /// Decides what follows from the failure of the current generation, which was noticed at `ledger.since`.
     pub(crate) fn judge(&self, blame: &Blame) -> Judgement {
-        let (ledger, limits) = (self.ledger, RestartLimits::default());
+        let ledger = self.ledger;
+        let limits = RestartLimits::default();
         let Failure { status, message, .. } = &blame.failure;
         let lasted = ledger.run.opened.map(|opened| ledger.since.since(opened));
         let was_stable = lasted.is_some_and(|lasted| lasted >= limits.stable_after);

@@ -86,7 +86,8 @@ impl Plan {
                 }
                 other => InvalidJob::of(job, vec![other.to_string()]),
             })?;
-        let (key, gang) = (admitted.key, admitted.gang);
+        let key = admitted.key;
+        let gang = admitted.gang;
         let roles = gang.roles.iter().zip(&templates);
         let problems: Vec<String> = roles
             .flat_map(|(role, template)| {
@@ -195,7 +196,8 @@ impl Plan {
 
     /// The DNS name by which other ranks reach a rank.
     pub(crate) fn host(&self, rank: Rank) -> String {
-        let (pod, JobKey { namespace, name, .. }) = (self.pod_name(rank), &self.key);
+        let pod = self.pod_name(rank);
+        let JobKey { namespace, name, .. } = &self.key;
         match self.job.kind() {
             TRAIN_JOB => format!("{pod}.{name}"),
             _ if rank.0 >= self.own_services() => format!("{pod}.{name}.{namespace}.svc"),

@@ -101,7 +101,9 @@ impl Pod {
     /// Reads a pod. Returns `None` if it has no controller.
     #[must_use]
     pub fn read(object: &Value) -> Option<Self> {
-        let (metadata, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
+        let metadata = &object["metadata"];
+        let spec = &object["spec"];
+        let status = &object["status"];
         let condition = |name: &str, holds: &str| {
             items(&status["conditions"])
                 .find(|known| known["type"] == name && known["status"] == holds)

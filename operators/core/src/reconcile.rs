@@ -106,7 +106,8 @@ impl<'a> Reconciler<'a> {
 
     /// Takes over pods that the ledger does not know: those of upstream's operator, or those of a ledger that was lost.
     fn adopt(&mut self) {
-        let (seen, now) = (self.seen, self.seen.now);
+        let seen = self.seen;
+        let now = self.seen.now;
         let is_new = seen.job.ledger.is_none();
         if is_new && seen.predecessor.is_some() {
             self.begin(true);
@@ -463,7 +464,8 @@ impl<'a> Reconciler<'a> {
         let failures = std::iter::once(earlier.clone()).chain(self.own_failures(&gang));
         let blame = first_cause(failures).unwrap_or(earlier);
         let judgement = self.inquiry().judge(&blame);
-        let (rank, is_eviction) = (Some(blame.failure.rank), blame.is_eviction);
+        let rank = Some(blame.failure.rank);
+        let is_eviction = blame.is_eviction;
         self.ledger.phase = Phase::Stopping(Stop::Failed(blame));
         if judgement.verdict == Verdict::Fail {
             let have_stopped = self.seen.pods.iter().all(|pod| pod.is_over);
@@ -483,7 +485,8 @@ impl<'a> Reconciler<'a> {
         self.ledger.evictions = self.ledger.evictions.saturating_add(is_eviction.into());
         self.ledger.streaks = judgement.streaks;
         self.ledger.last_failure = Some(judgement.last);
-        let (condition, message) = (ConditionType::Restarting, judgement.message);
+        let condition = ConditionType::Restarting;
+        let message = judgement.message;
         self.events.push(Action::Announce { condition, holds: true, message });
         self.wait(RestartLimits::default().backoff(judgement.streaks.any))
     }

@@ -70,7 +70,8 @@ pub(crate) struct Report<'a> {
 impl Report<'_> {
     /// The action that stores the status, unless it is unchanged.
     pub(crate) fn write(self) -> Option<Action> {
-        let (job, conditions) = (self.job, self.conditions());
+        let job = self.job;
+        let conditions = self.conditions();
         // An invalid job may have any name. The key is used only in the selectors of roles, which it does not have.
         let key = JobKey {
             namespace: Namespace::new(&*job.namespace)
@@ -110,8 +111,8 @@ impl Report<'_> {
             Some(obstacle) => format!("{message}\n{obstacle}"),
             None => message.to_owned(),
         };
-        let (accepted, running) =
-            (format!("{subject} was accepted."), format!("{subject} is running."));
+        let accepted = format!("{subject} was accepted.");
+        let running = format!("{subject} is running.");
         let restart_message = self.ledger.restart_message.as_deref();
         let created = if restart_message.is_some() { accepted } else { with_obstacle(&accepted) };
         draft.set(ConditionType::Created, true, &created);

@@ -141,7 +141,8 @@ impl Check<'_> {
     /// Returns the resources that would run.
     async fn kinds(&mut self) -> Result<Vec<Resource>, ApiError> {
         let options = &self.arguments.options;
-        let (mut served, mut missing) = (Vec::new(), Vec::new());
+        let mut served = Vec::new();
+        let mut missing = Vec::new();
         'kinds: for versions in options.kinds() {
             for &resource in &versions {
                 if self.serves(&resource.info().api_version(), resource.info().plural).await? {
@@ -244,7 +245,8 @@ impl Check<'_> {
                     ]);
                 }
                 ("MPIJob", "v1") => {
-                    let (rbac, purpose) = ("rbac.authorization.k8s.io", Some("MPIJobs"));
+                    let rbac = "rbac.authorization.k8s.io";
+                    let purpose = Some("MPIJobs");
                     needs.extend([
                         need("", "configmaps", written, purpose),
                         need("", "serviceaccounts", written, purpose),
@@ -345,7 +347,8 @@ impl Check<'_> {
         let count = self.findings.len();
         self.report("apps/v1", "deployments", |deployment| {
             let metadata = &deployment["metadata"];
-            let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+            let namespace = text(&metadata["namespace"]);
+            let name = text(&metadata["name"]);
             (is_upstream(&metadata["name"]) && deployment["spec"]["replicas"] != 0).then(|| {
                 format!("{name} must not run the same jobs; run `kubectl -n {namespace} scale deployment {name} --replicas=0`")
             })

@@ -62,7 +62,8 @@ async fn create_one(
 ) -> Result<(), CreateError> {
     let _permit = controller.requests.acquire().await;
     let Dependent { collection, name, object, if_exists } = dependent;
-    let (api, kind) = (controller.api, object["kind"].as_str().unwrap_or_default());
+    let api = controller.api;
+    let kind = object["kind"].as_str().unwrap_or_default();
     let refused = |error| CreateError::of(error, kind, name);
     if *if_exists == IfExists::KeepSshKey {
         let mut secret = object.clone();

@@ -61,7 +61,8 @@ impl Execution<'_> {
     pub(crate) async fn run(mut self, actions: Vec<Action>) -> Result<Option<Instant>, ApiError> {
         // A request that the core no longer asks for has shown its effect.
         let earlier = std::mem::take(&mut self.memo.sent);
-        let (mut first_error, mut are_dependents_missing) = (None, false);
+        let mut first_error = None;
+        let mut are_dependents_missing = false;
         for batch in actions.chunk_by(|one, other| is_for_pod(one) && is_for_pod(other)) {
             let result = match &batch[0] {
                 Action::Record(_) if first_error.is_some() => break,
@@ -144,7 +145,8 @@ impl Execution<'_> {
                 return Ok(());
             }
         }
-        let (api, info) = (self.controller.api, self.job.resource.info());
+        let api = self.controller.api;
+        let info = self.job.resource.info();
         let path = format!("{}/status", self.job.path());
         let object = json!({
             "apiVersion": info.api_version(),
@@ -236,12 +238,14 @@ impl Execution<'_> {
                 None => due.push((request, action)),
             }
         }
-        let (count, has_failed) = (due.len(), Cell::new(false));
+        let count = due.len();
+        let has_failed = Cell::new(false);
         let is_deletion = |action: &Action| matches!(action, Action::DeletePod { .. });
         // While creations are refused, one request finds out whether they still are.
         let is_refused = self.memo.refusal.is_some() && matches!(batch[0], Action::CreatePod(_));
         let limit = usize::from(self.controller.options.max_requests);
-        let (this, has_failed) = (&*self, &has_failed);
+        let this = &*self;
+        let has_failed = &has_failed;
         let requests = due
             .into_iter()
             .filter(|(_, action)| {
@@ -258,7 +262,8 @@ impl Execution<'_> {
         if results.len() < count {
             self.wake_at(start);
         }
-        let (mut first_error, mut has_created) = (None, false);
+        let mut first_error = None;
+        let mut has_created = false;
         for (request, result) in results {
             match result {
                 Ok(()) => {
@@ -319,7 +324,8 @@ impl Execution<'_> {
 
     async fn create_pod(&self, rank: Rank) -> Result<(), CreateError> {
         let (Some(plan), Some(ledger)) = (self.plan, &self.job.ledger) else { return Ok(()) };
-        let (api, name) = (self.controller.api, plan.pod_name(rank));
+        let api = self.controller.api;
+        let name = plan.pod_name(rank);
         let collection = api_path("v1", Some(&self.job.namespace), "pods");
         let error = match api.create(&collection, &plan.pod(rank, ledger, self.pods)).await {
             Ok(_) => return Ok(()),

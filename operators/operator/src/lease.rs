@@ -76,7 +76,8 @@ impl<'a> Lease<'a> {
     /// Renews the Lease, and returns when it may be another's.
     pub(crate) async fn hold(&mut self) {
         loop {
-            let (deadline, interval) = (self.renewed + self.validity(), self.retry_interval());
+            let deadline = self.renewed + self.validity();
+            let interval = self.retry_interval();
             let renewal = async {
                 sleep(interval).await;
                 self.try_take().await

@@ -30,7 +30,8 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn new() -> Self {
         let mut registry = Registry::default();
-        let (errors, is_leader) = (Counter::default(), Gauge::default());
+        let errors = Counter::default();
+        let is_leader = Gauge::default();
         let durations = Histogram::new(exponential_buckets(0.001, 4.0, 8));
         registry.register(
             "muster_operator_reconcile_errors",

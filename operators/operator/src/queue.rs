@@ -68,7 +68,9 @@ mod tests {
 
     #[test]
     fn a_job_that_changes_while_it_runs_is_run_once_more_afterwards() {
-        let (mut queue, job, now) = (Queue::default(), Uid("a".into()), Instant::now());
+        let mut queue = Queue::default();
+        let job = Uid("a".into());
+        let now = Instant::now();
         queue.push(&job);
         assert_eq!(queue.pop(now), Some(job.clone()));
         queue.push(&job);

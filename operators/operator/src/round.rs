@@ -97,7 +97,8 @@ async fn decide_and_act(
     departed: &[Arc<Pod>],
     memo: &mut Memo,
 ) -> Result<Option<Instant>, ApiError> {
-    let (mut plan, mut predecessor) = (None, None);
+    let mut plan = None;
+    let mut predecessor = None;
     if job.needs_plan() {
         let inputs = async {
             Ok((
@@ -160,7 +161,8 @@ async fn current_plan(
 /// Returns a TrainJob's runtime as it was when the job was first seen, so that later changes do not affect the job.
 async fn runtime(controller: &Controller<'_>, job: &Job) -> Result<Option<Value>, ApiError> {
     let Some(path) = job.runtime_path() else { return Ok(None) };
-    let (api, name) = (controller.api, format!("muster-runtime-{}", job.uid));
+    let api = controller.api;
+    let name = format!("muster-runtime-{}", job.uid);
     if let Some(snapshot) = api.get(&job.path_of("v1", "configmaps", &name)).await? {
         return Ok(snapshot["data"]["runtime.json"]
             .as_str()

@@ -12,7 +12,8 @@ const PEM_LINE_BYTES: usize = 48;
 
 /// Returns the `stringData` of a Secret with a new key pair: PKCS #8, and the format of RFC 5656, section 3.1.
 pub(crate) fn generate() -> Result<Value, Unspecified> {
-    let (algorithm, random) = (&ECDSA_P256_SHA256_ASN1_SIGNING, SystemRandom::new());
+    let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
+    let random = SystemRandom::new();
     let private = EcdsaKeyPair::generate_pkcs8(algorithm, &random)?;
     let pair = EcdsaKeyPair::from_pkcs8(algorithm, private.as_ref(), &random)?;
     let mut public = Vec::new();

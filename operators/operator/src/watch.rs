@@ -36,7 +36,8 @@ pub(crate) async fn follow(
     labels: &str,
     apply: &mut dyn FnMut(Change),
 ) -> ApiError {
-    let (mut version, mut backoff) = (None, RETRY_BACKOFF);
+    let mut version = None;
+    let mut backoff = RETRY_BACKOFF;
     loop {
         let result = match &mut version {
             Some(version) => watch(api, collection, labels, version, apply).await,

@@ -112,7 +112,8 @@ impl Follower {
             State::Backoff { until } if until <= now => self.start_connecting(),
             State::Connecting(thread) if thread.is_finished() => {
                 let stream = thread.join().expect("connecting does not panic")?;
-                let (mut lines, own) = (Lines::new(stream), link::greeting()?);
+                let mut lines = Lines::new(stream);
+                let own = link::greeting()?;
                 lines.send(&own);
                 Ok(State::Greeting { lines, own, until: now + HANDSHAKE_TIMEOUT })
             }

@@ -187,7 +187,8 @@ impl Link {
 
     fn verify<'l>(&self, line: &'l [u8]) -> Option<&'l [u8]> {
         let space = line.iter().position(|byte| *byte == b' ')?;
-        let (signature, json) = (STANDARD.decode(&line[..space]).ok()?, &line[space + 1..]);
+        let signature = STANDARD.decode(&line[..space]).ok()?;
+        let json = &line[space + 1..];
         let sender = match self.side {
             Side::Leader => Side::Follower,
             Side::Follower => Side::Leader,

@@ -47,7 +47,8 @@ impl Digest {
     /// # Errors
     /// When the file cannot be read.
     pub fn of_file(path: &Path) -> io::Result<Self> {
-        let (mut file, mut hasher) = (File::open(path)?, Hasher::default());
+        let mut file = File::open(path)?;
+        let mut hasher = Hasher::default();
         let mut buffer = vec![0; 1 << 16];
         while let length @ 1.. = file.read(&mut buffer)? {
             hasher.update(&buffer[..length]);

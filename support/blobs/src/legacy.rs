@@ -73,8 +73,8 @@ impl ImageParts for BlobService {
         request: Request<GetPartRequest>,
     ) -> Result<Response<Self::GetStream>, Status> {
         let GetPartRequest { pull, path, from } = request.into_inner();
-        let (collection, selection) =
-            (Collection::ImagePull(pull), Selection::from_registry_path(&path));
+        let collection = Collection::ImagePull(pull);
+        let selection = Selection::from_registry_path(&path);
         let chunks = self.route(BlobRequest { collection, selection, offset: from }).await?;
         Ok(Response::new(chunks.map_ok(|chunk| ImagePart { data: chunk.data }).boxed()))
     }

@@ -182,7 +182,8 @@ impl Location {
 /// # Errors
 /// Fails if a file or folder cannot be read.
 pub fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut pending, mut found) = (vec![path.to_owned()], Vec::new());
+    let mut pending = vec![path.to_owned()];
+    let mut found = Vec::new();
     while let Some(path) = pending.pop() {
         let with_path = |error: io::Error| io::Error::other(format!("{}: {error}", path.display()));
         let kind = path.metadata().map_err(with_path)?;

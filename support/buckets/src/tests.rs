@@ -96,7 +96,8 @@ async fn empty_folders_are_created_and_keys_that_are_no_paths_are_skipped() {
         }
         _ => response("404 Not Found", 0, ""),
     });
-    let (folder, location) = (tempfile::tempdir().unwrap(), server.location("s3://bucket/in"));
+    let folder = tempfile::tempdir().unwrap();
+    let location = server.location("s3://bucket/in");
     location.download(folder.path()).await.unwrap();
     assert_eq!(crate::files(folder.path()).unwrap(), [folder.path().join("a")]);
     assert!(folder.path().join("empty").is_dir());

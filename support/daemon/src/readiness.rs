@@ -44,7 +44,8 @@ mod tests {
     #[test]
     fn ready_when_every_latch_is_dropped() {
         let readiness = Readiness::default();
-        let (store, driver) = (readiness.latch(), readiness.latch());
+        let store = readiness.latch();
+        let driver = readiness.latch();
         assert!(!readiness.is_ready());
         drop(store);
         assert!(!readiness.is_ready());

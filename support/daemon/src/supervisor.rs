@@ -116,7 +116,8 @@ impl Tasks {
                 })
             }
         };
-        let (ended, token) = (self.ended.clone(), self.token.clone());
+        let ended = self.ended.clone();
+        let token = self.token.clone();
         tokio::spawn(async move {
             let outcome = inner.await;
             let succeeded = matches!(outcome, Ok(Ok(())));

@@ -37,8 +37,10 @@ impl Content {
     /// Reads and hashes a file.
     pub(crate) fn of_file(path: &Path) -> io::Result<Self> {
         let mut file = File::open(path)?;
-        let (mut hasher, mut digests) = (Hasher::default(), Vec::new());
-        let (mut buffer, mut size) = (vec![0; BUFFER_BYTES], 0);
+        let mut hasher = Hasher::default();
+        let mut digests = Vec::new();
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut size = 0;
         loop {
             let mut length = 0;
             while length < BUFFER_BYTES

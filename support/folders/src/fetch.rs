@@ -116,7 +116,8 @@ async fn transfer(
     source: &dyn Source,
     parts: Vec<Digest>,
 ) -> Result<(), FetchError> {
-    let (collection, selection) = (Collection::Folder(folder), Selection::Digests(parts));
+    let collection = Collection::Folder(folder);
+    let selection = Selection::Digests(parts);
     let chunks = source.get(BlobRequest { collection, selection, offset: 0 }).await?;
     let messages = futures_util::TryStreamExt::map_ok(chunks, to_folder_part);
     let arrivals = arrivals.clone();

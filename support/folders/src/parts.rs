@@ -32,13 +32,15 @@ impl PartSender {
         let mut file = File::open(path).map_err(Error::io(path))?;
         file.seek(SeekFrom::Start(part.offset)).map_err(Error::io(path))?;
         let Part { digest: part, size, .. } = part;
-        let (path, bytes) = (path.to_owned(), Box::new(file));
+        let path = path.to_owned();
+        let bytes = Box::new(file);
         Ok(Self { part, path, bytes, size, remaining: size, has_started: false })
     }
 
     /// Reads a part from memory.
     pub(crate) fn from_bytes(part: Digest, bytes: Arc<[u8]>) -> Self {
-        let (size, bytes) = (bytes.len() as u64, Box::new(Cursor::new(bytes)));
+        let size = bytes.len() as u64;
+        let bytes = Box::new(Cursor::new(bytes));
         Self { part, path: PathBuf::new(), bytes, size, remaining: size, has_started: false }
     }
 
@@ -105,7 +107,8 @@ impl PartReceiver {
             let digest = Digest::from_sha256(&message.digest);
             let digest = digest.ok_or(Error::Protocol("a part needs a SHA-256"))?;
             let (path, file) = self.store.create_temp_file()?;
-            let (remaining, hasher) = (message.size, Hasher::default());
+            let remaining = message.size;
+            let hasher = Hasher::default();
             self.current = Some(IncompletePart { digest, remaining, hasher, path, file });
         }
         let Some(current) = &mut self.current else {

@@ -128,7 +128,8 @@ impl Scan {
             .map(|path| path.display().to_string())
             .collect();
         credentials.sort();
-        let (mut new_cache, mut locations) = (DigestCache::default(), HashMap::new());
+        let mut new_cache = DigestCache::default();
+        let mut locations = HashMap::new();
         let mut has_new_files = false;
         let count = files.len();
         for (File { path, source, metadata }, content) in files.into_iter().zip(contents) {

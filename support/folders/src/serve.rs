@@ -112,7 +112,9 @@ impl Source for FolderSource {
         else {
             return Err(Status::invalid_argument("request whole parts of a folder, by digest"));
         };
-        let (source, wanted, started_at) = (self.clone(), wanted.into_iter(), Instant::now());
+        let source = self.clone();
+        let wanted = wanted.into_iter();
+        let started_at = Instant::now();
         let transfer = Transfer { source, folder, wanted, started_at, current: None };
         Ok(Box::pin(stream::try_unfold(transfer, Transfer::next)))
     }

@@ -306,7 +306,8 @@ fn a_full_store_keeps_a_folder_that_is_still_arriving() {
 
 #[test]
 fn a_folder_is_fetched_from_another_store() {
-    let (origin, target) = (Fixture::new(), Fixture::new());
+    let origin = Fixture::new();
+    let target = Fixture::new();
     origin.write("train.py", "print(1)");
     let scan = origin.scan().unwrap();
     origin.send(&scan).unwrap();

@@ -98,7 +98,8 @@ impl Authority {
         let key = KeyPair::from_pem(key_pem).map_err(crypto("the authority's key"))?;
         let issuer = Issuer::from_ca_cert_der(certificate.der(), key)
             .map_err(crypto("the authority's certificate"))?;
-        let (cluster, key_pem) = (cluster.into(), key_pem.into());
+        let cluster = cluster.into();
+        let key_pem = key_pem.into();
         Ok(Self { issuer, certificate, cluster, key_pem, hosts: Vec::new() })
     }
 
@@ -115,7 +116,8 @@ impl Authority {
     /// # Errors
     /// If they cannot be read, or if others can read the key.
     pub fn load(directory: &Path, cluster: &str) -> Result<Option<Self>, Error> {
-        let (certificate, key) = (directory.join(CA_FILE), directory.join("ca.key"));
+        let certificate = directory.join(CA_FILE);
+        let key = directory.join("ca.key");
         if !files::exists(&key) {
             return Ok(None);
         }

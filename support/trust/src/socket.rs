@@ -21,7 +21,8 @@ pub fn socket_of(remote: SocketAddr, local: SocketAddr) -> io::Result<Option<Soc
     if let Some(socket) = look_up(remote, local) {
         return Ok(Some(socket));
     }
-    let (remote, local) = (table_suffix(remote), table_suffix(local));
+    let remote = table_suffix(remote);
+    let local = table_suffix(local);
     // The kernel writes a table in pieces, and may skip a line when other sockets close in between.
     for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(3) {
         let text = match fs::read_to_string(table) {
@@ -61,14 +62,16 @@ fn look_up(remote: SocketAddr, local: SocketAddr) -> Option<Socket> {
     request
         .extend([ports.clone(), octets(remote), octets(local), vec![0; 4], vec![0xff; 8]].concat());
 
-    let (domain, protocol) = (AddressFamily::NETLINK, Some(netlink::SOCK_DIAG));
+    let domain = AddressFamily::NETLINK;
+    let protocol = Some(netlink::SOCK_DIAG);
     let kernel =
         rustix::net::socket_with(domain, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol).ok()?;
     rustix::net::send(&kernel, &request, SendFlags::empty()).ok()?;
     let mut reply = [0_u8; 512];
     rustix::net::recv(&kernel, &mut reply[..], RecvFlags::DONTWAIT).ok()?;
     let number = |at: usize| reply[at..].first_chunk::<4>().map(|bytes| u32::from_ne_bytes(*bytes));
-    let (uid, inode) = (number(80)?, number(84)?);
+    let uid = number(80)?;
+    let inode = number(84)?;
     // Without such a connection, the kernel describes a listener on the same port.
     let is_match = reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes() && reply[20..24] == ports[..];
     (is_match && inode != 0).then(|| Socket { uid, inode: inode.into() })
@@ -94,7 +97,8 @@ fn find(table: &str, remote: &str, local: &str) -> Option<Socket> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let is_match = fields.get(1)?.ends_with(remote) && fields.get(2)?.ends_with(local);
-        let (uid, inode) = (fields.get(7)?.parse().ok()?, fields.get(9)?.parse().ok()?);
+        let uid = fields.get(7)?.parse().ok()?;
+        let inode = fields.get(9)?.parse().ok()?;
         // A socket that was closed has no inode, and is listed as root's.
         (is_match && inode != 0).then_some(Socket { uid, inode })
     })

@@ -285,8 +285,10 @@ mod tests {
 
     #[test]
     fn tokens_round_trip_and_debug_output_hides_their_secrets() {
-        let (seed, ca) = (Seed::random(), Fingerprint::of(b"x"));
-        let (join, user) = (JoinToken::new(&seed, ca), UserToken::new("ada", &seed, ca));
+        let seed = Seed::random();
+        let ca = Fingerprint::of(b"x");
+        let join = JoinToken::new(&seed, ca);
+        let user = UserToken::new("ada", &seed, ca);
         assert_eq!(JoinToken::parse(&format!(" {}\n", join.expose())), Ok(join.clone()));
         assert_eq!(UserToken::parse(&user.expose()), Ok(user.clone()));
         assert_eq!(JoinToken::parse_bearer(&join.bearer()), Some((join.id.clone(), join.hash())));

@@ -145,7 +145,8 @@ async fn agents_serve_agents_and_members_cannot_act_as_one() {
 
 #[tokio::test]
 async fn other_clusters_and_impostors_are_refused_by_both_sides() {
-    let (ours, theirs) = (authority("c"), authority("c"));
+    let ours = authority("c");
+    let theirs = authority("c");
     let (address, incoming) = open(Some(&identity(&ours, &member())), ListenerLimits::grpc()).await;
     let refused = |dialler: Dialler| async move { refusal(&dialler, address).await };
     let other = refused(Dialler::with_identity(&identity(&theirs, &agent()))).await;

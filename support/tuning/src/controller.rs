@@ -252,7 +252,8 @@ impl<'p> Controller<'p> {
         let mut connected = vec![zeros.clone(); layers.len()];
         let mut projected = connected.clone();
         // The gradients of the state, carried back from the following step.
-        let (mut output, mut cell) = (zeros.clone(), zeros.clone());
+        let mut output = zeros.clone();
+        let mut cell = zeros.clone();
         for (number, layer) in layers.iter().enumerate().rev() {
             let [first, second] = &layer.steps;
             let mut current_gradient = zeros.clone();

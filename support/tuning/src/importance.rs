@@ -28,7 +28,8 @@ pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<Strin
     if trials.len() < MIN_TRIALS.max(2 * names.len()) {
         return BTreeMap::new();
     }
-    let (mut points, mut is_choice) = (vec![Point::new(); trials.len()], Vec::new());
+    let mut points = vec![Point::new(); trials.len()];
+    let mut is_choice = Vec::new();
     for name in &names {
         let texts: Vec<&str> = trials
             .iter()
@@ -64,7 +65,8 @@ fn coordinates(texts: &[&str]) -> Option<Vec<f64>> {
     let numbers: Vec<f64> = texts.iter().map(number).collect::<Option<_>>()?;
     let mut sorted = numbers.clone();
     sorted.sort_by(f64::total_cmp);
-    let (low, high) = (*sorted.first()?, *sorted.last()?);
+    let low = *sorted.first()?;
+    let high = *sorted.last()?;
     // A uniform range has few values in its lowest twentieth.
     let is_logarithmic = low > 0.0 && sorted[sorted.len() / 10] * LOGARITHMIC_RATIO < high;
     let scale = |value: f64| if is_logarithmic { libm::log(value) } else { value };
@@ -77,7 +79,8 @@ fn effect(process: &GaussianProcess, points: &[Point], axis: usize) -> f64 {
     let stride = points.len() / (SUBSTITUTIONS_PER_TRIAL + 1);
     let mut sum = 0.0;
     for (index, point) in points.iter().enumerate() {
-        let (mean, mut changed) = (process.mean(point), point.clone());
+        let mean = process.mean(point);
+        let mut changed = point.clone();
         for step in 1..=SUBSTITUTIONS_PER_TRIAL {
             changed[axis] = points[(index + step * stride.max(1)) % points.len()][axis];
             let difference = process.mean(&changed) - mean;

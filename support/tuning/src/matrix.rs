@@ -27,7 +27,8 @@ pub(crate) fn dot(a: &[f64], b: &[f64]) -> f64 {
     // Use eight accumulators, which the processor can add in parallel. The order of additions is
     // the same on every machine.
     let mut sums = [0.0; 8];
-    let (a, b) = (a.chunks_exact(8), b.chunks_exact(8));
+    let a = a.chunks_exact(8);
+    let b = b.chunks_exact(8);
     let rest: f64 = a.remainder().iter().zip(b.remainder()).map(|(a, b)| a * b).sum();
     for (a, b) in a.zip(b) {
         for (sum, (a, b)) in sums.iter_mut().zip(a.iter().zip(b)) {

@@ -23,7 +23,8 @@ pub(crate) fn between(from: f64, to: f64) -> f64 {
 /// Returns a quantile of the distribution truncated to `limit` standard deviations on each side.
 pub(crate) fn quantile(probability: f64, limit: f64) -> f64 {
     let wanted = cdf(-limit) + probability * between(-limit, limit);
-    let (mut low, mut high) = (-limit, limit);
+    let mut low = -limit;
+    let mut high = limit;
     // Bisect to full precision.
     for _ in 0..60 {
         let middle = 0.5 * (low + high);

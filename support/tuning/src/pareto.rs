@@ -14,7 +14,8 @@ pub fn covers(losses: &[f64], other: &[f64]) -> bool {
 /// weights change with `turn`, so that the search reaches every part of the Pareto front.
 #[must_use]
 pub fn combine(trials: &[Vec<f64>], turn: u64) -> Vec<f64> {
-    let (mut worst, mut sums) = (vec![0.0_f64; trials.len()], vec![0.0; trials.len()]);
+    let mut worst = vec![0.0_f64; trials.len()];
+    let mut sums = vec![0.0; trials.len()];
     for objective in 0..trials.first().map_or(0, Vec::len) {
         let uniform = sobol_burley::sample(turn as u16 as u32, objective as u8 as u32, 0);
         let weight = -libm::log(1.0 - f64::from(uniform));

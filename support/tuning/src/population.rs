@@ -162,7 +162,8 @@ impl Population {
         last: &Trial,
         rng: &mut SeededRng,
     ) -> NextTrial {
-        let (own, current) = (member(last), generation(last));
+        let own = member(last);
+        let current = generation(last);
         let mut next = NextTrial {
             member: own.unwrap_or(0),
             generation: current,

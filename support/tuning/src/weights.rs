@@ -21,7 +21,8 @@ impl Weights {
         let len = rows * columns;
         let values: Vec<f32> = (0..len).map(|_| 0.02 * rng.unit() as f32 - 0.01).collect();
         let transposed = (0..len).map(|at| values[at % rows * columns + at / rows]).collect();
-        let (means, squares) = (vec![0.0; len], vec![0.0; len]);
+        let means = vec![0.0; len];
+        let squares = vec![0.0; len];
         Self { columns, values, transposed, means, squares, recorded: Vec::new() }
     }
 
@@ -79,7 +80,9 @@ fn sum<'a>(len: usize, mut parts: impl Iterator<Item = (f32, &'a [f32])>) -> Vec
     // Process four vectors at once, so that the sum is read and written less often.
     while let Some((a, first)) = parts.next() {
         let mut next = || parts.next().unwrap_or((0.0, first));
-        let ((b, second), (c, third), (d, fourth)) = (next(), next(), next());
+        let (b, second) = next();
+        let (c, third) = next();
+        let (d, fourth) = next();
         let vectors = first.iter().zip(second).zip(third).zip(fourth);
         for (sum, (((w, x), y), z)) in sum.iter_mut().zip(vectors) {
             *sum += a * w + b * x + (c * y + d * z);

@@ -68,7 +68,8 @@ fn run(
 ) {
     for suggestion in search.suggest(seed, trials, count).trials {
         let outcome = outcome(shares(&suggestion.assignments));
-        let (assignments, labels) = (suggestion.assignments, suggestion.labels);
+        let assignments = suggestion.assignments;
+        let labels = suggestion.labels;
         trials.push(Trial { name: trials.len().to_string(), assignments, labels, outcome });
     }
 }

@@ -28,7 +28,8 @@ fn halving(algorithm: &str) -> Search {
 fn start(trials: &mut Vec<Trial>, suggestions: &Suggestions) {
     for suggestion in suggestions.trials.clone() {
         let name = suggestion.name.unwrap_or_else(|| format!("t{}", trials.len()));
-        let (assignments, labels) = (suggestion.assignments, suggestion.labels);
+        let assignments = suggestion.assignments;
+        let labels = suggestion.labels;
         trials.push(Trial { name, assignments, labels, outcome: Outcome::Running });
     }
 }
@@ -172,7 +173,8 @@ fn the_rungs_stay_within_the_range_of_the_resource() {
             parameters: vec![Parameter::number("x", Kind::Double, "0", "1"), range],
             ..Description::default()
         };
-        let (search, mut trials) = (Search::new(&description).unwrap(), Vec::new());
+        let search = Search::new(&description).unwrap();
+        let mut trials = Vec::new();
         start(&mut trials, &search.suggest(1, &[], 100));
         assert_eq!(epochs(&trials).into_keys().collect::<Vec<_>>(), expected);
         assert_eq!(search.warnings().len(), warnings);
@@ -183,7 +185,8 @@ fn the_rungs_stay_within_the_range_of_the_resource() {
 fn a_member_that_fails_twice_continues_from_another() {
     let settings =
         [("suggestion_trial_dir", "/a"), ("n_population", "5"), ("truncation_threshold", "0")];
-    let (search, mut trials) = (search("pbt", &settings), Vec::new());
+    let search = search("pbt", &settings);
+    let mut trials = Vec::new();
     for _ in 0..4 {
         let suggestions = search.suggest(2, &trials, 5);
         start(&mut trials, &suggestions);

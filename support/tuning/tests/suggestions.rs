@@ -45,7 +45,8 @@ fn run(
     for suggestion in suggestions.trials {
         let name = suggestion.name.unwrap_or_else(|| trials.len().to_string());
         let outcome = outcome(&suggestion.assignments);
-        let (assignments, labels) = (suggestion.assignments, suggestion.labels);
+        let assignments = suggestion.assignments;
+        let labels = suggestion.labels;
         trials.push(Trial { name, assignments, labels, outcome });
     }
     suggestions.is_over
@@ -197,7 +198,8 @@ fn models_find_what_chance_does_not() {
 #[test]
 fn models_turn_away_from_where_trials_fail() {
     for algorithm in ["tpe", "cmaes", "bayesianoptimization"] {
-        let (search, mut trials) = (search(algorithm, plane()), Vec::new());
+        let search = search(algorithm, plane());
+        let mut trials = Vec::new();
         for _ in 0..20 {
             // Larger is better, up to the three tenths of the range in which trials fail.
             run(&search, 1, &mut trials, 2, |assignments| match number(assignments, "y") {

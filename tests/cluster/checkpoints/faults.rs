@@ -108,17 +108,20 @@ fn after_each_fault_the_loss_goes_on_from_the_committed_step() {
     killed.iter().for_each(|machine| ddp.0.launch(*machine));
     ddp.assert_resumes_from(&baseline);
 
-    let (baseline, torn) = (ddp.baseline(), ddp.baseline());
+    let baseline = ddp.baseline();
+    let torn = ddp.baseline();
     fs::write(format!("{}/state.pt", torn.path), "PK").expect("the file system is writable");
     ddp.signal_worker(Signal::STOP);
     ddp.assert_resumes_from(&baseline);
 
-    let (baseline, ballast) = (ddp.baseline(), disk.fill());
+    let baseline = ddp.baseline();
+    let ballast = disk.fill();
     contains(&ddp.0.muster(&["checkpoint", JOB]).stderr, "no checkpoint was committed");
     ddp.assert_resumes_from(&baseline);
     drop(ballast);
 
-    let (baseline, lost) = (ddp.baseline(), ddp.machine_of_worker());
+    let baseline = ddp.baseline();
+    let lost = ddp.machine_of_worker();
     ddp.0.net.partition(&[lost], &(0..6).filter(|other| *other != lost).collect::<Vec<_>>());
     ddp.assert_resumes_from(&baseline);
     assert_ne!(ddp.machine_of_worker(), lost);

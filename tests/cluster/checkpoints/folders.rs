@@ -72,7 +72,9 @@ fn a_replica_is_told_of_its_checkpoint_and_waits_for_a_folder_that_is_late() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({}));
     instance.wait_for_logs(JOB, "is told of None in None", 3);
-    let (step, folder, away) = (training.save(), training.folder(), instance.data().join("away"));
+    let step = training.save();
+    let folder = training.folder();
+    let away = instance.data().join("away");
     // Once all ranks are held at a step, they have left the checkpoint block.
     (0..3).for_each(|rank| training.set_marker(&format!("hold-step-{rank}")));
     instance.wait_for_logs(JOB, "is held", 3);

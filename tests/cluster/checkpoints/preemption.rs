@@ -113,7 +113,8 @@ fn a_preempted_ddp_training_reaches_the_loss_of_an_undisturbed_one() {
     let training = Training::submit(agent, ddp(JOB));
     for (generation, kills_leader) in [false, true].into_iter().enumerate() {
         until("it steps", || training.listing()["generations"][generation]["lastStep"].as_u64());
-        let (name, leader) = (format!("urgent-{generation}"), members.leader());
+        let name = format!("urgent-{generation}");
+        let leader = members.leader();
         submit(agent, urgent(holder(agent, &name, 1)));
         if kills_leader {
             until("it is preempted", || agent.job(JOB).filter(|job| job["phase"] != "Running"));

@@ -44,7 +44,8 @@ fn surviving() -> Job {
 }
 
 fn run(instance: &Instance, nodes: &str) {
-    let (script, folder) = (script_path("surviving.py"), instance.data().to_string_lossy());
+    let script = script_path("surviving.py");
+    let folder = instance.data().to_string_lossy();
     let options = ["run", "-d", "--name", JOB, "--nodes", nodes, "--workdir", &folder];
     instance
         .muster(&[&options[..], &["--image", "busybox", "--", "python3", &script]].concat())
@@ -131,7 +132,8 @@ fn a_survivor_that_hangs_on_its_way_back_is_named_and_started_anew() {
 #[test]
 fn a_gang_gives_up_no_disk_before_a_new_checkpoint_is_uploaded() {
     let instance = Instance::up();
-    let (storage, away) = (instance.data().join("storage"), instance.data().join("away"));
+    let storage = instance.data().join("storage");
+    let away = instance.data().join("away");
     fs::create_dir(&storage).expect("the file system is writable");
     let job = surviving().with("/spec/elasticPolicy", json!({"minReplicas": 2, "maxReplicas": 3}));
     let training = Training::submit(
@@ -152,7 +154,8 @@ fn a_gang_gives_up_no_disk_before_a_new_checkpoint_is_uploaded() {
 #[test]
 fn a_spare_replaces_a_lost_node_beside_the_survivor() {
     let instance = Instance::up();
-    let (doomed, _spare) = (add_node(&instance, "doomed"), add_node(&instance, "spare"));
+    let doomed = add_node(&instance, "doomed");
+    let _spare = add_node(&instance, "spare");
     instance.muster(&["nodes", "taint", "spare", "muster.dev/spare:NoSchedule"]).ok();
     run(&instance, "2");
     let first = ranks(&instance, 1, 2);
@@ -169,7 +172,8 @@ fn an_elastic_training_grows_is_scaled_and_shrinks_at_checkpoints() {
         return;
     }
     let Some(clients) = Clients::of(Instance::up()) else { return };
-    let (instance, job) = (&clients.instance, format!("pytorchjob/{JOB}"));
+    let instance = &clients.instance;
+    let job = format!("pytorchjob/{JOB}");
     run(instance, "1:3");
     ranks(instance, 1, 1);
     let doomed = add_node(instance, "doomed");

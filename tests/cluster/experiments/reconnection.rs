@@ -36,7 +36,8 @@ impl Relay {
             io::copy(&mut (&agent).take(CLIENT_PREFACE_BYTES), &mut &coordinator)?;
             thread::scope(|scope| {
                 let count = || _ = self.agent_messages.fetch_add(1, SeqCst);
-                let (agent, coordinator) = (&agent, &coordinator);
+                let agent = &agent;
+                let coordinator = &coordinator;
                 scope.spawn(move || copy_frames(agent, coordinator, count));
                 copy_frames(coordinator, agent, || {
                     self.is_holding.store(true, SeqCst);

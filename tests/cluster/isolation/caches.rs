@@ -106,7 +106,8 @@ fn a_standby_runs_as_its_job() {
         return;
     }
     let Some(node) = node_with_package() else { return };
-    let (program, stop) = (node.path("train.py"), node.path("out/stop"));
+    let program = node.path("train.py");
+    let stop = node.path("out/stop");
     let text = format!(
         "import probe\nimport os, time\n\
          print('uid', os.getuid(), 'warm', 'muster-warm' in open('/proc/self/cmdline').read(), flush=True)\n\

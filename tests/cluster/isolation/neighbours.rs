@@ -49,7 +49,8 @@ fn neighbours_cannot_reach_each_other() {
     start_holder(&node, "bob", Some(&image));
     for (user, neighbour) in [("ada", "bob"), ("bob", "ada")] {
         let logs = node.wait_for_logs(neighbour, "holder", "pid=", 2);
-        let (pid, uid) = (value(&logs, "pid"), value(&logs, "uid"));
+        let pid = value(&logs, "pid");
+        let uid = value(&logs, "uid");
         // The pattern does not match itself.
         let script = format!(
             "for file in `find $ROOT{data} $ROOT/proc/{pid}/root/claim/ -type f 2>/dev/null` $ROOT/tmp/trace $ROOT/dev/shm/trace; do
@@ -117,7 +118,8 @@ fn what_a_job_names_is_opened_with_its_own_rights() {
     fs::rename(image, lab.join("image.tar")).expect("it exists");
     chown(&lab, None, Some(LAB_GROUP)).expect("root may");
     set_mode(&lab, 0o750);
-    let (lab, file) = (lab.display().to_string(), file.display().to_string());
+    let lab = lab.display().to_string();
+    let file = file.display().to_string();
 
     let host_path = json!({"hostPath": {"path": format!("{lab}/inner")}});
     let mounting = || with_volume(Job::shell("mount", 0, "cat /lab/file"), "/lab", &host_path);
@@ -177,8 +179,8 @@ fn a_job_opens_only_the_gpus_of_its_gang() {
     let without =
         Job::shell("without", 0, &format!("cat /tmp/init; {list}")).each_template(|template| {
             let pod = &mut template["spec"];
-            let (image, command) =
-                (pod["containers"][0]["image"].clone(), format!("({list}) >/tmp/init"));
+            let image = pod["containers"][0]["image"].clone();
+            let command = format!("({list}) >/tmp/init");
             pod["initContainers"] =
                 json!([{"name": "first", "image": image, "command": ["sh", "-c", command]}]);
         });

@@ -45,7 +45,8 @@ impl Node {
 
 impl Cluster {
     fn start<const N: usize>(mut nodes: [Node; N]) -> Self {
-        let (server, token) = (nodes[0].instance.server(), nodes[0].instance.data().join("token"));
+        let server = nodes[0].instance.server();
+        let token = nodes[0].instance.data().join("token");
         let exchange = nodes[0].gpus.path().to_owned();
         for (name, Node { instance, gpus }) in ('a'..).zip(&mut nodes) {
             symlink(&exchange, gpus.path().join("exchange")).expect("the link is new");
@@ -222,7 +223,9 @@ fn a_stall_during_the_measurement_does_not_lower_the_bandwidth() {
 
 #[test]
 fn nccl_is_found_in_environments_and_the_driver_is_preferred_to_a_stub() {
-    let (node, stub, own) = (Node::without_nccl(1), Gpus::new(1), Gpus::new(1));
+    let node = Node::without_nccl(1);
+    let stub = Gpus::new(1);
+    let own = Gpus::new(1);
     stub.install("libcuda.so");
     stub.set("cuda-init", 34);
     own.install("libnccl.so.2");

@@ -37,7 +37,8 @@ fn checkpoints_need_no_operator_and_pods_that_are_deleted_save_first() {
     cluster.install_operator(&[]);
     cluster.load_image(&Image::python(TORCH_IMAGE, ""));
     let arguments = submit_checkpointing_example(&cluster);
-    let (volume, job) = (arguments.parent().expect("a folder"), format!("{JOBS}/train"));
+    let volume = arguments.parent().expect("a folder");
+    let job = format!("{JOBS}/train");
     wait_for_pods(&cluster, "train", 2, |pod| pod["spec"]["nodeName"].is_string());
 
     // The pod that coordinates the barriers is killed while there is no operator.

@@ -33,7 +33,8 @@ fn other_page() -> String {
 fn other_pages_and_old_links_get_nothing() {
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
-    let (ours, used) = (format!("http://{}", instance.http()), link(&instance, &[]));
+    let ours = format!("http://{}", instance.http());
+    let used = link(&instance, &[]);
     let tab = browser.open(&used);
     tab.wait_for_text(".status", "live");
     assert_eq!(tab.run("location.hash + document.cookie"), "#/");

@@ -144,7 +144,8 @@ fn a_run_shows_where_it_broke_and_is_retried_and_compared() {
         let run = instance.muster(&["get", "pipelinerun", name, "-o", "json"]).ok().json();
         run["metadata"]["uid"].as_str().expect("a uid").to_owned()
     };
-    let (first, second) = (start("first"), start("second"));
+    let first = start("first");
+    let second = start("second");
     let tab = log_in(&browser, &instance);
     tab.go("/experiments/details/group-second");
     tab.wait_for_text("h1", "There is 1 pipeline run");

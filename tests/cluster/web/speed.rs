@@ -191,7 +191,8 @@ fn hundred_pages(instance: &mut Instance, session: &str) {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
         stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<f64>().expect("a number")).sum()
     };
-    let (before, began) = (ticks(), Instant::now());
+    let before = ticks();
+    let began = Instant::now();
     muster_tests::until("ten seconds are measured", || {
         (began.elapsed() > Duration::from_secs(10)).then_some(())
     });

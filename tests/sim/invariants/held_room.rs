@@ -10,7 +10,8 @@ use crate::violation::{Violation, ensure};
 const INVARIANT: &str = "freed room is held for the preemptor";
 
 pub(crate) fn holds(history: &History, changes: &Changes) -> Result<(), Violation> {
-    let (before, after) = (&history.before, &history.state);
+    let before = &history.before;
+    let after = &history.state;
     // A job that has changed, or that was placed in the same entry, has lost its nomination.
     let is_unchanged = |job: JobId| {
         let waits = |state: &State| {

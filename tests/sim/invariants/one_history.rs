@@ -11,7 +11,8 @@ const INVARIANT: &str = "all members have one history";
 /// Checks that an entry follows the member's previous one. Call this before it is added to the
 /// history.
 pub(crate) fn continues(history: &mut History, applied: &Applied<'_>) -> Result<(), Violation> {
-    let (member, index) = (applied.member, applied.at.index.0);
+    let member = applied.member;
+    let index = applied.at.index.0;
     if let Some(last) = history.reached.insert(member, index) {
         ensure(index == last + 1, INVARIANT, || {
             format!("member {member} applies {index} after {last}")
@@ -28,7 +29,8 @@ pub(crate) fn agrees(history: &History, applied: &Applied<'_>) -> Result<(), Vio
     let own = (applied.at.term.0, applied.digest);
     let first = history.entries.get(&applied.at.index.0);
     ensure(first == Some(&own), INVARIANT, || {
-        let (member, at) = (applied.member, applied.at);
+        let member = applied.member;
+        let at = applied.at;
         format!("member {member} has {own:?} at {at}, the first one there had {first:?}")
     })
 }

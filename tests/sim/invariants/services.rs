@@ -8,7 +8,8 @@ use crate::replica_sets::{EXCLUSIVE, RESOURCE, stage};
 use crate::violation::{Violation, ensure};
 
 pub(crate) fn hold(history: &History) -> Result<(), Violation> {
-    let (before, state) = (&history.before, &history.state);
+    let before = &history.before;
+    let state = &history.state;
     let changed = state.services_changed_since(before);
     for (key, service) in state.objects_of(RESOURCE) {
         let replicas: Vec<_> = state.service_replicas(&service.uid).collect();

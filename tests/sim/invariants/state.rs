@@ -9,7 +9,8 @@ use crate::history::History;
 use crate::violation::Violation;
 
 pub(crate) fn hold(history: &History) -> Result<(), Violation> {
-    let (before, after) = (&history.before, &history.state);
+    let before = &history.before;
+    let after = &history.state;
     check(after)
         .and_then(|()| check_step(before, after))
         .and_then(|()| check_capacity(after))

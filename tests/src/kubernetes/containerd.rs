@@ -36,7 +36,8 @@ impl Kubernetes {
         let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]});
         std::fs::create_dir(self.path().join("cni")).expect("the file system is writable");
         self.write("cni/pods.conflist", &network.to_string());
-        let (networks, pause) = (self.file("cni"), Self::BUSYBOX);
+        let networks = self.file("cni");
+        let pause = Self::BUSYBOX;
         let container = self.write("container.json", &container_defaults().to_string());
         let settings = format!(
             r#"version = 2

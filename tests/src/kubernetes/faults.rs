@@ -62,7 +62,8 @@ impl FaultProxy {
                 watches: Mutex::default(),
                 is_closed: AtomicBool::new(false),
             });
-            let (accepting, state) = (listener.try_clone().expect("a descriptor"), shared.clone());
+            let accepting = listener.try_clone().expect("a descriptor");
+            let state = shared.clone();
             std::thread::spawn(move || accept(&accepting, &state));
             Self { address: listener.local_addr().expect("it is bound"), listener, shared }
         })

@@ -59,11 +59,14 @@ impl Step {
     /// Repeats the step until `duration` has passed or a digest differs. Returns whether all
     /// digests matched.
     fn repeat(&self, expected: u64, duration: Duration) -> bool {
-        let (start_time, mut steps, mut digest) = (Instant::now(), 1, self.digest());
+        let start_time = Instant::now();
+        let mut steps = 1;
+        let mut digest = self.digest();
         while digest == expected && start_time.elapsed() < duration {
             (steps, digest) = (steps + 1, self.digest());
         }
-        let (device, passed) = (self.batch.device(), digest == expected);
+        let device = self.batch.device();
+        let passed = digest == expected;
         println!(
             r#"{{"device":"{device:?}","steps":{steps},"digest":"{digest:016x}","passed":{passed}}}"#
         );

@@ -153,8 +153,8 @@ fn normalize(registry_key: &str) -> &str {
 fn is_within(image: &str, registry_key: &str) -> bool {
     let (host, path) = registry_key.split_once('/').unwrap_or((registry_key, ""));
     let Some((registry, rest)) = image.split_once('/') else { return false };
-    let (wanted, found): (Vec<_>, Vec<_>) =
-        (host.split('.').collect(), registry.split('.').collect());
+    let wanted: Vec<_> = host.split('.').collect();
+    let found: Vec<_> = registry.split('.').collect();
     let mut words = wanted.iter().zip(&found);
     let is_host = wanted.len() == found.len()
         && words.all(|(wanted, found)| *wanted == "*" || wanted == found);

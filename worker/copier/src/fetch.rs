@@ -161,7 +161,9 @@ impl<'a> Search<'a> {
         if self.missing.is_empty() {
             return Ok(());
         }
-        let (id, mut empty, mut total) = (self.checkpoint.id, Vec::new(), Shards::default());
+        let id = self.checkpoint.id;
+        let mut empty = Vec::new();
+        let mut total = Shards::default();
         for index in 0..self.checkpoint.shards.count {
             if self.missing.contains_key(&index) {
                 let shard = Shard::empty(id, index);

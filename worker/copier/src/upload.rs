@@ -36,7 +36,8 @@ impl Copier {
     }
 
     pub(crate) async fn upload(&self, storage: &Storage, checkpoint: Committed) -> Result<Shards> {
-        let (id, shards) = (checkpoint.id, self.own_shards(checkpoint));
+        let id = checkpoint.id;
+        let shards = self.own_shards(checkpoint);
         self.publish(id).await;
         let uploaded =
             copy_missing(&self.local, &storage.store, id, &shards, IfExists::Overwrite).await?;
@@ -68,7 +69,8 @@ impl Copier {
 
 impl Storage {
     async fn wait_for_all_shards(&self, Committed { id, shards }: Committed) -> Result<()> {
-        let (start, mut has_warned) = (Instant::now(), false);
+        let start = Instant::now();
+        let mut has_warned = false;
         while list_shards(&self.store, id).await?.len() < shards.count as usize {
             if start.elapsed() > SLOW_UPLOAD_WARNING && !has_warned {
                 has_warned = true;

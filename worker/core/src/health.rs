@@ -109,7 +109,8 @@ impl Health {
             false => &[ProbeKind::Startup],
         };
         kinds.iter().filter_map(|kind| {
-            let (probe, state) = (self.probes.get(*kind)?, self.state(*kind));
+            let probe = self.probes.get(*kind)?;
+            let state = self.state(*kind);
             let next = state
                 .last_started
                 .map_or(Millis(self.started.0 + probe.initial_delay.0), |last_started| {

@@ -333,7 +333,8 @@ impl Trainers {
         shards: Result<Shards, String>,
         now: Millis,
     ) {
-        let (part, size) = (Ack { checkpoint, shards }, self.local_size);
+        let part = Ack { checkpoint, shards };
+        let size = self.local_size;
         if let Some(ack) =
             self.saving.as_mut().and_then(|round| round.add_part(rank, part, size, now))
         {

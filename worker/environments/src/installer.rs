@@ -110,9 +110,11 @@ impl Installer {
 fn remove_hazards(root: &File, folder: &Path, inner: &Path, python: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder.join(inner))? {
         let entry = entry?;
-        let (kind, relative) = (entry.file_type()?, inner.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let relative = inner.join(entry.file_name());
         let stays_inside = || {
-            let (flags, resolve) = (OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::BENEATH);
+            let flags = OFlags::PATH | OFlags::CLOEXEC;
+            let resolve = ResolveFlags::BENEATH;
             openat2(root, &relative, flags, Mode::empty(), resolve).is_ok()
         };
         if kind.is_dir() {

@@ -47,7 +47,8 @@ fn copy_tree(
     fs::create_dir_all(to)?;
     for entry in entries {
         let entry = entry?;
-        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let target = to.join(entry.file_name());
         if kind.is_dir() {
             copy_tree(&entry.path(), &target, copy)?;
         } else if kind.is_file() && target.symlink_metadata().is_err() {

@@ -131,7 +131,8 @@ impl PythonConstraint {
         if let Some(minor) = PythonMinor::parse(text.trim()) {
             return Some(Self::Exactly(minor));
         }
-        let (mut from, mut below) = (None, None);
+        let mut from = None;
+        let mut below = None;
         for part in text.split(',').map(str::trim) {
             if let Some(version) = part.strip_prefix(">=") {
                 from = Some(PythonMinor::parse(version.trim())?);

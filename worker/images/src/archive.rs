@@ -245,7 +245,8 @@ impl Archive {
                     span => span,
                 };
                 let Some(Span::Bytes { start, length }) = span else { return Ok(None) };
-                let (position, end) = (*start, start + length);
+                let position = *start;
+                let end = start + length;
                 Ok(Some(FileSlice { pull_alive, file: Arc::clone(file), position, end }))
             }
         }

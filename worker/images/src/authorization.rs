@@ -59,7 +59,9 @@ impl Challenge {
         if !scheme.eq_ignore_ascii_case("bearer") {
             return None;
         }
-        let (mut realm, mut service, mut scope) = (None, None, None);
+        let mut realm = None;
+        let mut service = None;
+        let mut scope = None;
         while let Some((name, after)) = rest.split_once('=') {
             // Commas separate the parameters, but may also occur inside quotes.
             let (value, after) = match after.strip_prefix('"') {

@@ -247,8 +247,8 @@ impl Endpoint {
         tls: &ClientConfig,
     ) -> Result<Self, Error> {
         let idle_timeout = registries.retry_policy.idle_timeout;
-        let (local, plain) =
-            (is_loopback(host), registries.plain_http.iter().any(|allowed| allowed == host));
+        let local = is_loopback(host);
+        let plain = registries.plain_http.iter().any(|allowed| allowed == host);
         let client = |may_be_plain: bool| {
             let builder = Client::builder()
                 .tls_backend_preconfigured(tls.clone())
@@ -271,7 +271,8 @@ impl Endpoint {
                     Err(error) => error.is_connect() || error.is_timeout(),
                 }
             };
-        let (client, scheme) = (client(is_plain)?, if is_plain { "http" } else { "https" });
+        let client = client(is_plain)?;
+        let scheme = if is_plain { "http" } else { "https" };
         // Docker Hub is the only registry whose API host differs from its name.
         let api_host = if host == "docker.io" { "registry-1.docker.io" } else { host };
         Ok(Self {
@@ -383,7 +384,8 @@ impl Endpoint {
 
     fn classify_error(&self, error: &reqwest::Error, made_progress: bool) -> Failure {
         if let Some(rustls::Error::InvalidCertificate(problem)) = find_tls_error(error) {
-            let (registry, problem) = (self.host.clone(), problem.to_string());
+            let registry = self.host.clone();
+            let problem = problem.to_string();
             return Failure::Permanent(Error::Certificate { registry, problem });
         }
         self.transient_failure(root_cause(error), made_progress)

@@ -87,7 +87,8 @@ impl Layer {
     pub(crate) fn read(folder: &Path) -> Option<Self> {
         let marker: Marker = json::read(&folder.join(MARKER_FILE))?;
         let is_valid = marker.boot == boot_id() || folder.join(SYNCED_FILE).exists();
-        let (folder, files) = (folder.to_owned(), folder.join("fs"));
+        let files = folder.join("fs");
+        let folder = folder.to_owned();
         is_valid.then_some(Self { folder, files, size: marker.size, implied: marker.implied })
     }
 

@@ -125,7 +125,8 @@ impl Origin {
         slot: LayerSlot,
         progress: &watch::Sender<Progress>,
     ) -> Result<(bool, LayerSlot), Error> {
-        let (descriptor, progress) = (layer.clone(), progress.clone());
+        let descriptor = layer.clone();
+        let progress = progress.clone();
         let remote = match self {
             Self::Remote(remote) => remote,
             Self::Archive(archive) => {

@@ -155,7 +155,8 @@ impl Source for Store {
         else {
             return Err(Status::invalid_argument("this store only has images"));
         };
-        let (store, path) = (self.clone(), selection.registry_path()?);
+        let store = self.clone();
+        let path = selection.registry_path()?;
         let (sender, mut receiver) = mpsc::channel(CHANNEL_CAPACITY);
         // After an error the stream ends early, and the caller gets the rest from the registry.
         thread::spawn(move || store.send(&pull, &path, offset, &sender).ok());

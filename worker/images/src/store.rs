@@ -186,7 +186,8 @@ impl Store {
                 })
             }
             Source::Archive { path, .. } => {
-                let (path, parts) = (path.clone(), self.root.join("parts"));
+                let path = path.clone();
+                let parts = self.root.join("parts");
                 let opened = self.archive.clone();
                 let open = move || Archive::open(&path, opened.as_deref(), &parts);
                 Origin::Archive(run_blocking(open).await?)
@@ -285,7 +286,8 @@ impl Store {
             }
             let trash = self.trash();
             // Discard the files that a killed process may have left.
-            let (old, to) = (folder.clone(), trash.clone());
+            let old = folder.clone();
+            let to = trash.clone();
             run_blocking(move || to.discard(&old).map_err(Error::io("move away", &old))).await?;
             let part = self.root.join("parts").join(id);
             make(LayerSlot {
@@ -307,7 +309,8 @@ impl Store {
         mode: LockMode,
         progress: &watch::Sender<Progress>,
     ) -> Result<File, Error> {
-        let (file, part) = (self.lock_file(id), self.root.join("parts").join(id));
+        let file = self.lock_file(id);
+        let part = self.root.join("parts").join(id);
         let mut locked = pin!(lock(&file, mode));
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let mut reported_bytes = 0;
@@ -353,7 +356,8 @@ impl Store {
         if needed <= free {
             return Ok(());
         }
-        let (image, folder) = (source.to_string(), self.root.clone());
+        let image = source.to_string();
+        let folder = self.root.clone();
         Err(Error::TooLarge { image, folder, needed, free })
     }
 

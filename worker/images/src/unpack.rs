@@ -161,7 +161,8 @@ impl Unpacker {
     ) -> Result<(), UnpackError> {
         let replaces =
             self.remove_existing(destination, kind).map_err(|error| destination.failed(error))?;
-        let (folder, name) = (&*destination.folder, &*destination.name);
+        let folder = &*destination.folder;
+        let name = &*destination.name;
         let private = Mode::RUSR | Mode::WUSR | Mode::XUSR;
         let created: Result<(), Errno> = match kind {
             EntryType::Directory => {
@@ -229,7 +230,8 @@ impl Unpacker {
         if matches!(name, b"" | b"." | b"..") {
             return Err(ErrorKind::InvalidInput.into());
         }
-        let (folder, name) = (&*destination.folder, OsStr::from_bytes(name));
+        let folder = &*destination.folder;
+        let name = OsStr::from_bytes(name);
         match rustix::fs::mknodat(folder, name, FileType::CharacterDevice, Mode::empty(), 0) {
             // A whiteout hides only the lower layers, not this layer's own entry.
             Err(Errno::EXIST) => match open_at(folder, name) {
@@ -248,7 +250,8 @@ impl Unpacker {
     ) -> Result<Result<(), Errno>, UnpackError> {
         let header = entry.header();
         let device = || {
-            let (major, minor) = (header.device_major()?, header.device_minor()?);
+            let major = header.device_major()?;
+            let minor = header.device_minor()?;
             Ok(rustix::fs::makedev(major.unwrap_or_default(), minor.unwrap_or_default()))
         };
         let (file_type, device) = match kind {
@@ -271,7 +274,8 @@ impl Unpacker {
             return Ok(());
         }
         let missing = || {
-            let (path, target) = (destination.path.display(), target.display());
+            let path = destination.path.display();
+            let target = target.display();
             UnpackError::Invalid(format!(
                 "{path} is a link to {target}, which is not in the same layer"
             ))
@@ -328,8 +332,10 @@ impl Unpacker {
         let mode = or_zero(header.mode(), &fields.mode)? & 0o7777;
         let seconds = i64::try_from(header.mtime().unwrap_or_default()).unwrap_or_default();
         if self.is_root {
-            let (user, group) = (owner.0.try_into().ok(), owner.1.try_into().ok());
-            let (user, group) = (user.map(Uid::from_raw), group.map(Gid::from_raw));
+            let user = owner.0.try_into().ok();
+            let group = owner.1.try_into().ok();
+            let user = user.map(Uid::from_raw);
+            let group = group.map(Gid::from_raw);
             let owned = rustix::fs::chownat(
                 &*destination.folder,
                 &*destination.name,
@@ -422,7 +428,8 @@ impl Unpacker {
             name: name.into(),
             path: path.into(),
         };
-        let (folder, failed) = (&*destination.folder, |error| destination.failed(error));
+        let folder = &*destination.folder;
+        let failed = |error| destination.failed(error);
         let found = rustix::fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).ok();
         if found.is_some_and(|found| !is_whiteout(&found)) {
             let problem = format!("{} has files in it, but is not a directory", path.display());

@@ -74,7 +74,8 @@ impl Child<'_> {
     }
 
     fn follow<T: DeserializeOwned>(&self, output: ChildStdout) -> Result<T, TaskError> {
-        let (mut output, mut shown) = (BufReader::new(output), String::new());
+        let mut output = BufReader::new(output);
+        let mut shown = String::new();
         while !(self.node.is_cancelled)() {
             let mut line = String::new();
             output.by_ref().take(MAX_REPORT_BYTES).read_line(&mut line)?;

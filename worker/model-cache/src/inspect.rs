@@ -92,7 +92,8 @@ fn walk(root: &Path) -> io::Result<Vec<PathBuf>> {
     if fs::metadata(root)?.is_file() {
         return Ok(vec![root.to_owned()]);
     }
-    let (mut pending, mut files) = (VecDeque::from([(root.to_owned(), 1)]), Vec::new());
+    let mut pending = VecDeque::from([(root.to_owned(), 1)]);
+    let mut files = Vec::new();
     let mut seen = 0;
     while let Some((folder, depth)) = pending.pop_front() {
         let entries = match fs::read_dir(&folder) {

@@ -91,7 +91,8 @@ impl Settings {
             "http" | "https" => &HTTP_SETTINGS,
             _ => &BUCKET_SETTINGS,
         };
-        let (mut all, mut is_anonymous) = (Layer::new(), false);
+        let mut all = Layer::new();
+        let mut is_anonymous = false;
         for mut layer in layers {
             translate(&mut layer, scheme);
             for names in known {

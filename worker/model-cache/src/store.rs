@@ -236,9 +236,10 @@ mod tests {
     #[test]
     fn a_model_is_evicted_only_when_neither_a_lease_nor_a_replica_holds_it() {
         let root = tempfile::tempdir().unwrap();
-        let (store, replica) =
-            (Store::new(root.path().join("models")), root.path().join("replica"));
-        let (key, revision) = (Digest::of(b"model"), Digest::of(b"revision"));
+        let store = Store::new(root.path().join("models"));
+        let replica = root.path().join("replica");
+        let key = Digest::of(b"model");
+        let revision = Digest::of(b"revision");
         let staging = store.stage(key).unwrap();
         fs::write(staging.empty_folder().unwrap().join("weights"), "1").unwrap();
         store.remove_leftovers();

@@ -69,8 +69,10 @@ impl Gpu {
             return Err(Error::Full(free >> 20));
         }
         let stream = context.default_stream();
-        let (input, sums) = (stream.alloc_zeros(PAYLOAD_LEN)?, stream.alloc_zeros(PAYLOAD_LEN)?);
-        let (vote, votes) = (stream.alloc_zeros(1)?, stream.alloc_zeros(1)?);
+        let input = stream.alloc_zeros(PAYLOAD_LEN)?;
+        let sums = stream.alloc_zeros(PAYLOAD_LEN)?;
+        let vote = stream.alloc_zeros(1)?;
+        let votes = stream.alloc_zeros(1)?;
         stream.synchronize()?;
         Ok(Box::leak(Box::new(Self { stream, input, sums, vote, votes })))
     }
@@ -82,7 +84,8 @@ impl Gpu {
         plan: &'a NcclPlan,
         position: u32,
     ) -> Result<Rank<'a>, Error> {
-        let (rank, ranks) = (plan.first_rank + position, plan.ranks);
+        let rank = plan.first_rank + position;
+        let ranks = plan.ranks;
         let id = <[u8; 128]>::try_from(&plan.id[..]).map_err(|_| Error::InvalidUniqueId)?;
         let id = sys::ncclUniqueId { internal: id.map(|byte| c_char::from_ne_bytes([byte])) };
         // NCCL takes the device from the thread's context.
@@ -106,7 +109,8 @@ impl Rank<'_> {
     /// Returns the time of one iteration. With [`NcclPlan::repeat`], that is the best of several
     /// batches, so that a thread which loses its core for a moment does not make the node look slow.
     pub(crate) fn measure(&mut self) -> Result<Duration, Error> {
-        let (started, mut best) = (Instant::now(), Duration::MAX);
+        let started = Instant::now();
+        let mut best = Duration::MAX;
         for batches in 1_u32.. {
             best = best.min(self.time_batch(BATCH_ITERATIONS)?);
             let limit = if batches < MIN_BATCHES { MAX_MEASURING_TIME } else { MIN_MEASURING_TIME };
@@ -190,10 +194,12 @@ fn enqueue_sum(
     input: &CudaSlice<u32>,
     sums: &mut CudaSlice<u32>,
 ) -> Result<(), Error> {
-    let (stream, len) = (input.stream(), input.len().min(sums.len()));
+    let stream = input.stream();
+    let len = input.len().min(sums.len());
     let (from, _reading) = input.device_ptr(stream);
     let (to, _writing) = sums.device_ptr_mut(stream);
-    let (kind, sum) = (ncclDataType_t::ncclUint32, ncclRedOp_t::ncclSum);
+    let kind = ncclDataType_t::ncclUint32;
+    let sum = ncclRedOp_t::ncclSum;
     // SAFETY: both buffers hold `len` words on the communicator's GPU, and are never freed.
     unsafe {
         nccl::all_reduce(from as _, to as _, len, kind, sum, comm, stream.cu_stream().cast())

@@ -41,7 +41,8 @@ impl Gpus {
         }
         let nccl = libraries.nccl?;
         symlink(nccl.path, setup.links.join("libnccl.so")).map_err(Error::Link)?;
-        let (id, ranks) = (cuda::unique_id()?, members.len() as u32);
+        let id = cuda::unique_id()?;
+        let ranks = members.len() as u32;
         let alone = NcclPlan { id, first_rank: 0, ranks, repeat: true };
         let checked = on_each(members, move |gpu, position| gpu.join(&alone, position).map(drop))?;
         let members = checked.into_iter().map(|(member, ())| member).collect();
@@ -87,7 +88,8 @@ fn on_each<T: Send + 'static>(
     let count = members.len();
     let (sender, outcomes) = mpsc::sync_channel(count);
     for (position, member) in (0..).zip(members) {
-        let (sender, work) = (sender.clone(), work.clone());
+        let sender = sender.clone();
+        let work = work.clone();
         thread::spawn(move || {
             let Member { index, gpu } = member;
             let outcome = match work(gpu, position) {

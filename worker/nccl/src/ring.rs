@@ -52,7 +52,8 @@ impl Ring {
         // block the check. Threads that are still waiting end with the process.
         thread::spawn(move || {
             for mut stream in listener.incoming().take(64).flatten() {
-                let (sender, token) = (sender.clone(), token.clone());
+                let sender = sender.clone();
+                let token = token.clone();
                 thread::spawn(move || {
                     let mut presented = vec![0; token.len()];
                     let read = stream
@@ -70,7 +71,8 @@ impl Ring {
 
     /// Each chunk goes round the ring once to be summed, and once more to distribute the sum.
     fn reduce(&self, data: &mut [u8]) -> io::Result<()> {
-        let (size, length) = (self.size, data.len());
+        let size = self.size;
+        let length = data.len();
         let chunk = |round: usize| {
             let index = (self.position + 2 * size - round) % size;
             index * length / size..(index + 1) * length / size

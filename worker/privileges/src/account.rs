@@ -75,7 +75,9 @@ impl Account {
     /// Runs `work` with this account's access to files. The real uid stays root, so that the
     /// account's processes cannot signal the thread.
     pub(crate) fn access_files<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
-        let (uid, gid, groups) = (geteuid(), getegid(), getgroups()?);
+        let uid = geteuid();
+        let gid = getegid();
+        let groups = getgroups()?;
         let credentials = self.credentials();
         set_thread_groups(&credentials.groups)?;
         set_thread_res_gid(None::<Gid>, credentials.gid, None::<Gid>)?;

@@ -33,7 +33,8 @@ struct Change {
 /// # Errors
 /// When an entry cannot be changed.
 pub fn give(root: &Path, account: &Account) -> io::Result<()> {
-    let (uid, gid) = (Some(Uid::from_raw(account.uid)), Gid::from_raw(account.gid));
+    let uid = Some(Uid::from_raw(account.uid));
+    let gid = Gid::from_raw(account.gid);
     change_tree(root, &Change { uid, gid, mode: |mode, _| mode & 0o1777, is_top_down: false })
 }
 

@@ -50,7 +50,8 @@ pub(crate) fn serve(launch: &Launch, settings: LighthouseSettings) -> io::Result
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
     let address = listener.local_addr()?;
     let groups = Arc::new(Groups::new(settings.heartbeat_timeout));
-    let (id, fence) = (launch.spec.id, launch.spec.fence);
+    let id = launch.spec.id;
+    let fence = launch.spec.fence;
     let replica = wire::ReplicaRef {
         job: id.job.0,
         rank: id.rank.0,
@@ -70,7 +71,8 @@ pub(crate) fn serve(launch: &Launch, settings: LighthouseSettings) -> io::Result
 }
 
 async fn accept(mut listener: TcpListener, groups: &Arc<Groups>, marker: &str) {
-    let (mut connections, mut has_refused) = (JoinSet::new(), false);
+    let mut connections = JoinSet::new();
+    let mut has_refused = false;
     loop {
         let (stream, peer) = axum::serve::Listener::accept(&mut listener).await;
         while connections.try_join_next().is_some() {}

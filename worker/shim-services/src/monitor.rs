@@ -227,7 +227,8 @@ impl<'a> Attached<'a> {
 
 /// Writes output to the shim. Errors mean that the shim is gone.
 fn forward_output(chunk: &LogOutput) {
-    let (out, error) = (io::stdout(), io::stderr());
+    let out = io::stdout();
+    let error = io::stderr();
     let to = match chunk {
         LogOutput::StdErr { .. } => error.as_fd(),
         _ => out.as_fd(),

@@ -121,7 +121,8 @@ impl Children {
     /// Sends the container's stop signal (SIGTERM by default) to the process groups of started
     /// processes whose role matches `wanted`.
     pub(super) fn terminate(&mut self, wanted: impl Fn(Role) -> bool) {
-        let (started, signals) = (&self.started, &self.stop_signals);
+        let started = &self.started;
+        let signals = &self.stop_signals;
         self.terminations.send(|process| {
             let (_, container) = started.get(&process.group).filter(|(role, _)| wanted(*role))?;
             let signal = signals.get(container).copied().unwrap_or(Signal::TERM);
@@ -137,7 +138,8 @@ impl Children {
                 let _ = kill_process_group(group, Signal::KILL);
             }
         }
-        let (shim, started) = (getpid().as_raw_pid(), &self.started);
+        let shim = getpid().as_raw_pid();
+        let started = &self.started;
         let parents = [Some(shim), self.namespace_init.map(Pid::as_raw_pid)];
         self.terminations.send(|process| {
             let is_orphan = parents.contains(&Some(process.parent));

@@ -35,7 +35,9 @@ impl Tail {
     /// Returns the line with the class and message of the last exception.
     pub(crate) fn exception(&mut self) -> Option<String> {
         let text = String::from_utf8_lossy(self.0.make_contiguous());
-        let (mut found, mut trailing_lines, mut in_frames) = (None, 0, false);
+        let mut found = None;
+        let mut trailing_lines = 0;
+        let mut in_frames = false;
         for line in text.lines().map(without_rank) {
             // A syntax error has a location but no traceback header.
             if line.ends_with(TRACEBACK_HEADER) || line.starts_with("  File \"") {

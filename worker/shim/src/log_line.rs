@@ -115,7 +115,8 @@ pub fn parse(line: &[u8]) -> Option<Entry> {
         "P" => false,
         _ => return None,
     };
-    let (mut container, mut local_rank) = (None, None);
+    let mut container = None;
+    let mut local_rank = None;
     for tag in tags {
         match tag.split_once('=') {
             Some(("c", name)) => container = Some(name.to_owned()),

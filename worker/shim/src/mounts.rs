@@ -261,7 +261,8 @@ impl Namespaces {
             }
         }
         if let Some(hosts) = &common.hosts {
-            let (flags, none) = (MsFlags::MS_BIND, None::<&str>);
+            let flags = MsFlags::MS_BIND;
+            let none = None::<&str>;
             match mount(Some(&hosts.path), hosts::HOSTS_PATH, none, flags, none) {
                 Ok(()) => self.has_hosts = true,
                 Err(error) => {
@@ -363,7 +364,8 @@ fn check_without_namespaces(
 
 /// Enters a user namespace with the same ids, in which mount namespaces can be created.
 fn enter_user_namespace_as_self() -> nix::Result<()> {
-    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let user = rustix::process::geteuid().as_raw();
+    let group = rustix::process::getegid().as_raw();
     enter_user_namespace()?;
     let map = |file: &str, text: String| {
         fs::write(format!("/proc/self/{file}"), text).map_err(|_| nix::Error::EPERM)
@@ -426,9 +428,11 @@ fn mount_all(
     begin: impl FnOnce() -> Result<MountTable, Failure>,
 ) -> Result<Vec<String>, Failure> {
     // All volumes are opened first: a mount may hide the source of a later one.
-    let (mut sources, mut notices) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut notices = Vec::new();
     for mount in &request.mounts {
-        let (mut source, mut read_only) = (volumes.open(mount)?, volumes.is_read_only(mount));
+        let mut source = volumes.open(mount)?;
+        let mut read_only = volumes.is_read_only(mount);
         if let Some(scratch) = volumes.scratch_for_changes(mount) {
             match private::view(&source, &scratch) {
                 Ok(view) => source = view,

@@ -125,7 +125,8 @@ fn time_left(until: Instant) -> Result<Duration, Error> {
 }
 
 fn connect(target: &Target, until: Instant) -> Result<File, Error> {
-    let (host, port) = (target.host.as_str(), target.port);
+    let host = target.host.as_str();
+    let port = target.port;
     let connect_error = |source| Error::Connect { host: host.to_owned(), port, source };
     if let Some(directory) = &target.socket_dir {
         let stream = socket::connect(directory, ENDPOINT_SOCKET).map_err(connect_error)?;

@@ -61,7 +61,8 @@ pub(super) fn resolve(
         Some(image) => {
             let (command, args) = launch::command_and_args(container.spec, &environment)?;
             image::command_line(image, command, args).ok_or_else(|| {
-                let (name, image) = (&container.spec.name, &container.spec.image);
+                let name = &container.spec.name;
+                let image = &container.spec.image;
                 Failure::permanent(format!(
                     "container {name} has no command, and its image {image} names none: set command"
                 ))
@@ -172,7 +173,8 @@ fn directory_in(
         None => image::directory(image, argv),
     };
     fs::create_dir_all(&directory).map_err(|error| {
-        let (name, directory) = (&container.name, directory.display());
+        let name = &container.name;
+        let directory = directory.display();
         Failure::permanent(format!("container {name} cannot start in {directory}: {error}"))
     })?;
     Ok(directory.to_string_lossy().into_owned())
@@ -317,7 +319,8 @@ fn find_executable(
         };
         unusable = unusable.or(Some(format!("{candidate} {reason}")));
     }
-    let (name, node) = (&container.spec.name, &launch.node.name);
+    let name = &container.spec.name;
+    let node = &launch.node.name;
     let options = launch.spec.role.pod.options();
     let [in_container, of_container] =
         ["in", "of"].map(|word| options.origin().container_phrase(word, name));

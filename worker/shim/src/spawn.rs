@@ -392,7 +392,8 @@ impl Child {
     }
 
     fn become_user(&self, user: &User) -> Result<(), Step> {
-        let (uid, gid) = (user.uid, user.gid);
+        let uid = user.uid;
+        let gid = user.gid;
         for capability in (0..64).filter(|capability| CONTAINER_CAPABILITIES >> capability & 1 == 0)
         {
             // SAFETY: prctl(2) with this option takes a number. It fails harmlessly for rights that the kernel does not know.

@@ -65,7 +65,8 @@ impl Store {
     pub(super) fn start(&mut self, world_size: u32) -> Result<(), Error> {
         match std::mem::replace(&mut self.state, State::Ended) {
             State::Reserved(reservation) => {
-                let (sender, ready) = (self.sender.clone(), Arc::clone(&self.ready));
+                let sender = self.sender.clone();
+                let ready = Arc::clone(&self.ready);
                 let options = Options {
                     world_size: Some(world_size),
                     events: Some(Box::new(move |event| {

@@ -240,7 +240,8 @@ impl Supervisor {
             Phase::Killing { next_kill, .. } => Some(*next_kill),
             _ => None,
         };
-        let (probing, execs) = (self.probing.deadline(), self.execs.deadline());
+        let probing = self.probing.deadline();
+        let execs = self.execs.deadline();
         let next = [
             self.deadline,
             self.early_signal.as_ref().map(|signal| signal.at),

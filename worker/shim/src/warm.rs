@@ -207,7 +207,8 @@ fn send_request(plan: &Plan, request: &str) -> io::Result<UnixStream> {
 
 /// Reads one line, without reading past it.
 fn read_message(mut stream: &UnixStream) -> io::Result<ServerMessage> {
-    let (mut line, mut byte) = (Vec::new(), [0]);
+    let mut line = Vec::new();
+    let mut byte = [0];
     while byte != *b"\n" {
         stream.read_exact(&mut byte)?;
         line.extend(byte);

@@ -30,7 +30,8 @@ impl Image<'_> {
         let name = format!("{}-{VERSION}-{}-image", self.name, std::env::consts::ARCH);
         let folder = dist.join(&name);
         recreate_dir(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-        let (root, layer) = (folder.join("root"), folder.join("layer.tar"));
+        let root = folder.join("root");
+        let layer = folder.join("layer.tar");
         populate_root(&root, self.programs)?;
         archive(&root, &layer, &["."])?;
         let config = json!({

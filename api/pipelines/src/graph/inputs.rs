@@ -81,7 +81,8 @@ impl Evaluator<'_> {
             found = from_outer(name).cloned();
         }
         if let (None, Some(output)) = (&found, &source.task_output_parameter) {
-            let (task, name) = (&output.producer_task, &output.output_parameter_key);
+            let task = &output.producer_task;
+            let name = &output.output_parameter_key;
             let value = from_outer(&format!("{task}-{name}")).ok_or_else(|| {
                 TaskError::MissingPlatformInput { task: task.clone(), output: name.clone() }
             })?;

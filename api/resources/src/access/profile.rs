@@ -80,7 +80,8 @@ impl Definition for Profile {
 }
 
 fn check_owner(owner: &Node<'_>, findings: &mut Findings) {
-    let (kind, name) = (owner.field("kind"), owner.field("name"));
+    let kind = owner.field("kind");
+    let name = owner.field("name");
     let kinds = ["User", "Group", "ServiceAccount"];
     let given = kind.text().unwrap_or("User");
     if !kinds.contains(&given) {

@@ -58,7 +58,8 @@ impl Definition for UnixAccount {
 
     fn check(&self, mapping: &Node<'_>, findings: &mut Findings) {
         let spec = mapping.field("spec");
-        let (account, uid) = (spec.field("account"), spec.field("uid"));
+        let account = spec.field("account");
+        let uid = spec.field("uid");
         match account.nonempty() {
             None => findings.required(account.path(), "name the account as the nodes know it"),
             Some("root") => findings.forbidden(account.path(), ROOT_ADVICE),

@@ -13,7 +13,8 @@ fn check(table: &str) -> usize {
     let mut base = job();
     let mut cases = 0;
     for case in table.split("\n\n") {
-        let (mut changes, mut expected) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut expected = Vec::new();
         for line in case.lines() {
             match line.split_once(' ').unwrap_or((line, "")) {
                 ("#", _) | ("ok" | "", _) => {}

@@ -5,7 +5,9 @@
 /// inside a class.
 #[must_use]
 pub fn filter(re2: &str) -> String {
-    let (mut output, mut in_class, mut rest) = (String::new(), false, re2);
+    let mut output = String::new();
+    let mut in_class = false;
+    let mut rest = re2;
     while let Some(next) = rest.chars().next() {
         let mut token_len = next.len_utf8();
         match next {

@@ -264,7 +264,8 @@ fn substitute_value(value: &Value, value_of: &mut dyn FnMut(&str) -> Option<Stri
 
 /// Replaces the placeholders in a text, keeping those that have no value.
 fn substitute_text(text: &str, value_of: &mut dyn FnMut(&str) -> Option<String>) -> String {
-    let (mut output, mut rest) = (String::new(), text);
+    let mut output = String::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once(PLACEHOLDER_OPEN) {
         output.push_str(before);
         let Some((name, remainder)) = after.split_once(PLACEHOLDER_CLOSE) else {

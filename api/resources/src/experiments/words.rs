@@ -90,7 +90,8 @@ impl Word {
         }
         // No file would match an option.
         let has_patterns = self.quoting == Quoting::Bare && !text.starts_with('-');
-        let (mut pieces, mut start) = (Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut start = 0;
         for (at, sign) in text.match_indices(['$', '*']) {
             let syntax =
                 if sign == "*" { has_patterns.then_some(sign) } else { variable(&text[at..]) };
@@ -136,7 +137,9 @@ fn is_for_shell(item: &str) -> bool {
 
 /// Splits a text at blanks and removes its quotes, as a shell does. Returns `None` if a quote is not closed.
 fn tokens(text: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
         match (quote, character) {
@@ -159,7 +162,8 @@ fn tokens(text: &str) -> Option<Vec<String>> {
 
 /// Runs words in a shell. The script has only their syntax, and refers to all other text by position.
 fn in_shell(words: &[Word]) -> Vec<String> {
-    let (mut script, mut arguments) = (Vec::new(), Vec::new());
+    let mut script = Vec::new();
+    let mut arguments = Vec::new();
     for word in words {
         let mut written = String::new();
         for piece in word.pieces() {

@@ -83,8 +83,8 @@ impl Kind for PaddleJob {
         let replica_specs = roles::read(&specs, &RULES, findings);
         roles::check_not_empty(&specs, "describe Workers, with or without a Master", findings);
         roles::check_counts(&specs, &replica_specs, findings);
-        let (master, worker) =
-            (roles::index_of(&replica_specs, MASTER), roles::index_of(&replica_specs, WORKER));
+        let master = roles::index_of(&replica_specs, MASTER);
+        let worker = roles::index_of(&replica_specs, WORKER);
         let total = roles::total(&replica_specs);
         let injection = |replica_spec: &ReplicaSpec<'_>| {
             let mut injection = Injection::new();

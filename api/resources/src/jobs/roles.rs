@@ -192,7 +192,8 @@ pub(crate) fn assemble<'m>(
     findings: &mut Findings,
 ) -> Option<GangSpec> {
     let Plan { rendezvous, success, mut injection } = plan;
-    let (mut roles, mut pod_specs) = (Vec::new(), Vec::new());
+    let mut roles = Vec::new();
+    let mut pod_specs = Vec::new();
     for replica_spec in replica_specs.into_iter().filter(|replica_spec| replica_spec.count() > 0) {
         let injection = injection(&replica_spec);
         let pod_spec = replica_spec.node.field("template").field("spec");
@@ -215,7 +216,8 @@ pub(crate) fn assemble<'m>(
     let scheduling =
         findings.on_muster_only(|findings| scheduling::policy(job, &roles, &pod_specs, findings));
     let run_policy = job.policies.run.clone();
-    let (success, parallelism) = (success?, None);
+    let success = success?;
+    let parallelism = None;
     Some(GangSpec {
         roles,
         rendezvous,

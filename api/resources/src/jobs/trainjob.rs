@@ -205,7 +205,8 @@ fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
     if dependencies.is_empty() {
         return template;
     }
-    let (mut init, mut volumes) = (Vec::new(), list(step, "volumes"));
+    let mut init = Vec::new();
+    let mut volumes = list(step, "volumes");
     for earlier in dependencies {
         init.extend(list(earlier, "initContainers"));
         init.extend(list(earlier, "containers"));

@@ -136,7 +136,8 @@ fn differences(stored: &Value, new: &Value, mutable: &[&str]) -> Vec<FieldError>
         &["spec"],
     ] {
         let path = names.iter().fold(FieldPath::root(), |path, name| path.field(name));
-        let (old, new) = (value_at(stored, names), value_at(new, names));
+        let old = value_at(stored, names);
+        let new = value_at(new, names);
         compare(old, new, &path, mutable, &mut errors);
     }
     errors

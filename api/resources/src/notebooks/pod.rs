@@ -49,7 +49,8 @@ impl NotebookPod {
     #[must_use]
     pub fn of(notebook: &Value) -> Self {
         let metadata = &notebook["metadata"];
-        let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+        let namespace = text(&metadata["namespace"]);
+        let name = text(&metadata["name"]);
         let prefix = route::path(namespace, name);
         let mut template = json!({"metadata": pod_metadata(metadata), "spec": notebook["spec"]["template"]["spec"]});
         let is_built_in = use_built_in_server(&mut template);
@@ -106,8 +107,8 @@ fn set_default_variable(container: &mut Value, name: &str, value: &str) {
 
 fn pod_metadata(metadata: &Value) -> Value {
     let entries = |field: &str| metadata[field].as_object().cloned().unwrap_or_default();
-    let (mut labels, mut annotations): (Map<_, _>, Map<_, _>) =
-        (entries("labels"), entries("annotations"));
+    let mut labels: Map<_, _> = entries("labels");
+    let mut annotations: Map<_, _> = entries("annotations");
     for label in ["statefulset", "notebook-name"] {
         labels.insert(label.into(), metadata["name"].clone());
     }

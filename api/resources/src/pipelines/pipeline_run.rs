@@ -116,7 +116,8 @@ impl Definition for PipelineRun {
     }
 
     fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
-        let (old, new) = (old.field("spec"), new.field("spec"));
+        let old = old.field("spec");
+        let new = new.field("spec");
         for field in SPEC.names().filter(|name| !MUTABLE.contains(name)) {
             if old.field(field).value() != new.field(field).value() {
                 findings

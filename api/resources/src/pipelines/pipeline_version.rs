@@ -62,7 +62,8 @@ impl Definition for PipelineVersion {
 
     fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
         for field in ["pipelineName", "pipelineSpec", "platformSpec"] {
-            let (old, new) = (old.field("spec").field(field), new.field("spec").field(field));
+            let old = old.field("spec").field(field);
+            let new = new.field("spec").field(field);
             if old.value() != new.value() {
                 findings.forbidden(new.path(), "a version cannot change; upload a new one");
             }

@@ -86,7 +86,8 @@ impl Definition for RecurringRun {
         for name in ["maxCacheAgeSeconds", "historyLimit"] {
             check_not_negative(&spec.field(name), findings);
         }
-        let (cron, interval) = (spec.field("cron"), spec.field("intervalSeconds"));
+        let cron = spec.field("cron");
+        let interval = spec.field("intervalSeconds");
         match (cron.nonempty(), interval.int()) {
             (Some(_), Some(_)) => {
                 findings.forbidden(interval.path(), "must not be set together with spec.cron")

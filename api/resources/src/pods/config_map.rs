@@ -34,7 +34,8 @@ impl Definition for ConfigMap {
     }
 
     fn check(&self, map: &Node<'_>, findings: &mut Findings) {
-        let (data, binary) = (map.field("data"), map.field("binaryData"));
+        let data = map.field("data");
+        let binary = map.field("binaryData");
         let texts = entries::check_entries(&data, Encoding::Text, findings);
         let bytes = entries::check_entries(&binary, Encoding::Base64, findings);
         entries::check_size(&data, texts + bytes, findings);

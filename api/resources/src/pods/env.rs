@@ -64,7 +64,8 @@ fn source(
     spec: &Node<'_>,
     findings: &mut Findings,
 ) -> Option<EnvSource> {
-    let (value, from) = (node.field("value"), node.field("valueFrom"));
+    let value = node.field("value");
+    let from = node.field("valueFrom");
     if !from.is_set() {
         // An absent value is an empty one.
         return Some(EnvSource::Value(value.text().unwrap_or_default().to_owned()));

@@ -31,8 +31,8 @@ pub(super) fn read(annotations: &Node<'_>, pod: &PodSpec, findings: &mut Finding
         let advice = "a replica gets a share of one GPU";
         findings.not_acted_on(devices.path(), ("Pod", "gpu-fraction-num-devices"), advice);
     }
-    let (container, main) =
-        (annotations.field("gpu-fraction-container-name"), pod.containers.get(pod.main)?);
+    let container = annotations.field("gpu-fraction-container-name");
+    let main = pod.containers.get(pod.main)?;
     if container.text().is_some_and(|name| name != main.name) {
         let advice = format!("the main container, {}, gets the GPU", main.name);
         findings.not_acted_on(container.path(), ("Pod", "gpu-fraction-container-name"), &advice);

@@ -18,8 +18,10 @@ pub(crate) fn tolerations(list: &Node<'_>, findings: &mut Findings) -> Vec<Toler
 }
 
 fn toleration(item: &Node<'_>, findings: &mut Findings) -> Option<Toleration> {
-    let (key, operator) = (item.field("key"), item.field("operator"));
-    let (value, seconds) = (item.field("value"), item.field("tolerationSeconds"));
+    let key = item.field("key");
+    let operator = item.field("operator");
+    let value = item.field("value");
+    let seconds = item.field("tolerationSeconds");
     let text = value.text().unwrap_or_default();
     if let Some(key_text) = key.nonempty().filter(|text| !is_label_key(text)) {
         findings.invalid(key.path(), key_text, LABEL_KEY);
@@ -106,7 +108,8 @@ pub(crate) fn term(item: &Node<'_>, findings: &mut Findings) -> NodeTerm {
 }
 
 pub(crate) fn rule(expression: &Node<'_>, findings: &mut Findings) -> Option<Rule> {
-    let (operator, values) = (expression.field("operator"), expression.field("values"));
+    let operator = expression.field("operator");
+    let values = expression.field("values");
     let texts = values.texts();
     match operator.text().unwrap_or_default() {
         name @ ("In" | "NotIn") => {
@@ -147,7 +150,8 @@ pub(crate) fn rule(expression: &Node<'_>, findings: &mut Findings) -> Option<Rul
 }
 
 fn name_rule(field: &Node<'_>, findings: &mut Findings) -> Option<NameRule> {
-    let (key, operator) = (field.field("key"), field.field("operator"));
+    let key = field.field("key");
+    let operator = field.field("operator");
     let values = field.field("values");
     let mut usable = true;
     let name = key.text().unwrap_or_default();

@@ -118,7 +118,8 @@ impl Definition for PersistentVolumeClaim {
     }
 
     fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
-        let (before, after) = (old.field("spec"), new.field("spec"));
+        let before = old.field("spec");
+        let after = new.field("spec");
         for field in IMMUTABLE_FIELDS {
             if before.field(field).value() != after.field(field).value() {
                 let advice = "only resources.requests of a claim can change";

@@ -170,7 +170,8 @@ fn port(node: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<
 fn headers(list: &Node<'_>, findings: &mut Findings) -> Vec<(String, String)> {
     let mut headers = Vec::new();
     for header in list.items() {
-        let (name, value) = (header.field("name"), header.field("value"));
+        let name = header.field("name");
+        let value = header.field("value");
         let text = name.text().unwrap_or_default();
         let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '-';
         if text.is_empty() || !text.chars().all(is_valid) {

@@ -88,7 +88,8 @@ fn entries(kind: SourceKind, node: &Node<'_>, name: &str, findings: &mut Finding
 fn fields(list: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Vec<FieldFile> {
     let mut files = Vec::new();
     for item in list.items() {
-        let (field, resource) = (item.field("fieldRef"), item.field("resourceFieldRef"));
+        let field = item.field("fieldRef");
+        let resource = item.field("resourceFieldRef");
         let source = match (field.is_set(), resource.is_set()) {
             (true, false) => {
                 let field_path = field.field("fieldPath");
@@ -113,8 +114,8 @@ fn fields(list: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Vec<Fiel
                 None
             }
         };
-        let (path, mode) =
-            (path(&item.field("path"), findings), mode(&item.field("mode"), findings));
+        let path = path(&item.field("path"), findings);
+        let mode = mode(&item.field("mode"), findings);
         files.extend(source.map(|source| FieldFile { path, mode, source }));
     }
     files

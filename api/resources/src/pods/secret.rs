@@ -65,7 +65,8 @@ impl Definition for Secret {
     }
 
     fn check(&self, secret: &Node<'_>, findings: &mut Findings) {
-        let (data, texts) = (secret.field("data"), secret.field("stringData"));
+        let data = secret.field("data");
+        let texts = secret.field("stringData");
         let bytes = entries::check_entries(&data, Encoding::Base64, findings);
         let bytes = bytes + entries::check_entries(&texts, Encoding::Text, findings);
         entries::check_size(&data, bytes, findings);

@@ -154,7 +154,8 @@ pub(super) fn read_mounts(
             }
             Some(_) => {}
         }
-        let (plain, expression) = (node.field("subPath"), node.field("subPathExpr"));
+        let plain = node.field("subPath");
+        let expression = node.field("subPathExpr");
         let expands = expression.nonempty().is_some();
         if expands && plain.nonempty().is_some() {
             findings.forbidden(expression.path(), "a mount has a subPath or a subPathExpr");

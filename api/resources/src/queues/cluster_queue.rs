@@ -119,7 +119,8 @@ pub(super) fn cohort_of(queue: &Value) -> Option<&str> {
 
 pub(super) fn read(queue: &Node<'_>, findings: &mut Findings) -> queues::ClusterQueue {
     let spec = queue.field("spec");
-    let (mut cohort, older) = (spec.field("cohortName"), spec.field("cohort"));
+    let mut cohort = spec.field("cohortName");
+    let older = spec.field("cohort");
     match (cohort.nonempty(), older.nonempty()) {
         (Some(name), Some(other)) if name != other => {
             findings.invalid(older.path(), other, "is the old name of cohortName; set only one");
@@ -181,7 +182,8 @@ fn preemption(preemption: &Node<'_>, findings: &mut Findings) -> Preemption {
         choice(&preemption.field("withinClusterQueue"), &[never, lower, newer], findings);
     let reclaim = choice(&preemption.field("reclaimWithinCohort"), &[never, lower, any], findings);
     let borrowing = preemption.field("borrowWithinCohort");
-    let (policy, threshold) = (borrowing.field("policy"), borrowing.field("maxPriorityThreshold"));
+    let policy = borrowing.field("policy");
+    let threshold = borrowing.field("maxPriorityThreshold");
     let preempts_while_borrowing = choice(&policy, &[never, lower], findings) == lower.1;
     if preempts_while_borrowing && reclaim == PreemptionPolicy::Never {
         findings.invalid(policy.path(), lower.0, "needs a reclaimWithinCohort other than Never");

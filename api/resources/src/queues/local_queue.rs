@@ -68,7 +68,8 @@ impl Definition for LocalQueue {
     }
 
     fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
-        let (old, new) = (old.field("spec"), new.field("spec"));
+        let old = old.field("spec");
+        let new = new.field("spec");
         let target = new.field("clusterQueue");
         if old.field("clusterQueue").value() != target.value() {
             findings.forbidden(target.path(), "may not be changed in an update");

@@ -80,7 +80,8 @@ struct GroupReader<'r, 'm> {
 
 impl GroupReader<'_, '_> {
     fn group(&mut self, group: &Node<'_>, findings: &mut Findings) -> ResourceGroup {
-        let (covered, flavors) = (group.field("coveredResources"), group.field("flavors"));
+        let covered = group.field("coveredResources");
+        let flavors = group.field("flavors");
         check_count(&covered, 1, MAX_GROUP_ENTRIES, findings);
         check_count(&flavors, 1, MAX_GROUP_ENTRIES, findings);
         for item in covered.items() {
@@ -105,7 +106,8 @@ impl GroupReader<'_, '_> {
         covered: &[String],
         findings: &mut Findings,
     ) -> FlavorQuotas {
-        let (name_field, resources) = (flavor.field("name"), flavor.field("resources"));
+        let name_field = flavor.field("name");
+        let resources = flavor.field("resources");
         let name = reference(&name_field, findings).unwrap_or_default();
         if name.is_empty() {
             findings.required(name_field.path(), "name a ResourceFlavor");

@@ -86,7 +86,8 @@ fn a_resource_that_is_registered_is_found_by_all_its_names() {
 #[test]
 fn a_resource_that_is_registered_is_discovered_explained_checked_and_shown() {
     let resource = Resource::of_manifest(&manifest()).unwrap();
-    let (group, version) = ("example.org", "v1beta1");
+    let group = "example.org";
+    let version = "v1beta1";
     let listed = resource_list(Resource::infos(), group, version).unwrap();
     assert_eq!(listed["resources"][0]["name"], "sweeps");
     assert_eq!(listed["resources"][1]["name"], "sweeps/status");

@@ -62,7 +62,8 @@ fn every_used_field_of_every_job_kind_has_an_effect() {
                 Err(rejection) => problems.push(rejection.to_string()),
             }
         }
-        let (info, missing) = (resource.info(), coverage.missing());
+        let info = resource.info();
+        let missing = coverage.missing();
         if count == 0 || !missing.is_empty() {
             problems.push(format!("{} {}, {count} examples: {missing:?}", info.kind, info.version));
         }

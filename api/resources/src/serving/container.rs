@@ -30,7 +30,8 @@ pub(super) fn overlay(base: &mut Value, user: &Value) {
     // The runtime's request must not exceed the user's limit, nor its limit undercut the user's request.
     for (given, other) in [("limits", "requests"), ("requests", "limits")] {
         for (name, amount) in Node::root(&user["resources"][given]).entries() {
-            let (amount, old) = (amount.value(), &base["resources"][other][name]);
+            let amount = amount.value();
+            let old = &base["resources"][other][name];
             let conflicts = match (amount.and_then(read_quantity), read_quantity(old)) {
                 (Some(amount), Some(old)) if given == "limits" => old > amount,
                 (Some(amount), Some(old)) => old < amount,

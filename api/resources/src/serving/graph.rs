@@ -129,7 +129,8 @@ fn read_step(
     nodes: &Node<'_>,
     findings: &mut Findings,
 ) -> Option<GraphStep> {
-    let (weight, condition) = (step.field("weight"), step.field("condition"));
+    let weight = step.field("weight");
+    let condition = step.field("condition");
     match (kind, weight.is_set()) {
         (NodeKind::Splitter, false) => {
             findings.required(weight.path(), "give the step's percentage")

@@ -18,7 +18,8 @@ macro_rules! fields {
 
 const fn concatenate<const N: usize>(parts: &[&[Field]]) -> [Field; N] {
     let mut fields = [used("", Any); N];
-    let (mut part, mut filled) = (0, 0);
+    let mut part = 0;
+    let mut filled = 0;
     while part < parts.len() {
         let mut index = 0;
         while index < parts[part].len() {

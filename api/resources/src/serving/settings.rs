@@ -142,7 +142,8 @@ fn read_metric(component: &ComponentSpec<'_>, scaling: &mut Scaling, findings: &
 }
 
 fn read_limits(spec: &Node<'_>, scaling: &mut Scaling, findings: &mut Findings) {
-    let (min, max) = (spec.field("minReplicas"), spec.field("maxReplicas"));
+    let min = spec.field("minReplicas");
+    let max = spec.field("maxReplicas");
     scaling.min = number(&min, 0..=MAX_REPLICAS, findings).unwrap_or(1);
     scaling.max = number(&max, 0..=MAX_REPLICAS, findings).filter(|max| *max > 0);
     if let Some(max) = scaling.max.filter(|max| *max < scaling.min) {

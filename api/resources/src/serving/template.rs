@@ -115,7 +115,9 @@ pub(super) fn render(
         containers: Vec::new(),
         models: Vec::new(),
     };
-    let (mut runtime, mut protocol, mut format) = (None, None, "");
+    let mut runtime = None;
+    let mut protocol = None;
+    let mut format = "";
     let model = component.model();
     match &model {
         Some((form, model)) if component.kind == Component::Predictor => {
@@ -376,14 +378,16 @@ impl Draft {
         let taken: Vec<u16> = declared.filter_map(port_number).chain([http_port]).collect();
         let port = (PREDICTOR_PORT..u16::MAX).find(|port| !taken.contains(port));
         let port = port.unwrap_or(PREDICTOR_PORT);
-        let (name, local) = (component.service.name(), format!("127.0.0.1:{port}"));
+        let name = component.service.name();
+        let local = format!("127.0.0.1:{port}");
         let server = self.server();
         // The predictor's host name in Kubernetes does not resolve here.
         let host = format!("{name}-predictor");
         let is_predictor =
             |given: &&str| given.split(['.', ':']).next().is_some_and(|first| first == host);
         if let Some(given) = option(server, "--predictor_host").filter(is_predictor) {
-            let (given, joined) = (given.to_owned(), format!("--predictor_host={given}"));
+            let joined = format!("--predictor_host={given}");
+            let given = given.to_owned();
             container::rewrite_texts(server, &|text| match text {
                 _ if text == given => local.clone(),
                 _ if text == joined => format!("--predictor_host={local}"),

@@ -226,10 +226,8 @@ fn runtimes_are_chosen_by_name_then_by_scope_then_by_priority() {
             "supportedModelFormats: [{{name: sklearn, autoSelect: true, priority: {priority}}}]"
         )
     };
-    let (near, far) = (
-        runtime("ServingRuntime", "near", &offer(1)),
-        runtime("ClusterServingRuntime", "far", &offer(9)),
-    );
+    let near = runtime("ServingRuntime", "near", &offer(1));
+    let far = runtime("ClusterServingRuntime", "far", &offer(9));
     let off = runtime("ClusterServingRuntime", "kserve-sklearnserver", "disabled: true");
     let chosen = |model: &str, runtimes: &[Value]| {
         let manifest = service(&format!("predictor: {{model: {{storageUri: a, {model}}}}}"));

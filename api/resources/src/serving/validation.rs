@@ -188,7 +188,8 @@ fn check_storage(component: &ComponentSpec<'_>, findings: &mut Findings) {
     }
     let mut paths = BTreeSet::new();
     for entry in list.items() {
-        let (uri, path) = (entry.field("uri"), entry.field("mountPath"));
+        let uri = entry.field("uri");
+        let path = entry.field("mountPath");
         check_uri(&uri, findings);
         if uri.nonempty().is_none() {
             findings.required(uri.path(), "name the model's address");
@@ -279,7 +280,8 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
         PodRules::PLAIN,
         &mut found,
     );
-    let (root, here) = (FieldPath::root(), component.spec.path());
+    let root = FieldPath::root();
+    let here = component.spec.path();
     let model_path = root.field("spec").field("containers").index(model_index);
     findings.absorb(found, |path| {
         (model.as_ref().and_then(|model| path.rebase(&model_path, model.path())))
@@ -295,7 +297,8 @@ fn check_canaries(
     runtimes: &ServingRuntimes,
     findings: &mut Findings,
 ) {
-    let (list, stable) = (spec.field("canary"), spec.field("predictor"));
+    let list = spec.field("canary");
+    let stable = spec.field("predictor");
     if let Some(excess) = list.items().nth(MAX_ENTRIES) {
         return findings.forbidden(excess.path(), format!("list at most {MAX_ENTRIES} canaries"));
     }

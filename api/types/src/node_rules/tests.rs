@@ -93,7 +93,8 @@ fn the_first_toleration_that_covers_a_taint_says_for_how_long() {
     assert_eq!(duration(vec![]), Some(Millis(0)));
     assert_eq!(duration(vec![toleration(None, None)]), None);
     let other = toleration(Some(TaintEffect::NoSchedule), Some(1));
-    let (long, short) = (toleration(None, Some(60)), toleration(None, Some(5)));
+    let long = toleration(None, Some(60));
+    let short = toleration(None, Some(5));
     assert_eq!(duration(vec![other, long, short]), Some(Millis::from_secs(60)));
 }
 

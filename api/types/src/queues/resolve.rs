@@ -57,7 +57,8 @@ impl SchedulerConfig {
                 || class.users.contains(&user.0)
                 || class.namespaces.iter().any(|name| name == namespace.as_str())
         };
-        let (of_pods, of_workloads) = (&self.priority_classes, &self.workload_priority_classes);
+        let of_pods = &self.priority_classes;
+        let of_workloads = &self.workload_priority_classes;
         let usable = || {
             let classes = of_pods.iter().chain(of_workloads).filter(|(_, class)| allows(class));
             listed(classes.map(|(name, _)| name).collect::<BTreeSet<_>>())
@@ -158,7 +159,8 @@ impl SchedulerConfig {
             if let Some(topology) = &flavor.topology
                 && !self.topologies.contains_key(topology)
             {
-                let (flavor, topology) = (quotas.flavor.clone(), topology.clone());
+                let flavor = quotas.flavor.clone();
+                let topology = topology.clone();
                 return Some(QueueFault::UnknownTopology { flavor, topology });
             }
         }

@@ -168,7 +168,8 @@ fn parse_duration(text: &str) -> Option<Millis> {
         return Some(Millis(0));
     }
     let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
-    let (mut rest, mut total) = (text, 0.0);
+    let mut rest = text;
+    let mut total = 0.0;
     loop {
         let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character))?);
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));

@@ -48,7 +48,8 @@ fn peers_are_listed_by_index_and_an_own_entry_is_only_the_own_one() {
 
 #[test]
 fn a_port_is_mentioned_for_the_roles_that_are_listed_with_it() {
-    let (first, second) = (RoleIndex(0), RoleIndex(1));
+    let first = RoleIndex(0);
+    let second = RoleIndex(1);
     let listed = Template(vec![peers(PeerSet::Role(second), &[PeerPart::Port])]);
     assert!(listed.mentions_port_of(second, first));
     assert!(!listed.mentions_port_of(first, first));

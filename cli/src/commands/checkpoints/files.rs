@@ -23,7 +23,8 @@ struct File {
 pub(super) fn verify(root: &Path, checkpoint: &Checkpoint) -> Result<(), String> {
     let folder = folder_of(root, checkpoint);
     for file in read_manifests(&folder, checkpoint)? {
-        let (path, name) = (folder.join(&file.name), file.name.display());
+        let path = folder.join(&file.name);
+        let name = file.name.display();
         let metadata = fs::metadata(&path).map_err(|error| format!("{name}: {error}"))?;
         if !metadata.is_file()
             || !file.name.components().all(|part| matches!(part, Component::Normal(_)))
@@ -75,7 +76,8 @@ pub(super) fn delete(
     checkpoint: &Checkpoint,
     latest: Option<&str>,
 ) -> Result<(), String> {
-    let (folder, link) = (folder_of(root, checkpoint), root.join("latest"));
+    let folder = folder_of(root, checkpoint);
+    let link = root.join("latest");
     read_manifests(&folder, checkpoint)?;
     let mut result = fs::remove_dir_all(&folder);
     // The link under the staging name is absent on file systems without links.
@@ -116,7 +118,8 @@ pub(super) fn uncommitted(root: &Path, committed: &[Checkpoint]) -> Vec<String> 
 
 /// Reads the file lists of all shards, and checks them against the checkpoint's digest.
 fn read_manifests(folder: &Path, checkpoint: &Checkpoint) -> Result<Vec<File>, String> {
-    let (mut files, mut sum) = (Vec::new(), 0_u64);
+    let mut files = Vec::new();
+    let mut sum = 0_u64;
     for shard in 0..checkpoint.shards {
         let path = folder.join(format!(".muster/{shard}.json"));
         let unreadable = |error: &dyn std::error::Error| format!("{}: {error}", path.display());

@@ -40,7 +40,8 @@ pub(super) async fn run(
         selected.iter().for_each(|object| report(object, "would be deleted"));
         return Ok(ExitCode::SUCCESS);
     }
-    let (mut pending, mut deletions) = (selected.iter().cloned(), JoinSet::new());
+    let mut pending = selected.iter().cloned();
+    let mut deletions = JoinSet::new();
     loop {
         for object in pending.by_ref().take(MAX_IN_FLIGHT - deletions.len()) {
             deletions.spawn(delete(client.clone(), object, options));

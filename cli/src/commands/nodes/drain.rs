@@ -192,7 +192,8 @@ async fn evict(
 ) -> Result<(), muster_client::Error> {
     let grace_ms =
         args.grace_period.map(|grace| u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
-    let (job_uid, node) = (uid.to_owned(), node.to_owned());
+    let job_uid = uid.to_owned();
+    let node = node.to_owned();
     client.evict_gang(api::EvictGangRequest { job_uid, node, grace_ms, force: args.force }).await
 }
 
@@ -218,7 +219,8 @@ async fn timed_out(client: &Client, args: &Drain, timeout: Duration) -> Failure 
 
 /// Prints the state of an evicted job.
 async fn report_evicted(client: &Client, reference: &api::Ref, status_bar: &StatusBar) {
-    let (kind, name) = (reference.kind.to_lowercase(), &reference.name);
+    let kind = reference.kind.to_lowercase();
+    let name = &reference.name;
     let request = api::ExplainRequest {
         kind: reference.kind.clone(),
         namespace: reference.namespace.clone(),

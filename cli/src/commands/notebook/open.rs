@@ -19,7 +19,8 @@ pub(super) async fn open(
     client: &Client,
     args: &OpenNotebook,
 ) -> Result<(), Failure> {
-    let (name, format) = (&args.notebook.name, args.notebook.output.output);
+    let name = &args.notebook.name;
+    let format = args.notebook.output.output;
     let login = Login::load()?.filter(|login| match &global.server {
         Some(server) => *server == login.server,
         None => global.data_dir.is_none(),

@@ -57,7 +57,8 @@ pub(super) async fn run(global: &Global, args: &PipelineLogs) -> Result<ExitCode
     }
     let progress = progress(&client, global, &args.run).await?;
     let mut attempts = attempts(&progress, args);
-    let (count, last) = (attempts.len(), attempts.iter().map(|attempt| attempt.number).max());
+    let count = attempts.len();
+    let last = attempts.iter().map(|attempt| attempt.number).max();
     attempts.retain(|attempt| match args.attempt {
         Some(number) => attempt.number == number as usize,
         None => args.all_attempts || is_latest(attempt),
@@ -156,7 +157,8 @@ async fn follow_all(client: &Client, global: &Global, args: &PipelineLogs) -> Re
             if !seen_jobs.insert(attempt.job.to_owned()) || !is_wanted {
                 continue;
             }
-            let (client, request) = (client.clone(), attempt.request(global, args));
+            let client = client.clone();
+            let request = attempt.request(global, args);
             let formatter = LogFormatter::new(args.timestamps, Some(attempt.title()));
             let reader = async move { logs::print(&client, request, formatter).await };
             if attempt.is_last() && attempt.task.state == "RUNNING" {

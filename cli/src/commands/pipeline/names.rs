@@ -58,7 +58,8 @@ pub(super) async fn resolve(global: &Global, command: &mut PipelineCommand) -> R
 /// Returns the name of the newest run with this id or display name, unless a run has it as its
 /// name. Errors are left for the command to report.
 async fn find(client: &Client, namespace: &str, wanted: &str) -> Option<String> {
-    let (kind, namespace) = (KIND.to_owned(), namespace.to_owned());
+    let kind = KIND.to_owned();
+    let namespace = namespace.to_owned();
     let named =
         api::GetRequest { kind: kind.clone(), namespace: namespace.clone(), name: wanted.into() };
     if client.get(named).await.is_ok() {

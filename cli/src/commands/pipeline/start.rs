@@ -42,7 +42,9 @@ pub(super) async fn connect(global: &Global) -> Result<Client, Failure> {
 pub(super) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifest, Failure> {
     let name = args.file.display().to_string();
     if args.file.extension().is_some_and(|extension| extension == "py") {
-        let (global, file, function) = (global.clone(), args.file.clone(), args.function.clone());
+        let global = global.clone();
+        let file = args.file.clone();
+        let function = args.function.clone();
         let work = move || compile(&global, &file, function.as_deref());
         let bytes = tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)??;
         return Ok(Manifest { name, bytes, directory: PathBuf::new(), folder: None });
@@ -173,7 +175,8 @@ fn object_name(pipeline_name: &str) -> String {
 /// once.
 fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value>, Failure> {
     let inputs = pipeline.inputs();
-    let (mut parameters, mut problems) = (Map::new(), Vec::new());
+    let mut parameters = Map::new();
+    let mut problems = Vec::new();
     for argument in given {
         let Some((name, text)) = argument.split_once('=') else {
             problems.push(format!("-p {argument}: write it as NAME=VALUE"));

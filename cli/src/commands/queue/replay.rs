@@ -46,7 +46,8 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
     for job in &mut trace {
         job.submitted.0 = (job.submitted.0 as f64 / args.speed) as u64;
     }
-    let (gpus, gpus_per_node) = (args.gpus, args.gpus_per_node);
+    let gpus = args.gpus;
+    let gpus_per_node = args.gpus_per_node;
     let setup = Setup { gpus, gpus_per_node, config, is_preemptible: args.preemptible };
     let report = replay_with_progress(&trace, setup);
     if !report.teams_without_queue.is_empty() {
@@ -57,7 +58,8 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
         ));
     }
     for unscheduled in &report.unscheduled {
-        let (jobs, cause) = (unscheduled.jobs, &unscheduled.cause);
+        let jobs = unscheduled.jobs;
+        let cause = &unscheduled.cause;
         print_message(format!("warning: jobs that never started are left out: {jobs}; {cause}"));
     }
     match format {
@@ -119,7 +121,8 @@ fn select_teams(trace: &mut Vec<TraceJob>, teams: &[String]) -> Result<(), Failu
     let known: BTreeSet<&str> = trace.iter().map(|job| job.team.as_str()).collect();
     let unknown: Vec<&str> = selected.difference(&known).copied().collect();
     if !unknown.is_empty() {
-        let (unknown, known) = (list(unknown.iter(), ", "), list(known.iter(), ", "));
+        let unknown = list(unknown.iter(), ", ");
+        let known = list(known.iter(), ", ");
         return Err(Failure::usage(format!(
             "--teams: the trace has no team {unknown}; it has {known}"
         )));
@@ -139,7 +142,8 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
         pod_defaults: Vec::new(),
         services: BTreeSet::new(),
     };
-    let (mut manifests, mut errors) = (Vec::new(), Vec::new());
+    let mut manifests = Vec::new();
+    let mut errors = Vec::new();
     for file in files::read_all(paths)? {
         let name = &file.name;
         let documents = parse_documents(&file.bytes).map_err(|error| {
@@ -175,8 +179,10 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
 }
 
 fn replay_with_progress(trace: &[TraceJob], setup: Setup) -> Report {
-    let (started, jobs) = (Instant::now(), trace.len());
-    let (mut status, mut shown_percent): (Option<StatusBar>, usize) = (None, 0);
+    let started = Instant::now();
+    let jobs = trace.len();
+    let mut status: Option<StatusBar> = None;
+    let mut shown_percent: usize = 0;
     replay(trace, setup, &mut |finished| {
         let percent = finished * 100 / jobs;
         if percent > shown_percent && started.elapsed() > SPINNER_DELAY {

@@ -74,7 +74,8 @@ impl Attachments {
 
     /// Adds the volumes and secrets to the spec of a pod with one container.
     pub(super) fn add_to(&self, pod: &mut Value) {
-        let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+        let mut volumes = Vec::new();
+        let mut mounts = Vec::new();
         for (index, volume) in self.volumes.iter().enumerate() {
             let name = format!("volume-{index}");
             volumes.push(match &volume.source {

@@ -163,7 +163,8 @@ async fn clean_up(
         let target = Target { kind: EXPERIMENTS.into(), name: experiment.name.clone() };
         delete::delete(client, &experiment.namespace, &target, DeleteOptions::default()).await?;
     } else if best_job.is_some() && !args.quiet {
-        let (name, option) = (&experiment.name, namespace_option(experiment));
+        let name = &experiment.name;
+        let option = namespace_option(experiment);
         print_message(format!(
             "all trials: `muster describe {option}experiment {name}`, `muster experiment export {option}{name}`"
         ));
@@ -197,7 +198,8 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         ..api::WatchRequest::default()
     };
     let spinner = Spinner::start(&format!("{}: Ctrl-C leaves it running", experiment.name));
-    let (mut last_progress, mut last_printed) = (String::new(), None::<Instant>);
+    let mut last_progress = String::new();
+    let mut last_printed = None::<Instant>;
     let mut has_shown_failure = false;
     let mut events = client.watch(request.clone()).await?;
     loop {
@@ -259,8 +261,8 @@ fn progress(experiment: &Value) -> String {
 
 /// Describes the best trial in one line: `NAME: loss=0.1 with lr=0.03`.
 fn best(experiment: &Value) -> Option<String> {
-    let (best, objective) =
-        (&experiment["status"]["currentOptimalTrial"], &experiment["spec"]["objective"]);
+    let best = &experiment["status"]["currentOptimalTrial"];
+    let objective = &experiment["spec"]["objective"];
     let name = best["bestTrialName"].as_str()?;
     let metric = objective["objectiveMetricName"].as_str()?;
     let observed = best["observation"]["metrics"].as_array()?;

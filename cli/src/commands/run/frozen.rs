@@ -88,7 +88,8 @@ pub(super) fn freeze(
     for package in &listing.left_behind {
         print_message(format!("warning: the nodes do not get {package}"));
     }
-    let (version, count) = (&listing.python, listing.requirements.len());
+    let version = &listing.python;
+    let count = listing.requirements.len();
     let resolved = from_image(&format!("python:{version}"), &listing.requirements.join(", "));
     let mut description =
         format!("{description}, whose {count} packages for Python {version} the nodes install");

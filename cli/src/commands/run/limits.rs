@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn a_signal_needs_a_longer_time() {
         let read = |time: Option<&str>, signal: &str| {
-            let (time, signal) = (time.map(str::to_owned), Some(signal.to_owned()));
+            let time = time.map(str::to_owned);
+            let signal = Some(signal.to_owned());
             let mut problems = Vec::new();
             let limits =
                 Limits::read(&Program { time, signal, ..Program::default() }, &mut problems);

@@ -43,7 +43,8 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     if written.may_have_moved {
-        let (name, option) = (&job.name, namespace_option(job));
+        let name = &job.name;
+        let option = namespace_option(job);
         let message = format!(
             "{name} is not replaced, because it has moved and its earlier nodes may have the only \
              copy of files that it wrote. They are below `folders` in those agents' data directories. \
@@ -52,13 +53,15 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
     }
     let history = RunHistory::of(global, &job.namespace, &job.name)?;
-    let (saved_root, folder) = (history.files_folder(), history.new_files_folder());
+    let saved_root = history.files_folder();
+    let folder = history.new_files_folder();
     // Programs may write secrets.
     DirBuilder::new().recursive(true).mode(0o700).create(&saved_root)?;
     let max_bytes = MAX_SAVED_BYTES.saturating_sub(size_of_tree(&saved_root)?);
     let fetched = written.fetch(&folder, max_bytes).await;
     if fetched.as_ref().is_ok_and(|fetched| fetched.files > 0) {
-        let (name, folder) = (&job.name, folder.display());
+        let name = &job.name;
+        let folder = folder.display();
         print_message(format!(
             "the files that the earlier run of {name} wrote are now in {folder}"
         ));
@@ -66,7 +69,9 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
     }
     let _ = fs::remove_dir_all(&folder);
     fetched.map(drop).map_err(|failure| {
-        let (name, option, saved_root) = (&job.name, namespace_option(job), saved_root.display());
+        let name = &job.name;
+        let option = namespace_option(job);
+        let saved_root = saved_root.display();
         let message = format!(
             "{name} is not replaced, because the files that it wrote on its nodes cannot be saved in {saved_root}: \
              {failure}. Copy them with `muster cp {option}{name}:PATH .`, then run `muster delete {option}{name}`"
@@ -78,7 +83,8 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
 /// Tells the user which files of a run that has ended exist only on its nodes. `is_deleted`: `--rm` was given.
 pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     let Ok(Some(written)) = WrittenFiles::of(client, job).await else { return };
-    let (name, option) = (&job.name, namespace_option(job));
+    let name = &job.name;
+    let option = namespace_option(job);
     let (files, example) = match tokio::time::timeout(LISTING_TIMEOUT, written.list()).await {
         Ok(Ok(listing)) => {
             if listing.entries.is_empty() {

@@ -54,7 +54,8 @@ pub(super) async fn create(
         ));
     }
     let mut number = 1;
-    let (mut running, mut other) = (None, None);
+    let mut running = None;
+    let mut other = None;
     loop {
         let manifest = manifest(&training);
         let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };

@@ -78,7 +78,8 @@ impl EarlierRun {
 
     /// Waits until the ranks have stopped, and checks that there is a checkpoint.
     async fn prepare(client: &Client, job: api::Ref) -> Result<Self, Failure> {
-        let (name, option) = (job.name.clone(), node_files::namespace_option(&job));
+        let name = job.name.clone();
+        let option = node_files::namespace_option(&job);
         let missing = || {
             let message = format!(
                 "there is no run {name} to resume; `muster get` lists the jobs, and a run without --resume starts from \
@@ -189,11 +190,13 @@ pub(super) async fn manifests(
     global: &Global,
     manifests: &[Manifest],
 ) -> Result<Vec<api::Ref>, Failure> {
-    let (mut updates, mut runs) = (Vec::new(), Vec::new());
+    let mut updates = Vec::new();
+    let mut runs = Vec::new();
     for manifest in manifests {
         let documents = parse_documents(&manifest.bytes)
             .map_err(|error| Failure::usage(format!("{}: {error}", manifest.name)))?;
-        let (mut bytes, mut sent) = (Vec::new(), manifest.folder.clone());
+        let mut bytes = Vec::new();
+        let mut sent = manifest.folder.clone();
         for mut document in documents.into_iter().map(|document| document.value) {
             if let Some(job) = job_of(&document, global) {
                 let earlier = EarlierRun::prepare(client, job).await?;
@@ -205,7 +208,8 @@ pub(super) async fn manifests(
             }
             bytes.extend(format!("{document}\n").into_bytes());
         }
-        let (name, directory) = (manifest.name.clone(), manifest.directory.clone());
+        let name = manifest.name.clone();
+        let directory = manifest.directory.clone();
         updates.push(Manifest { name, bytes, directory, folder: sent });
     }
     if runs.is_empty() {

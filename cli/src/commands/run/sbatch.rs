@@ -170,7 +170,9 @@ fn read_options(script: &str) -> BTreeMap<String, String> {
 
 /// Splits a line at blanks outside quotes, up to a comment.
 fn split_words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
     for c in line.chars() {
         match (quote, c) {
             (None, '#') => break,
@@ -223,7 +225,8 @@ mod tests {
     fn every_spelling_gives_the_same_options() {
         for seed in 0..300 {
             let mut below = generator(seed);
-            let (nodes, gpus) = (below(9) + 1, below(8) + 1);
+            let nodes = below(9) + 1;
+            let gpus = below(8) + 1;
             let mut lines = [("-N", "--nodes", nodes), ("-G", "--gpus", nodes * gpus)].map(
                 |(short, long, value)| match below(5) {
                     0 => format!("#SBATCH {short}{value}"),
@@ -234,7 +237,8 @@ mod tests {
                 },
             );
             lines.rotate_left(below(2));
-            let (mark, newline) = (["", "\u{feff}"][below(2)], ["\n", "\r\n"][below(2)]);
+            let mark = ["", "\u{feff}"][below(2)];
+            let newline = ["\n", "\r\n"][below(2)];
             let script = format!("{mark}{}{newline}", lines.join(newline));
             let options = Directives::parse(&script).options.join(" ");
             assert_eq!(options, format!("--nodes {nodes} --gpus {gpus}"), "{script:?}");

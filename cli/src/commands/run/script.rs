@@ -71,7 +71,8 @@ fn make_relative(word: &str, directory: &str) -> String {
     let mut text = String::new();
     let mut rest = word;
     while let Some(at) = rest.find(directory) {
-        let (before, after) = (&rest[..at], &rest[at + directory.len()..]);
+        let before = &rest[..at];
+        let after = &rest[at + directory.len()..];
         let starts = !before.ends_with(|c: char| c.is_alphanumeric() || "/._-".contains(c));
         let ends = !after.starts_with(|c: char| c.is_alphanumeric() || "._-".contains(c));
         text.push_str(before);

@@ -39,7 +39,8 @@ impl SearchSpec {
         if flags.parameters.is_empty() {
             return Ok(None);
         }
-        let (mut parameters, mut problems) = (Vec::<Parameter>::new(), Vec::new());
+        let mut parameters = Vec::<Parameter>::new();
+        let mut problems = Vec::new();
         for text in &flags.parameters {
             match Parameter::parse(text) {
                 Ok(new) if parameters.iter().any(|other| other.name == new.name) => {
@@ -152,8 +153,10 @@ impl SearchSpec {
             print_message("warning: --rm has no effect on a search with --detach");
         }
         let lock = rerun::lock_names(global).await?;
-        let (stem, namespace) = (Self::name(args, training), &global.namespace);
-        let (mut name, mut number) = (stem.clone(), 1);
+        let stem = Self::name(args, training);
+        let namespace = &global.namespace;
+        let mut name = stem.clone();
+        let mut number = 1;
         let earlier = loop {
             let earlier = Earlier::fetch(client, namespace, &name).await?;
             let is_replaced = |earlier: &Earlier| {

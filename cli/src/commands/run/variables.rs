@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn every_broken_line_is_reported_without_its_content() {
-        let (mut variables, mut problems) = (Vec::new(), Vec::new());
+        let mut variables = Vec::new();
+        let mut problems = Vec::new();
         let text = "# a comment\nexport A=1\n\nB = \"two words\"\na secret\nC='x\nD=\nA=3\n4E=1\n";
         parse_file(text, Path::new("x.env"), &mut variables, &mut problems);
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());

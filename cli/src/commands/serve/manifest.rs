@@ -28,7 +28,9 @@ pub(super) struct Service<'a> {
 impl<'a> Service<'a> {
     pub(super) fn new(args: &'a Serve, model: &Model) -> Result<Self, Failure> {
         let name = args.name.clone().unwrap_or_else(|| default_name(&model.title()));
-        let (mut secrets, mut variables, mut problems) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut secrets = Vec::new();
+        let mut variables = BTreeMap::new();
+        let mut problems = Vec::new();
         for text in &args.secret {
             if let Some((name, _)) = text.split_once('=') {
                 problems.push(format!(

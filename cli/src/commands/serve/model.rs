@@ -96,7 +96,8 @@ impl Model {
                 if let Ok(StorageUri::Checkpoint { job, .. } | StorageUri::JobFile { job, .. }) =
                     StorageUri::parse(uri)
                 {
-                    let (namespace, name) = (global.namespace.clone(), job.to_owned());
+                    let namespace = global.namespace.clone();
+                    let name = job.to_owned();
                     client.get(api::GetRequest { kind: String::new(), namespace, name }).await?;
                 }
                 return Ok(self.in_place());
@@ -125,7 +126,9 @@ fn files(model: &Path, parent: &Path) -> Result<BTreeMap<PathBuf, PathBuf>, Fail
     if folder::contains_home(model) {
         return Err(refuse("may contain keys and passwords"));
     }
-    let (mut pending, mut found, mut seen) = (vec![model.to_owned()], BTreeMap::new(), 0);
+    let mut pending = vec![model.to_owned()];
+    let mut found = BTreeMap::new();
+    let mut seen = 0;
     while let Some(path) = pending.pop() {
         seen += 1;
         if seen > MAX_FILES {

@@ -102,7 +102,8 @@ pub(super) async fn set_role(
 
 /// Reports every user who cannot be added or removed.
 fn check(bindings: &[Value], members: &TeamMembers, is_adding: bool) -> Result<(), Failure> {
-    let (roles, team) = (roles(bindings), &members.team);
+    let roles = roles(bindings);
+    let team = &members.team;
     let problem = |name: &String| match roles.get(name.as_str()) {
         Some(roles) if roles.contains("owner") => Some(format!(
             "{name} owns team {team}; an admin of the cluster changes that with `muster team update {team} --owner USER`"

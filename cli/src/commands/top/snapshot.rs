@@ -197,7 +197,8 @@ impl Snapshot {
 impl Job {
     fn new(active: api::ActiveJob) -> Self {
         let summary = active.summary.unwrap_or_default();
-        let (phase, detail) = (summary.phase, summary.detail);
+        let phase = summary.phase;
+        let detail = summary.detail;
         Self { job: active.job.unwrap_or_default(), phase, detail, ranks: Vec::new() }
     }
 

@@ -220,7 +220,8 @@ fn has_expired(token: &Token) -> bool {
 /// a namespace.
 fn authorize_service(caller: &Caller, path: &str) -> Result<(), Status> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
-    let (service, method) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let service = parts.next().unwrap_or_default();
+    let method = parts.next().unwrap_or_default();
     let is_user = matches!(caller, Caller::Owner | Caller::User { .. });
     let allowed = match (service.trim_start_matches("muster.v1."), method) {
         (_, _) if *caller == Caller::Owner => true,

@@ -64,7 +64,8 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let source = request.extensions().get::<Peer>().map(|peer| peer.address.ip());
-        let (log, path) = (self.guard.audit_log(), request.uri().path());
+        let log = self.guard.audit_log();
+        let path = request.uri().path();
         // The web page's calls share this listener as plain HTTP.
         let is_http = path.starts_with("/web/");
         let entry = match is_http {

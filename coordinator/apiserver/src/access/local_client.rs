@@ -186,8 +186,8 @@ mod tests {
         for address in ["127.0.0.1:0", "[::1]:0"] {
             let Ok(listener) = TcpListener::bind(address) else { continue };
             let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            let (client_address, server_address) =
-                (client.local_addr().unwrap(), client.peer_addr().unwrap());
+            let client_address = client.local_addr().unwrap();
+            let server_address = client.peer_addr().unwrap();
             check_program(client_address, server_address).unwrap();
             drop(client);
         }

@@ -118,7 +118,9 @@ impl AccountToken {
     /// Parses a token name. Returns `None` for the token of an ordinary user.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         let mut parts = name.strip_prefix(ACCOUNT_PREFIX)?.split(':');
-        let (namespace, account, uid) = (parts.next()?, parts.next()?, parts.next()?);
+        let namespace = parts.next()?;
+        let account = parts.next()?;
+        let uid = parts.next()?;
         let user = account_user(namespace, &account.replace('/', "."));
         Some(Self { user, uid: uid.to_owned() })
     }
@@ -148,7 +150,8 @@ impl Rbac {
     /// Collects the bindings and service accounts in `state`.
     pub(crate) fn from_state(state: &State) -> Self {
         let mut roles: BTreeMap<(&str, &str), Vec<Rule>> = BTreeMap::new();
-        let (mut bindings, mut accounts) = (Vec::new(), BTreeMap::new());
+        let mut bindings = Vec::new();
+        let mut accounts = BTreeMap::new();
         let mut objects = Vec::new();
         for (key, object) in state.tables().objects.iter() {
             if key.resource == "serviceaccounts" {
@@ -183,7 +186,8 @@ impl Rbac {
         }
         for (key, binding) in &objects {
             let namespace = Namespace::new(key.namespace.as_str()).ok();
-            let (role, kind) = (&binding["roleRef"]["name"], &binding["roleRef"]["kind"]);
+            let role = &binding["roleRef"]["name"];
+            let kind = &binding["roleRef"]["kind"];
             let Some(role) = role.as_str() else { continue };
             let role_namespace = if kind == "ClusterRole" { "" } else { &key.namespace };
             let built_in =

@@ -57,7 +57,8 @@ impl<'w> AccessRequest<'w> {
     /// Returns whether one of the caller's roles or RBAC rules allows the operation.
     #[must_use]
     pub fn is_allowed(self, caller: &Caller) -> bool {
-        let (info, role) = (self.resource.info(), self.required_role());
+        let info = self.resource.info();
+        let role = self.required_role();
         if caller.has_role(role, self.scope()) {
             return true;
         }

@@ -87,8 +87,10 @@ impl Entry {
             code: String::new(),
             dry_run: false,
         };
-        let (attempted, applied) = (Vec::new(), Vec::new());
-        let (is_authenticated, is_forwarded) = (false, false);
+        let attempted = Vec::new();
+        let applied = Vec::new();
+        let is_authenticated = false;
+        let is_forwarded = false;
         Self {
             log: log.clone(),
             line,

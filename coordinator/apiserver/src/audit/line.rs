@@ -81,7 +81,9 @@ pub(super) enum Verdict {
 
 impl Object {
     pub(super) fn new(resource: &str, namespace: &str, name: &str) -> Self {
-        let (resource, namespace, name) = (bounded(resource), bounded(namespace), bounded(name));
+        let resource = bounded(resource);
+        let namespace = bounded(namespace);
+        let name = bounded(name);
         Self { resource, namespace, name, effect: None }
     }
 }

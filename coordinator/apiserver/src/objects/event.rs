@@ -24,7 +24,8 @@ struct EventFields<'e> {
 /// Renders an event of a job. Returns `None` if it does not exist.
 pub fn job_event(state: &State, id: (JobId, EventId)) -> Option<Value> {
     let events = &state.tables_of(id.0).events;
-    let (job, event) = (state.job(id.0)?, events.get(&id)?);
+    let job = state.job(id.0)?;
+    let event = events.get(&id)?;
     let fields = EventFields {
         id: event.id,
         object: involved_object(job),
@@ -42,7 +43,8 @@ pub fn job_event(state: &State, id: (JobId, EventId)) -> Option<Value> {
 /// does not know the resource.
 pub fn object_event(state: &State, id: &(ObjectKey, EventId)) -> Option<Value> {
     let events = &state.tables().object_events;
-    let (key, event) = (&id.0, events.get(id)?);
+    let key = &id.0;
+    let event = events.get(id)?;
     let info = Resource::stored_as(&key.resource)?.info();
     let mut object = json!({
         "apiVersion": info.api_version(),
@@ -70,7 +72,8 @@ pub fn object_event(state: &State, id: &(ObjectKey, EventId)) -> Option<Value> {
 /// scheduler does for a pod. Returns `None` for other jobs. The event is not stored, because only
 /// the leader knows the reason.
 pub fn waiting_event(state: &State, waits: &PendingReasons, id: JobId) -> Option<Value> {
-    let (job, gang) = (state.job(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let gang = state.gang(id)?;
     if gang.phase != GangPhase::Waiting {
         return None;
     }

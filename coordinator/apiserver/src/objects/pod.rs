@@ -41,7 +41,8 @@ fn pod_uid(job: &Job, rank: Rank, attempt: Attempt) -> String {
 }
 
 pub(crate) fn owner_references(job: &Job) -> Value {
-    let (api_version, key) = (muster_kinds::api_version_of(&job.key.kind), &job.key);
+    let api_version = muster_kinds::api_version_of(&job.key.kind);
+    let key = &job.key;
     json!([muster_controllers::owner_reference(
         api_version,
         &key.kind.0,
@@ -270,7 +271,9 @@ pub(super) fn is_ready(role: &RoleSpec, replica: &Replica) -> Option<bool> {
 
 /// Renders the pod of a placed replica. Returns `None` if the replica does not exist.
 pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
-    let (job, gang, replica) = (state.job(id.job)?, state.gang(id.job)?, state.replica(id)?);
+    let job = state.job(id.job)?;
+    let gang = state.gang(id.job)?;
+    let replica = state.replica(id)?;
     let role = job.gang.role(replica.role);
     let index = job.gang.place(id.rank).map_or(0, |(_, index)| index);
     let reference = pod_ref(job, replica, id);

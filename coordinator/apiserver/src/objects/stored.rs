@@ -49,7 +49,8 @@ fn owned_objects<'s>(state: &'s State, owner: &Uid) -> Vec<OwnedObject<'s>> {
     let owned = state.owned_index(owner).into_iter().flat_map(OwnedIndex::objects);
     let to_owned_object = |key: &'s ObjectKey| {
         let object = state.tables().objects.get(key)?;
-        let (resource, name) = (&*key.resource, &*key.name);
+        let resource = &*key.resource;
+        let name = &*key.name;
         Some(OwnedObject { resource, name, phase: &object.phase, json: &object.json })
     };
     owned.filter_map(to_owned_object).collect()

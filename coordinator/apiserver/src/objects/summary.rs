@@ -18,7 +18,9 @@ pub struct LeaderView<'a> {
 
 /// Summarizes a job. Returns `None` if it does not exist.
 pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<wire::JobSummary> {
-    let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let status = state.status(id)?;
+    let gang = state.gang(id)?;
     let roles = job.gang.roles.iter().zip(&gang.tally).map(|(role, tally)| wire::RoleSummary {
         name: role.name.to_string(),
         replicas: role.replicas,

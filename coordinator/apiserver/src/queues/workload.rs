@@ -16,7 +16,8 @@ use crate::pending::{PendingReasons, pending_message};
 /// Renders the Workload of a job. A job that another controller manages has none.
 pub fn workload_object(state: &State, waits: &PendingReasons, id: JobId) -> Option<Value> {
     let job = state.job(id).filter(|job| !job.external)?;
-    let (gang, status) = (state.gang(id)?, state.status(id)?);
+    let gang = state.gang(id)?;
+    let status = state.status(id)?;
     let policy = &job.gang.scheduling;
     let pending = waits.get(id).filter(|_| state.is_pending(id));
     let admitted_queue = gang.admission.as_ref().and_then(|admission| admission.queue.as_ref());
@@ -75,7 +76,8 @@ fn workload_status(job: &Job, gang: &Gang, status: &JobStatus, wait: (&str, Stri
             "lastTransitionTime": rfc3339(at),
         })
     };
-    let (mut rendered, mut conditions) = (json!({}), Vec::new());
+    let mut rendered = json!({});
+    let mut conditions = Vec::new();
     let has_finished = status.phase.is_final();
     if gang.phase.is_placed() || (has_finished && gang.placed_at.is_some()) {
         let at = gang.placed_at.or(status.started).unwrap_or(job.created);
@@ -93,7 +95,8 @@ fn workload_status(job: &Job, gang: &Gang, status: &JobStatus, wait: (&str, Stri
         conditions.push(condition("QuotaReserved", false, wait.0, &wait.1, gang.since));
     }
     if let Some(preemption) = gang.preemption.as_ref().filter(|found| found.ranks.is_empty()) {
-        let (cause, message) = (format!("{:?}", preemption.cause), "the job gave up its place");
+        let cause = format!("{:?}", preemption.cause);
+        let message = "the job gave up its place";
         conditions.push(condition("Evicted", true, "Preempted", message, preemption.at));
         conditions.push(condition("Preempted", true, &cause, message, preemption.at));
     }

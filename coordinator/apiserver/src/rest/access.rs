@@ -15,7 +15,8 @@ pub fn require(caller: &Caller, request: AccessRequest<'_>) -> Result<(), ApiSta
     if request.authorize(caller) {
         return Ok(());
     }
-    let (resource, name) = (request.resource.info(), request.name);
+    let resource = request.resource.info();
+    let name = request.name;
     let scope = match request.namespace {
         Some(namespace) => format!("in the namespace {:?}", namespace.as_str()),
         None => "at the cluster scope".into(),

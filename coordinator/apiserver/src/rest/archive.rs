@@ -102,7 +102,8 @@ impl Archive {
             return Vec::new();
         }
         // The unpacked job is dropped with this copy.
-        let (state, waits) = (&State::clone(&self.0), &PendingReasons::default());
+        let state = &State::clone(&self.0);
+        let waits = &PendingReasons::default();
         let objects: Vec<RenderedObject> = match resource.source() {
             Source::Pods if !render::is_pod(state, id) => {
                 let replicas = state.replicas_of(id).map(|(replica, _)| replica);

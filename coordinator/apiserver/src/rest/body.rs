@@ -14,7 +14,8 @@ const MAX_DISCARDED_BYTES: usize = 64 * 1024 * 1024;
 
 /// Reads a body of at most `max_bytes`.
 pub async fn read(body: Body, max_bytes: usize) -> Result<Vec<u8>, ApiStatus> {
-    let (mut bytes, mut length) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut length = 0;
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(|error| {

@@ -90,7 +90,8 @@ async fn handle_resource(
     method: &Method,
     request: ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
-    let (target, info) = (&request.target, request.target.info());
+    let target = &request.target;
+    let info = request.target.info();
     let is_watch = request.query.flag("watch") && target.is_collection();
     let verb = match (method, target.is_collection()) {
         (&Method::GET, true) if is_watch => "watch",

@@ -175,7 +175,8 @@ impl Feed {
         older: Option<Arc<State>>,
         updated_jobs: BTreeSet<JobId>,
     ) -> Result<RenderBatch, DriverError> {
-        let (waits, pod_inputs) = (Arc::clone(&self.waits), Arc::clone(&self.pod_inputs));
+        let waits = Arc::clone(&self.waits);
+        let pod_inputs = Arc::clone(&self.pod_inputs);
         let queues = Arc::clone(&self.queues);
         let is_inline = updated_jobs.is_empty()
             && older.as_ref().is_some_and(|older| is_small_change(older, &state));
@@ -330,7 +331,8 @@ pub(super) fn run_blocking_if_large<T>(objects: usize, work: impl FnOnce() -> T)
 /// than waking a thread.
 fn is_small_change(older: &State, state: &State) -> bool {
     const MAX_INLINE_OBJECTS: usize = 16;
-    let (old, new) = (older.tables(), state.tables());
+    let old = older.tables();
+    let new = state.tables();
     new.objects.changed_since(&old.objects).take(MAX_INLINE_OBJECTS + 1).count()
         <= MAX_INLINE_OBJECTS
         && !new.objects.changed_since(&old.objects).any(is_config)
@@ -435,7 +437,8 @@ fn render(
         objects,
         object_events,
     } = changed;
-    let (mut rendered, mut namespaces) = (Vec::new(), BTreeSet::new());
+    let mut rendered = Vec::new();
+    let mut namespaces = BTreeSet::new();
     if is_initial {
         namespaces.insert("default".to_owned());
         namespaces.extend(state.job_namespaces().map(ToString::to_string));

@@ -197,7 +197,8 @@ impl History {
         let mut last = (*entry.object).clone();
         set_version(&mut last, version);
         let before = Some(entry.object);
-        let (resource, object) = (key.0, Arc::new(last));
+        let resource = key.0;
+        let object = Arc::new(last);
         self.push(Change { version, resource, before, object, is_deleted: true, bytes: 0 });
     }
 
@@ -286,7 +287,8 @@ impl History {
             return Err(ApiStatus::expired(version, self.oldest));
         }
         let start = self.changes.partition_point(|change| change.version <= version);
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for change in self.changes.range(start..) {
             if change.resource != resource {
                 continue;

@@ -56,7 +56,8 @@ pub(super) async fn log(
     context: &RestContext,
     request: &ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
-    let (query, name) = (&request.query, &request.target.name);
+    let query = &request.query;
+    let name = &request.target.name;
     let mut options = LogOptions::from_query(query)?;
     let tail = query.number("tailLines").map_err(bad_request)?;
     let entry = target_entry(context, request).await?;
@@ -147,7 +148,8 @@ fn find_source(
         let job = state.job_by_uid(&muster_model::Uid(uid.to_owned()))?;
         state.replicas_of(job).next().map(|(id, _)| id)
     })?;
-    let (job, record) = (state.job(replica.job)?, state.replica(replica)?);
+    let job = state.job(replica.job)?;
+    let record = state.replica(replica)?;
     let pod = &job.gang.role(record.role).pod;
     let containers = pod.init_containers.iter().chain(&pod.containers);
     Some(LogSource {

@@ -15,7 +15,8 @@ pub async fn with_middleware<F: Future<Output = Result<HttpResponse, ApiStatus>>
     request: Request,
     handler: impl FnOnce(Request) -> F,
 ) -> Result<HttpResponse, ApiStatus> {
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
     let accepts_gzip = compression::is_accepted(request.headers());
     let span = debug_span!("request", otel.name = %method, otel.kind = "server", url.path = path);
     let response = async {

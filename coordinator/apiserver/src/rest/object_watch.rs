@@ -53,7 +53,8 @@ impl ObjectWatch {
     pub async fn next(&mut self) -> Result<ObjectUpdate, DriverError> {
         loop {
             self.updates.borrow_and_update();
-            let (resource, version) = (self.resource, self.version);
+            let resource = self.resource;
+            let version = self.version;
             let found = self.feed.read(|history| {
                 let changes = version
                     .and_then(|after| history.since(resource, after, MAX_BATCH_CHANGES).ok());

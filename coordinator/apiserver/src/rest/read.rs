@@ -346,13 +346,15 @@ fn page(
         after.map(|after| after.last.clone()),
     );
     let mut matches = entries.filter(|(_, entry)| filter.matches(&entry.object));
-    let (mut objects, mut last) = (Vec::new(), None);
+    let mut objects = Vec::new();
+    let mut last = None;
     for (key, entry) in matches.by_ref().take(limit) {
         last = Some(key);
         objects.push(entry.object);
     }
     let next = matches.next().and(last).cloned();
-    let (total, version) = (Some(history.count(resource, namespace)), history.version());
+    let total = Some(history.count(resource, namespace));
+    let version = history.version();
     Page { objects, next, total, version, filter: filter.clone(), archive: history.archive.clone() }
 }
 
@@ -380,8 +382,8 @@ fn parse_continue_token(text: &str, resource: Resource) -> Option<ContinueToken>
 fn check_options(request: &ResourceRequest) -> Result<(), ApiStatus> {
     let query = &request.query;
     let forbidden = |field: &str, detail: &str| {
-        let (reason, message) =
-            ("FieldValueForbidden".into(), format!("Forbidden: {field} {detail}"));
+        let reason = "FieldValueForbidden".into();
+        let message = format!("Forbidden: {field} {detail}");
         let cause = Cause { reason, message, field: field.into() };
         Err(ApiStatus::invalid(request.target.info(), "", vec![cause]))
     };

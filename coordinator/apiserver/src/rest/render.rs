@@ -65,7 +65,8 @@ pub(super) struct PodInputs {
 }
 
 pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Option<PodInputs> {
-    let (job, gang) = (state.job(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let gang = state.gang(id)?;
     // A running array has no pending pods, and its reason to wait changes with each index.
     let pending = waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
     let wait = pending.map(|pending| pending_message(state, job, &pending)).unwrap_or_default();

@@ -27,7 +27,8 @@ pub(super) fn create(
     let spec = &review["spec"];
     if !info.kind.starts_with("Self") {
         // Reviews of other users need permission.
-        let (resource, namespace) = (request.target.resource, request.target.namespace.as_ref());
+        let resource = request.target.resource;
+        let namespace = request.target.namespace.as_ref();
         let access_request =
             AccessRequest { resource, name: "", subresource: "", verb: "create", namespace };
         require(&request.caller, access_request)?;
@@ -73,8 +74,11 @@ fn subject(context: &RestContext, spec: &Value) -> Result<Caller, ApiStatus> {
 fn access(caller: &Caller, spec: &Value, scope: Option<&Namespace>) -> Value {
     let attributes = &spec["resourceAttributes"];
     let text = |field: &str| attributes[field].as_str().unwrap_or_default();
-    let (group, resource, verb) = (text("group"), text("resource"), text("verb"));
-    let (subresource, name) = (text("subresource"), text("name"));
+    let group = text("group");
+    let resource = text("resource");
+    let verb = text("verb");
+    let subresource = text("subresource");
+    let name = text("name");
     if spec["nonResourceAttributes"].is_object() {
         let is_read = spec["nonResourceAttributes"]["verb"] == "get";
         return json!({"allowed": is_read});
@@ -128,7 +132,8 @@ fn rules(request: &ResourceRequest, spec: &Value) -> Value {
         let info = resource.info();
         for (subresource, verbs) in subresources(info) {
             let is_allowed = |verb: &&Verb| {
-                let (verb, namespace) = (verb.name(), namespace.as_ref());
+                let verb = verb.name();
+                let namespace = namespace.as_ref();
                 AccessRequest { resource, name: "", subresource, verb, namespace }
                     .is_allowed(&by_role)
             };

@@ -48,10 +48,8 @@ pub(super) async fn patch(
 
 async fn read(context: &RestContext, request: &ResourceRequest) -> Result<Value, ApiStatus> {
     let job = target_entry(context, request).await?.object;
-    let (spec, status) = (
-        &job["spec"]["pytorchReplicaSpecs"]["Worker"],
-        &job["status"]["replicaStatuses"]["Worker"],
-    );
+    let spec = &job["spec"]["pytorchReplicaSpecs"]["Worker"];
+    let status = &job["status"]["replicaStatuses"]["Worker"];
     let mut scale = json!({
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",

@@ -43,7 +43,8 @@ pub(super) async fn create(
     let lifetime =
         if requested.is_null() { Some(DEFAULT_LIFETIME_SECS) } else { requested.as_u64() };
     let Some(lifetime) = lifetime.filter(|secs| LIFETIME_RANGE_SECS.contains(secs)) else {
-        let (min, max) = (LIFETIME_RANGE_SECS.start(), LIFETIME_RANGE_SECS.end());
+        let min = LIFETIME_RANGE_SECS.start();
+        let max = LIFETIME_RANGE_SECS.end();
         let cause = Cause {
             reason: "FieldValueInvalid".into(),
             message: format!("Invalid value: {requested}: must be between {min} and {max}"),

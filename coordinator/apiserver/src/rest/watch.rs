@@ -151,7 +151,8 @@ impl Watch {
         let mut next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
         loop {
             updates.borrow_and_update();
-            let (resource, version) = (self.request.target.resource.collection(), self.version);
+            let resource = self.request.target.resource.collection();
+            let version = self.version;
             let found = self
                 .context
                 .feed

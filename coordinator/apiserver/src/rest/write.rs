@@ -202,7 +202,8 @@ pub(super) async fn write(
     request: &ResourceRequest,
     change: Change,
 ) -> Result<HttpResponse, ApiStatus> {
-    let (target, info) = (&request.target, request.target.info());
+    let target = &request.target;
+    let info = request.target.info();
     let options = options(request)?;
     let write = Write {
         resource: target.resource,
@@ -306,7 +307,8 @@ pub(super) async fn delete(
     context: &RestContext,
     request: &ResourceRequest,
 ) -> Result<HttpResponse, ApiStatus> {
-    let (info, name) = (request.target.info(), &*request.target.name);
+    let info = request.target.info();
+    let name = &*request.target.name;
     let deletion = deletion(request, name)?;
     let before = match RETURNS_DELETED_OBJECT.contains(&info.plural) {
         true => find_entry(context, request, name).await?,
@@ -377,7 +379,8 @@ async fn explain_replica_error(
     if !is_missing || request.target.source() != Source::Pods {
         return Ok(None);
     }
-    let (info, name) = (request.target.info(), &*request.target.name);
+    let info = request.target.info();
+    let name = &*request.target.name;
     let Some(pod) = find_entry(context, request, name).await? else { return Ok(None) };
     Ok(Some(replica_refusal(info, name, &pod.object, operation)))
 }

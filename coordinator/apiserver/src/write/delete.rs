@@ -80,7 +80,8 @@ impl Writer {
         let old = existing::find(&state, &self.cluster, *resource, namespace, name);
         let old = old.ok_or(Refusal::NotFound)?;
         if let Some(expected) = deletion.uid.as_ref().filter(|uid| **uid != old.uid) {
-            let (expected, actual) = (expected.0.clone(), old.uid.clone());
+            let expected = expected.0.clone();
+            let actual = old.uid.clone();
             return Err(Refusal::UidMismatch { expected, actual }.into());
         }
         let is_namespace = resource.source() == Source::Namespaces;
@@ -194,7 +195,8 @@ impl Writer {
 
 fn delete_command(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> {
     let Deletion { resource, namespace, name, unchanged_since, .. } = deletion;
-    let (uid, unchanged_since) = (Some(old.uid.clone()), *unchanged_since);
+    let uid = Some(old.uid.clone());
+    let unchanged_since = *unchanged_since;
     if resource.is_job() {
         let key = job_key(*resource, namespace, name).ok_or(Refusal::NotFound)?;
         return Ok(Body::DeleteJob(DeleteJob { key, uid, unchanged_since, grace: deletion.grace }));

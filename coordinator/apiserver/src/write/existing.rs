@@ -126,10 +126,12 @@ pub(super) fn written<'s>(
     jobs: &mut impl Iterator<Item = &'s Job>,
 ) -> Option<WrittenObject> {
     let resource = write.resource;
-    let (outcome, warnings) = (Outcome::Created, Vec::new());
+    let outcome = Outcome::Created;
+    let warnings = Vec::new();
     if resource.is_job() {
         let Job { key, uid, .. } = jobs.next()?;
-        let (namespace, name) = (key.namespace.to_string(), key.name.to_string());
+        let namespace = key.namespace.to_string();
+        let name = key.name.to_string();
         return Some(WrittenObject {
             resource,
             namespace,
@@ -141,6 +143,7 @@ pub(super) fn written<'s>(
     }
     let (namespace, name) = write.namespace_and_name();
     let object = state.tables().objects.get(&object_key(resource, namespace, name?))?;
-    let (namespace, name) = (namespace.to_owned(), name?.to_owned());
+    let namespace = namespace.to_owned();
+    let name = name?.to_owned();
     Some(WrittenObject { resource, namespace, name, uid: object.uid.clone(), outcome, warnings })
 }

@@ -149,7 +149,8 @@ impl Planner<'_> {
             match resource.admit_change(&old.manifest, &old.rendered["status"], &new, context)? {
                 Some(admission) => (admission, Outcome::Configured),
                 None if managed == old.managed => {
-                    let (outcome, warnings) = (Outcome::Unchanged, Vec::new());
+                    let outcome = Outcome::Unchanged;
+                    let warnings = Vec::new();
                     let written =
                         written(resource, &old.manifest, old.uid.clone(), outcome, warnings);
                     return Ok(Planned { written, command: None });
@@ -318,7 +319,8 @@ fn written(
     warnings: Vec<String>,
 ) -> WrittenObject {
     let text = |field: &str| manifest["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let (namespace, name) = (text("namespace"), text("name"));
+    let namespace = text("namespace");
+    let name = text("name");
     WrittenObject { resource, namespace, name, uid, outcome, warnings }
 }
 
@@ -338,7 +340,8 @@ fn apply_patch(rendered: &Value, patch: &Patch) -> Result<Value, Refusal> {
 /// Status updates do not make a version outdated; only writes to the object do.
 fn check_preconditions(new: &Value, old: &Existing) -> Result<(), Refusal> {
     let given = |field: &str| new["metadata"][field].as_str().filter(|text| !text.is_empty());
-    let (metadata, before) = (&new["metadata"], &old.manifest["metadata"]);
+    let metadata = &new["metadata"];
+    let before = &old.manifest["metadata"];
     for (field, new, actual) in [
         ("kind", &new["kind"], &old.manifest["kind"]),
         ("name", &metadata["name"], &before["name"]),

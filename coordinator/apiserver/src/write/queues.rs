@@ -66,7 +66,8 @@ pub(super) fn review(
                 let Some(old) = state.job_id(&update.key).and_then(|id| state.job(id)) else {
                     continue;
                 };
-                let (namespace, user) = (&update.key.namespace, old.user());
+                let namespace = &update.key.namespace;
+                let user = old.user();
                 let is_added = old.gang.run_policy.suspend && !old.external;
                 let added =
                     if is_added { waiting.add(&update.gang, namespace, &user) } else { Ok(()) };

@@ -56,7 +56,8 @@ fn merge(patch: Value) -> Change {
 impl Member {
     fn new() -> Self {
         let mut member = Self { state: State::new() };
-        let (id, address) = (MemberId(1), "a:1".into());
+        let id = MemberId(1);
+        let address = "a:1".into();
         member.submit(Body::AnnounceMember(AnnounceMember {
             id,
             address,
@@ -428,7 +429,8 @@ fn a_job_that_was_stored_with_another_spelling_keeps_it_when_it_is_suspended() {
 #[test]
 fn whoever_changes_what_runs_becomes_the_owner() {
     let mut member = Member::new();
-    let (id, address) = (MemberId(1), "a:1".into());
+    let id = MemberId(1);
+    let address = "a:1".into();
     member.submit(Body::AnnounceMember(AnnounceMember { id, address, version: "0.3.0".into() }));
     let mut manifest = job(json!({}));
     manifest["spec"]["runPolicy"] = json!({"suspend": true});

@@ -153,7 +153,8 @@ fn strangers_and_wrong_addresses_are_told_apart() {
     answer.from = 9;
     assert_eq!(refusal(&answer), Some(Error::NotAMember(MemberId(9))));
     answer.to = 5;
-    let (to, from) = (MemberId(5), MemberId(9));
+    let to = MemberId(5);
+    let from = MemberId(9);
     assert_eq!(refusal(&answer), Some(Error::Misdelivered { to, from }));
     answer = message(MessageType::MsgHeartbeat);
     answer.from = 1;

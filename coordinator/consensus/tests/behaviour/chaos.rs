@@ -25,7 +25,8 @@ struct Report {
 }
 
 fn plan(seed: u64, members: u64, spares: u64) -> Plan {
-    let (faults, load) = (Faults::many(), Load::full());
+    let faults = Faults::many();
+    let load = Load::full();
     Plan { seed, members, spares, faults, load, mistake: Mistake::None }
 }
 

@@ -23,7 +23,8 @@ fn three_members_elect_one_leader_within_a_few_timeouts() {
 #[test]
 fn a_calm_cluster_keeps_its_leader() {
     let mut world = converged_cluster(1, 5);
-    let (leader, elections) = (world.leader(), world.ledger.elections());
+    let leader = world.leader();
+    let elections = world.ledger.elections();
     world.run(500).expect("nothing breaks");
     assert_eq!((world.leader(), world.ledger.elections()), (leader, elections));
 }

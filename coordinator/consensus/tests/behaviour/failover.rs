@@ -53,7 +53,8 @@ fn the_one_with_the_longer_log_takes_over_also_when_it_is_not_its_turn() {
         let mut world = converged_cluster(seed, 3);
         let leader = world.leader().expect("agreed");
         let others = others(&world, leader);
-        let (behind, ahead) = (others[seed as usize % 2], others[1 - seed as usize % 2]);
+        let behind = others[seed as usize % 2];
+        let ahead = others[1 - seed as usize % 2];
         world.isolate(behind, 4);
         let node = world.member(leader.0).node.as_mut().expect("up");
         node.propose(b"data"[..].into(), b""[..].into()).expect("the leader proposes");

@@ -86,8 +86,10 @@ impl Experiment<'_> {
             return None;
         }
         let objectives = self.objectives()?;
-        let (turn, mut trials) = (trials.len() as u64, trials.to_vec());
-        let (mut measured, mut losses) = (Vec::new(), Vec::new());
+        let turn = trials.len() as u64;
+        let mut trials = trials.to_vec();
+        let mut measured = Vec::new();
+        let mut losses = Vec::new();
         for trial in trials
             .iter_mut()
             .filter(|trial| !matches!(trial.outcome, Outcome::Running | Outcome::Failed))

@@ -246,7 +246,8 @@ impl ExperimentStatus {
         let kinds = [("Succeeded", Severity::Normal), ("Failed", Severity::Warning)];
         let (kind, severity) = kinds.into_iter().find(|(kind, _)| self.conditions.is_true(kind))?;
         let condition = self.conditions.get(kind)?;
-        let (reason, message) = (condition.reason.as_str().into(), condition.message.clone());
+        let reason = condition.reason.as_str().into();
+        let message = condition.message.clone();
         Some(Notice { severity, reason, message })
     }
 
@@ -289,7 +290,8 @@ impl Experiment<'_> {
             status.pareto_front.clear();
             (status.memory.best, status.memory.seen) = (None, 0);
         }
-        let (seen, objects) = (Index(status.memory.seen), &self.view.state.tables().objects);
+        let seen = Index(status.memory.seen);
+        let objects = &self.view.state.tables().objects;
         let ended = [phase::SUCCEEDED, phase::EARLY_STOPPED].into_iter().flat_map(|phase| {
             self.view
                 .owned

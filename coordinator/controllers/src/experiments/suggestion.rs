@@ -40,7 +40,8 @@ impl Experiment<'_> {
         let before: Option<SuggestionStatus> =
             before.and_then(|text| serde_json::from_str(text).ok());
         let mut status = before.clone().unwrap_or_default();
-        let (now, count) = (view.now, experiment.trials_started());
+        let now = view.now;
+        let count = experiment.trials_started();
         status.start_time.get_or_insert_with(|| rfc3339(now));
         status.conditions.set("Created", true, ("SuggestionCreated", "Suggestion is created"), now);
         let is_over =

@@ -43,7 +43,8 @@ pub(super) fn set_command(template: &mut Value, step: &Step) {
     pod["containers"][0]["command"] = if step.program.image == CREATE_CLAIM_IMAGE {
         json!(["sh", "-c", r#"printf %s "$0" > "$1""#, name(step), step.files.get("name")])
     } else {
-        let (folder, claim) = (format!("/{VOLUME}"), json!({"claimName": name(step)}));
+        let folder = format!("/{VOLUME}");
+        let claim = json!({"claimName": name(step)});
         storage::mount(pod, VOLUME, &folder, json!({"persistentVolumeClaim": claim}));
         json!(["find", folder, "-mindepth", "1", "-delete"])
     };
@@ -69,7 +70,8 @@ pub(super) fn to_create(view: &View<'_>, step: &Step) -> Result<Option<PutOwned>
         manifest["metadata"]["ownerReferences"] = owned_by_run(view);
     }
     admit(view, &manifest)?;
-    let (uid, json) = (Uid(format!("{}-claim", step.id.0)), manifest.to_string());
+    let uid = Uid(format!("{}-claim", step.id.0));
+    let json = manifest.to_string();
     let object =
         PutObject { key, based_on: None, uid, json, held: false, quota: None, owner: None };
     Ok(Some(PutOwned { object, status: None }))

@@ -150,7 +150,8 @@ fn mlflow_env(view: &View<'_>, run: &Run, step: &Step) -> Vec<(String, String)> 
     if view.state.tables().objects.get(&settings).is_none() {
         return Vec::new();
     }
-    let (pipeline, run) = (&*run.pipeline, &run.resource_name);
+    let pipeline = &*run.pipeline;
+    let run = &run.resource_name;
     let tags = json!({
         "mlflow.runName": format!("{run}/{}", step.path),
         "muster.run": run,

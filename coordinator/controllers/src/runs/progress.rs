@@ -32,7 +32,8 @@ impl RunProgress {
     /// Returns the attempts of a task other than its current one, oldest first.
     #[must_use]
     pub fn earlier_attempts(&self, state: &State, task: &TaskProgress) -> Vec<EarlierAttempt> {
-        let (run, path) = (&*self.uid.0, &*task.path);
+        let run = &*self.uid.0;
+        let path = &*task.path;
         let retries = 0..=self.spec.retries;
         retries
             .flat_map(|retry| records::attempts(state, run, path, retry))

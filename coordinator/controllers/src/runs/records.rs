@@ -20,7 +20,9 @@ pub(super) fn latest_attempt(
 ) -> Option<(Attempt, Record)> {
     let first = Attempt { run_retries: run.retries, step_retries: 0 };
     if let Some(CachedResult { step, folder, files, retries }) = status.cached.get(path) {
-        let (id, folder, files) = (StepId(step.clone()), folder.clone(), files.clone());
+        let id = StepId(step.clone());
+        let folder = folder.clone();
+        let files = files.clone();
         return Some((
             Attempt { run_retries: *retries, ..first },
             Record::Cached { id, folder, files },

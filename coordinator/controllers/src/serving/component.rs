@@ -211,9 +211,11 @@ impl<'v> Deployment<'v> {
         for name in self.rollout.active() {
             let set = sets.remove(&name).unwrap_or_default();
             let Some(revision) = self.rollout.revisions.get_mut(&name) else { continue };
-            let (had_loaded, was_failing) = (revision.has_loaded(), revision.is_failing);
+            let had_loaded = revision.has_loaded();
+            let was_failing = revision.is_failing;
             revision.observe(&set, self.view.state);
-            let (has_loaded, is_failing) = (revision.has_loaded(), revision.is_failing);
+            let has_loaded = revision.has_loaded();
+            let is_failing = revision.is_failing;
             self.sets.insert(name.clone(), set);
             if has_loaded && !had_loaded {
                 let message = format!("Revision {name} is ready");
@@ -312,7 +314,8 @@ impl Deployment<'_> {
     pub(super) fn shortage(&self) -> Option<String> {
         self.routed_shares().into_iter().filter(|share| share.percent > 0).find_map(|share| {
             let name = share.revision;
-            let (set, wanted) = (self.sets.get(&name)?, self.wanted.get(&name)?);
+            let set = self.sets.get(&name)?;
+            let wanted = self.wanted.get(&name)?;
             let cause = set.shortage.as_ref()?;
             Some(format!("Revision {name} has {} of {wanted} replicas. {cause}", set.ready))
         })

@@ -202,7 +202,8 @@ fn run_replicas(view: &View<'_>, deployments: &mut [Deployment<'_>], outcome: &m
 /// Returns the routes of the components, and the service's own, which leads to the transformer if there is one.
 fn routing(view: &View<'_>, deployments: &[Deployment<'_>]) -> Routing {
     let mut routing = Routing::default();
-    let (mut entry, mut explainer) = (None, None);
+    let mut entry = None;
+    let mut explainer = None;
     for deployment in deployments {
         let route = deployment.publish(&mut routing);
         match deployment.kind {
@@ -250,8 +251,8 @@ fn conditions(deployments: &[Deployment<'_>], reachable: &Verdict) -> Vec<Condit
 fn changes(before: &ServiceStatus, after: &ServiceStatus) -> Vec<Notice> {
     let mut events = Vec::new();
     for (kind, component) in &after.components {
-        let (old, new) =
-            (before.components.get(kind).map(split).unwrap_or_default(), split(component));
+        let old = before.components.get(kind).map(split).unwrap_or_default();
+        let new = split(component);
         if !old.is_empty() && !new.is_empty() && old != new {
             events.push(notice(
                 Severity::Normal,

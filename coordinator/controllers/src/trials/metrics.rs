@@ -105,7 +105,8 @@ fn source(collector: &Value) -> Option<MetricsSource> {
         Some("PrometheusMetric") => {
             let port = &source["httpGet"]["port"];
             let port = port.as_u64().or_else(|| port.as_str()?.parse().ok())?;
-            let (port, path) = (u16::try_from(port).ok()?, text(&source["httpGet"]["path"]));
+            let port = u16::try_from(port).ok()?;
+            let path = text(&source["httpGet"]["path"]);
             MetricsSource::Prometheus { port, path }
         }
         Some(_) => MetricsSource::Pushed,
@@ -142,7 +143,8 @@ mod tests {
     fn the_fields_of_a_collector_choose_the_source() {
         let of =
             |kind: &str, fields| source(&json!({"collector": {"kind": kind}, "source": fields}));
-        let (path, filters) = (|| "/m".to_owned(), || vec!["(a)(b)".to_owned()]);
+        let path = || "/m".to_owned();
+        let filters = || vec!["(a)(b)".to_owned()];
         let text =
             json!({"fileSystemPath": {"path": "/m"}, "filter": {"metricsFormat": filters()}});
         assert_eq!(of("StdOut", text.clone()), Some(MetricsSource::Output { filters: filters() }));

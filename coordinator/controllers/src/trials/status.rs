@@ -101,8 +101,8 @@ impl TrialStatus {
     }
 
     pub(super) fn failed(self, job: &Match, now: Timestamp) -> Step {
-        let (reason, message) =
-            (with_reason("TrialFailed", job), with_message("Trial has failed", job));
+        let reason = with_reason("TrialFailed", job);
+        let message = with_message("Trial has failed", job);
         self.or_created(now).end("Failed", (&reason, &message), now).step(phase::FAILED)
     }
 

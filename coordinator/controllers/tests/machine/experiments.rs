@@ -421,7 +421,8 @@ fn a_leader_that_is_followed_by_another_loses_no_trial_and_runs_none_twice() {
         world.member.manager = Manager::new(controllers());
         world.member.manager.observe(&world.member.state);
         let tasks = world.member.manager.work(&world.member.state, now);
-        let (all, some) = (tasks.len(), tasks.len().div_ceil(2 + step as usize % 2));
+        let all = tasks.len();
+        let some = tasks.len().div_ceil(2 + step as usize % 2);
         for task in tasks.into_iter().take(some) {
             if let muster_controllers::Task::Submit { body, .. } = task {
                 let _ = world.member.command(*body);

@@ -20,7 +20,9 @@ pub(crate) struct Member {
 }
 
 pub(crate) fn key(resource: &str, namespace: &str, name: &str) -> ObjectKey {
-    let (resource, namespace, name) = (resource.into(), namespace.into(), name.into());
+    let resource = resource.into();
+    let namespace = namespace.into();
+    let name = name.into();
     ObjectKey { resource, namespace, name }
 }
 

@@ -60,13 +60,15 @@ impl Node {
         let mut bodies: Vec<Body> = Vec::new();
         let waiting = state.tables().gangs.iter().filter(|(job, _)| state.is_pending(**job));
         for (job, gang) in waiting {
-            let (slots, admission) = (vec![self.id.into()], Admission::default());
+            let slots = vec![self.id.into()];
+            let admission = Admission::default();
             let placement = Placement { job: *job, attempt: gang.attempt, slots, admission };
             bodies.push(Body::Schedule(Box::new(Action::Bind(placement))));
         }
         let mut reports = Vec::new();
         for ordered in state.orders_for(self.id) {
-            let (id, fence) = (ordered.id, ordered.fence);
+            let id = ordered.id;
+            let fence = ordered.fence;
             let phase = &state.replica(id).expect("it is ordered").phase;
             let mut report = |what| reports.push(ReplicaReport { id, fence, change: what });
             match ordered.order {

@@ -173,7 +173,8 @@ impl World {
         let free = self.room.saturating_sub(state.replicas_on(self.node).count());
         let mut bodies = Vec::new();
         for (job, gang) in waiting.take(free) {
-            let (slots, admission) = (vec![self.node.into()], Admission::default());
+            let slots = vec![self.node.into()];
+            let admission = Admission::default();
             let placement = Placement { job: *job, attempt: gang.attempt, slots, admission };
             bodies.push(Body::Schedule(Box::new(Action::Bind(placement))));
         }

@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn a_report_counts_only_if_no_leader_heard_the_node_during_the_silence() {
-        let (node, fence) = (NodeId(1), Fence::default());
+        let node = NodeId(1);
+        let fence = Fence::default();
         let id = |rank| ReplicaId { job: JobId(1), rank: Rank(rank) };
         let silent = SilentReplica { node, id: id(0), fence };
         let mut silences = Silences::new(Millis(100_000));

@@ -137,7 +137,8 @@ fn a_leader_that_is_new_or_was_stalled_does_not_split_the_quorum() {
 fn a_round_that_reached_only_some_is_finished_by_the_next_leader() {
     for repeats_first in [true, false] {
         let mut world = World::of("AB");
-        let (older, repeated) = (world.lighthouse.latest.clone(), world.report('B'));
+        let older = world.lighthouse.latest.clone();
+        let repeated = world.report('B');
         world.receive("AB").unwrap();
         let round = std::mem::take(&mut world.lighthouse).latest;
         if repeats_first {

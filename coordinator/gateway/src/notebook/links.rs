@@ -32,7 +32,8 @@ pub(super) struct Notebook {
 
 impl Notebook {
     pub(super) fn find(state: &State, address: Address<'_>) -> Option<Self> {
-        let (namespace, name) = (address.namespace.to_owned(), address.name.to_owned());
+        let namespace = address.namespace.to_owned();
+        let name = address.name.to_owned();
         let key = ObjectKey { resource: NOTEBOOKS.into(), namespace, name };
         let uid = state.tables().objects.get(&key)?.uid.clone();
         Some(Self { key, uid })
@@ -208,7 +209,8 @@ mod tests {
     fn a_code_works_once_in_time_for_its_user_and_notebook_even_across_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let links = || NotebookLinks::new("secret", folder.path().join("used"), None);
-        let (lab, now) = (notebook("1"), Timestamp(5));
+        let lab = notebook("1");
+        let now = Timestamp(5);
         let code = links().sign(CODE_LIFETIME, &lab, "ada", now);
         assert!(!links().is_session(&code, &lab, "ada", now));
         assert_eq!(links().redeem(&code, &lab, "bob", now), None);

@@ -22,7 +22,8 @@ fn escape(text: &str) -> String {
 }
 
 fn page(status: StatusCode, title: &str, message: &str, form: &str) -> Response<Body> {
-    let (title, message) = (escape(title), escape(message));
+    let title = escape(title);
+    let message = escape(message);
     let html = format!(
         "<!doctype html><html lang=en><meta name=viewport content=\"width=device-width\">\
          <title>{title}</title><style>{STYLE_SHEET}</style><h1>{title}</h1><p>{message}</p>{form}"

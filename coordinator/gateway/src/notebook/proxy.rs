@@ -69,7 +69,8 @@ impl NotebookProxy {
 
     /// Returns the indexes of the members in the order in which to try them.
     fn order(&self) -> Vec<usize> {
-        let (first, count) = (self.current.load(Ordering::Relaxed), self.members.len());
+        let first = self.current.load(Ordering::Relaxed);
+        let count = self.members.len();
         (0..count).map(|offset| (first + offset) % count).collect()
     }
 
@@ -94,7 +95,8 @@ impl NotebookProxy {
     /// # Errors
     /// When the listener fails.
     pub async fn serve(self, listener: TcpListener) -> io::Result<()> {
-        let (proxy, mut connections) = (Arc::new(self), JoinSet::new());
+        let proxy = Arc::new(self);
+        let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 accepted = listener.accept() => {

@@ -56,7 +56,8 @@ fn experiment_spec(spec: &Value, saved_settings: &Value) -> wire::ExperimentSpec
     // Settings returned by the service override those in the experiment.
     let mut settings: Vec<wire::AlgorithmSetting> = Vec::new();
     for setting in items(&algorithm["algorithmSettings"]).chain(items(saved_settings)) {
-        let (name, value) = (text(&setting["name"]), text(&setting["value"]));
+        let name = text(&setting["name"]);
+        let value = text(&setting["value"]);
         match settings.iter_mut().find(|existing| existing.name == name) {
             Some(existing) => existing.value = value,
             None => settings.push(wire::AlgorithmSetting { name, value }),

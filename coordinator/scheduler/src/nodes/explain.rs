@@ -68,7 +68,8 @@ impl Nodes {
         let Some(Partial { placed, role }) = trial.partial() else {
             return trial.restricted_misfit();
         };
-        let (view, share) = (&shape.roles()[role], shape.need(role).gpu_share);
+        let view = &shape.roles()[role];
+        let share = shape.need(role).gpu_share;
         let shortage = trial.shortage(role);
         let blocks = trial.matching(role).map(|row| trial.room(row).largest_gpu_block);
         let excluded = self.excluded(&view.rules);
@@ -85,7 +86,8 @@ impl Nodes {
         if let Some(largest) = blocks.max().filter(|largest| *largest < share)
             && !self.rows.iter().any(cannot_share)
         {
-            let (needs, largest) = (view.gpu_share, largest as u16);
+            let needs = view.gpu_share;
+            let largest = largest as u16;
             return Some(Wait::NoGpuShare { role: view.name.to_string(), needs, largest });
         }
         Some(Wait::NotEnoughFree {
@@ -121,7 +123,8 @@ impl Trial<'_> {
         if self.has_room() {
             return None;
         }
-        let (roles, was_ignored) = (self.active_roles(), self.ignores_topology);
+        let roles = self.active_roles();
+        let was_ignored = self.ignores_topology;
         self.ignores_topology = true;
         let partial = self.place_roles(&roles, None).err();
         self.ignores_topology = was_ignored;

@@ -71,7 +71,8 @@ impl Trial<'_> {
             true => candidates.len() as u64,
             false => total(&candidates),
         };
-        let (mut low, mut high) = (minimum, room.min(maximum.into()) as u32);
+        let mut low = minimum;
+        let mut high = room.min(maximum.into()) as u32;
         // The upper bound usually fits, so the search starts there.
         let mut size = high;
         while low < high {
@@ -144,7 +145,8 @@ impl Trial<'_> {
                 && levels.iter().all(|domains| domains.of(*row).is_some())
         };
         let count = |room: &Room, role: usize| room.count(self.shape.need(role), self.headroom);
-        let (first, workload) = (*roles.first()?, &self.nodes.workload);
+        let first = *roles.first()?;
+        let workload = &self.nodes.workload;
         let scored = self.index()?.search(self.shape.need(first)).filter_map(|(room, members)| {
             let before = self.indexed_room(room);
             if count(&before, first) < self.replicas[first] {
@@ -170,7 +172,8 @@ impl Trial<'_> {
 
     /// Places the gang into one domain of the level that all its roles share, if it has such a level.
     fn fit_into_domain(&mut self) -> Option<Vec<Slot>> {
-        let (nodes, layout) = (self.nodes, self.shape.layout());
+        let nodes = self.nodes;
+        let layout = self.shape.layout();
         if layout.depth == 0 {
             return self.fit_within(None);
         }
@@ -191,7 +194,8 @@ impl Trial<'_> {
 
     /// Returns the domains of a level that hold all replicas of a role, the best first.
     fn domains_for(&self, role: usize, candidates: &[Candidate], level: &[String]) -> Vec<Group> {
-        let (domains, replicas) = (self.nodes.domains.get(level), self.replicas[role]);
+        let domains = self.nodes.domains.get(level);
+        let replicas = self.replicas[role];
         let used = self.used_domains(domains);
         let mut groups = group(candidates, domains);
         groups.retain(|group| group.domain.is_some() && group.count >= replicas.into());
@@ -245,7 +249,8 @@ impl Trial<'_> {
 
     /// Places as many replicas of a role as fit, and returns their slots in rank order.
     fn place_role(&mut self, role: usize, scope: Scope<'_>) -> Vec<Slot> {
-        let (layout, replicas) = (self.shape.role_layout(role), self.replicas[role]);
+        let layout = self.shape.role_layout(role);
+        let replicas = self.replicas[role];
         let is_compact = !self.ignores_topology && layout.depth + self.shape.layout().depth > 0;
         let limit = if is_compact { u32::MAX } else { replicas };
         let mut candidates = self.candidates(role, scope, limit);

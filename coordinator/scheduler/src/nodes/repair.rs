@@ -130,7 +130,8 @@ impl Trial<'_> {
     }
 
     fn choices(&self, gap: &Gap, places: &[Option<Slot>]) -> Vec<Choice> {
-        let (nodes, role) = (self.nodes, &self.shape.roles()[gap.role]);
+        let nodes = self.nodes;
+        let role = &self.shape.roles()[gap.role];
         let rows_of = |places: &[Option<Slot>]| -> Vec<usize> {
             places
                 .iter()
@@ -138,8 +139,10 @@ impl Trial<'_> {
                 .filter_map(|slot| nodes.row_of.get(&slot.node).copied())
                 .collect()
         };
-        let (gang_rows, role_rows) = (rows_of(places), rows_of(&places[gap.ranks.clone()]));
-        let (gang_layout, layout) = (self.shape.layout(), self.shape.role_layout(gap.role));
+        let gang_rows = rows_of(places);
+        let role_rows = rows_of(&places[gap.ranks.clone()]);
+        let gang_layout = self.shape.layout();
+        let layout = self.shape.role_layout(gap.role);
         let mut candidates = self.candidates_with_spares(gap);
         self.keep_in_domain(&mut candidates, gang_layout, &gang_rows);
         self.keep_in_domain(&mut candidates, layout, &role_rows);
@@ -173,7 +176,8 @@ impl Trial<'_> {
     }
 
     fn candidates_with_spares(&self, gap: &Gap) -> Vec<Candidate> {
-        let (nodes, need) = (self.nodes, self.shape.need(gap.role));
+        let nodes = self.nodes;
+        let need = self.shape.need(gap.role);
         let mut candidates = self.candidates(gap.role, None, u32::MAX);
         candidates.retain(|node| !gap.only_spares && !nodes.rows[node.row].is_spare);
         if gap.replaceable <= gap.ranks.start {
@@ -209,7 +213,8 @@ impl Trial<'_> {
     }
 
     fn wastes_devices(&self, role: usize, row: usize) -> bool {
-        let (need, devices) = (self.shape.need(role), &self.nodes.rows[row].empty.devices);
+        let need = self.shape.need(role);
+        let devices = &self.nodes.rows[row].empty.devices;
         !devices.is_empty()
             && need.gpu_millis == 0
             && !need.amounts.iter().any(|(resource, _)| devices.contains(resource))

@@ -162,13 +162,16 @@ impl Workload {
 impl Typical {
     fn new((request, count): (&Request, &u64)) -> Self {
         let per = |amount: u64| (amount > 0).then(|| request.gpu_millis as f64 / amount as f64);
-        let (gpu_per_cpu, gpu_per_byte) = (per(request.cpu), per(request.memory));
+        let gpu_per_cpu = per(request.cpu);
+        let gpu_per_byte = per(request.memory);
         Self { request: *request, count: *count, gpu_per_cpu, gpu_per_byte }
     }
 
     /// Returns how many of the `free` thousandths of GPUs are of no use to such replicas.
     fn unusable(&self, room: &Room, free: u64) -> f64 {
-        let (request, cpu, memory) = (&self.request, room.amount(CPU), room.amount(MEMORY));
+        let request = &self.request;
+        let cpu = room.amount(CPU);
+        let memory = room.amount(MEMORY);
         if request.gpu_millis > room.largest_gpu_block
             || request.cpu > cpu
             || request.memory > memory

@@ -328,7 +328,8 @@ impl Interner {
         let role_layouts = spec.roles.iter().map(role_layout).collect();
         let mut roles_by_size: Vec<usize> = (0..spec.roles.len()).collect();
         roles_by_size.sort_by_key(|index| {
-            let (role, need) = (&spec.roles[*index], &needs[*index]);
+            let role = &spec.roles[*index];
+            let need = &needs[*index];
             let devices = role.request.iter().filter(|(name, _)| name.is_extended());
             let devices = devices.fold(0, |sum: u64, (_, count)| sum.saturating_add(count));
             Reverse((devices, need.gpu_share, need.cpu))

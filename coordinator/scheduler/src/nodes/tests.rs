@@ -42,7 +42,8 @@ fn tainted(node: NodeView, key: &str, effect: TaintEffect) -> NodeView {
 }
 
 fn role(name: &str, replicas: u32, request: Resources) -> RoleView {
-    let (name, rules) = (RoleName(name.into()), NodeRules::default());
+    let name = RoleName(name.into());
+    let rules = NodeRules::default();
     RoleView { name, replicas, request, gpu_share: 0, rules, spread: false, topology: None }
 }
 

@@ -94,7 +94,8 @@ impl<'a> Trial<'a> {
 
     fn allowed(&self, role: usize, row: usize, count: u32) -> Option<Candidate> {
         let access = if count > 0 { self.access(role, row) } else { Access::Forbidden };
-        let (id, is_avoided) = (self.nodes.rows[row].id, access == Access::Avoided);
+        let id = self.nodes.rows[row].id;
+        let is_avoided = access == Access::Avoided;
         (access != Access::Forbidden).then_some(Candidate { id, row, count, is_avoided })
     }
 
@@ -152,7 +153,8 @@ impl<'a> Trial<'a> {
 
     /// Places replicas that fit on a node, and appends their slots.
     pub(super) fn place(&mut self, role: usize, row: usize, count: u32, slots: &mut Vec<Slot>) {
-        let (node, need) = (self.nodes.rows[row].id, self.shape.need(role));
+        let node = self.nodes.rows[row].id;
+        let need = self.shape.need(role);
         let workload = &self.nodes.workload;
         workload.add(self.room_mut(row), need, count, |number| {
             slots.push(Slot { node, shared_gpu: Some(number) });

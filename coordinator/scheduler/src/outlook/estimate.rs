@@ -29,7 +29,8 @@ pub(super) fn starts<'c>(
     let ends = round.ends();
     let mut budget = MAX_ENDS;
     for line in lines.values() {
-        let (now, mark) = (round.now, round.nodes.mark());
+        let now = round.now;
+        let mark = round.nodes.mark();
         let mut simulation = Simulation {
             round,
             ends: &ends,
@@ -79,7 +80,9 @@ impl<'c> Simulation<'_, 'c> {
         let choices = waiter.claims.iter().zip(&waiter.shapes);
         let choices: Vec<_> =
             choices.filter(|(_, shape)| self.round.nodes.could_fit_empty(shape)).collect();
-        let (before, ended, mut stopped) = (self.now, self.ended, Vec::new());
+        let before = self.now;
+        let ended = self.ended;
+        let mut stopped = Vec::new();
         let mark = self.round.nodes.mark();
         while !choices.is_empty() && self.budget > 0 {
             self.budget -= 1;

@@ -60,7 +60,8 @@ impl Quotas {
                 choices.iter_mut().for_each(|choice| choice.push(0));
                 continue;
             };
-            let (mut longer, mut reasons) = (Vec::new(), Vec::new());
+            let mut longer = Vec::new();
+            let mut reasons = Vec::new();
             for choice in &choices {
                 let roles = self.roles_with(queue, choice, &job.roles);
                 for (index, quotas) in group.flavors.iter().enumerate() {
@@ -83,7 +84,8 @@ impl Quotas {
 
     /// Why a role cannot use a flavor.
     fn mismatch(&self, quotas: &FlavorQuotas, role: &RoleView, job: &JobView) -> Option<String> {
-        let (name, rules) = (&quotas.flavor, &role.rules);
+        let name = &quotas.flavor;
+        let rules = &role.rules;
         let flavor = self.config.flavors.get(name)?;
         let forbidding = flavor.node_taints.iter().filter(|taint| taint.effect.forbids());
         for taint in forbidding {
@@ -189,7 +191,8 @@ impl Quotas {
         let Some(queue) = claims.first().and_then(|claim| claim.terms.queue) else { return ranked };
         let policy = self.queue(queue).fungibility;
         ranked.sort_by_key(|&(index, fit)| {
-            let (preempts, borrows) = (!fit.fits(), self.would_borrow(&claims[index]));
+            let preempts = !fit.fits();
+            let borrows = self.would_borrow(&claims[index]);
             let ends_search = (!preempts
                 || policy.preempts_early && claims[index].terms.can_preempt)
                 && !(borrows && policy.avoids_borrowing);

@@ -10,7 +10,8 @@ impl Quotas {
     /// the usage, so release each victim before asking about the next.
     #[must_use]
     pub fn may_preempt(&self, preemptor: &Claim, victim: &Claim) -> Option<PreemptionCause> {
-        let (terms, other) = (&preemptor.terms, &victim.terms);
+        let terms = &preemptor.terms;
+        let other = &victim.terms;
         if !terms.can_preempt {
             return None;
         }

@@ -199,7 +199,8 @@ fn queues_borrow_and_lend_within_their_limits() {
 #[test]
 fn a_queue_reclaims_only_from_borrowers_and_only_within_its_quota() {
     let mut quotas = Quotas::new(teams(&[nominal(4), nominal(4)]));
-    let (first, second) = (start(&mut quotas, "b", 4, i32::MAX), start(&mut quotas, "b", 4, 0));
+    let first = start(&mut quotas, "b", 4, i32::MAX);
+    let second = start(&mut quotas, "b", 4, 0);
     let owner = claim(&quotas, "a", 4, i32::MIN);
     assert_eq!(quotas.may_preempt(&owner, &first), Some(PreemptionCause::Reclaim));
     assert_eq!(quotas.may_preempt(&claim(&quotas, "a", 5, i32::MAX), &second), None);
@@ -219,7 +220,8 @@ fn a_borrower_preempts_up_to_its_threshold() {
     let mut config = teams(&[nominal(0), nominal(0), nominal(2)]);
     queue(&mut config, "a").preemption.while_borrowing_up_to = Some(10);
     let mut quotas = Quotas::new(config);
-    let (low, high) = (start(&mut quotas, "b", 1, 10), start(&mut quotas, "b", 1, 11));
+    let low = start(&mut quotas, "b", 1, 10);
+    let high = start(&mut quotas, "b", 1, 11);
     let borrower = claim(&quotas, "a", 1, 100);
     assert_eq!(quotas.may_preempt(&borrower, &low), Some(PreemptionCause::Priority));
     assert_eq!(quotas.may_preempt(&borrower, &high), None);

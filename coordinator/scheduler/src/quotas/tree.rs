@@ -188,7 +188,8 @@ impl Forest {
 
     fn room(&self, id: QueueId, pool: Pool, usage: fn(&Account) -> Amount) -> Amount {
         // The room of a member is what it keeps plus its parent's room, up to its borrowing limit.
-        let (mut kept_below, mut room) = (0, Amount::MAX);
+        let mut kept_below = 0;
+        let mut room = Amount::MAX;
         for member in self.path(id) {
             let account = self.account(member, pool);
             let limit =

@@ -30,11 +30,13 @@ pub(super) fn decode(bytes: &[u8]) -> Cow<'_, str> {
 
 /// Splits text into rows. Empty rows and lines that start with `#` are left out.
 pub(super) fn rows(text: &str, delimiter: char) -> impl Iterator<Item = Row> {
-    let (mut characters, mut line) = (text.chars().peekable(), 1);
+    let mut characters = text.chars().peekable();
+    let mut line = 1;
     let next_row = move || {
         let is_comment = *characters.peek()? == '#';
         let mut row = Row { line, cells: Vec::new(), is_unterminated: false };
-        let (mut cell, mut is_quoted) = (String::new(), false);
+        let mut cell = String::new();
+        let mut is_quoted = false;
         while let Some(character) = characters.next() {
             match character {
                 '\r' | '\n' => {
@@ -72,8 +74,9 @@ fn trim(cell: &str) -> &str {
 /// The decimal mark that a number proves. `1,234` and `1.234` prove none.
 pub(super) fn proven_decimal_mark(number: &str) -> Option<char> {
     let position = number.rfind([',', '.'])?;
-    let (whole, mark, rest) =
-        (&number[..position], &number[position..=position], &number[position + 1..]);
+    let whole = &number[..position];
+    let mark = &number[position..=position];
+    let rest = &number[position + 1..];
     let (mark, other) = if mark == "," { (',', '.') } else { ('.', ',') };
     let is_group = rest.len() == 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
     if whole.contains(mark) {

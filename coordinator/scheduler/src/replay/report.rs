@@ -44,7 +44,8 @@ impl Report {
         gpus_per_node: u64,
         stuck: BTreeMap<JobId, Pending>,
     ) -> Self {
-        let (mut all, mut gangs) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut gangs = Vec::new();
         let mut by_team: BTreeMap<&String, Vec<Millis>> = BTreeMap::new();
         for (job, wait) in finished {
             all.push(wait);

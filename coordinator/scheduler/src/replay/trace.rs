@@ -180,7 +180,8 @@ struct Reader<'r> {
 
 impl<'r> Reader<'r> {
     fn job(&mut self) -> Option<TraceJob> {
-        let (line, columns) = (self.row.line, self.header.names.len());
+        let line = self.row.line;
+        let columns = self.header.names.len();
         let cells =
             self.row.cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         if self.row.is_unterminated {
@@ -224,7 +225,8 @@ impl<'r> Reader<'r> {
     }
 
     fn fail<T>(&mut self, column: &[&'static str], problem: CellProblem) -> Option<T> {
-        let (text, (_, column)) = (self.text(column).to_owned(), self.header.find(column)?);
+        let text = self.text(column).to_owned();
+        let (_, column) = self.header.find(column)?;
         self.errors.push(TraceError::Cell { line: self.row.line, column, text, problem });
         None
     }
@@ -275,7 +277,9 @@ fn date(text: &str) -> Option<u64> {
 /// Parses `HOURS:MINUTES:SECONDS`.
 fn clock_duration(text: &str) -> Option<u64> {
     let mut parts = text.split(':').map(|part| part.parse::<u32>().ok().map(u64::from));
-    let (hours, minutes, seconds) = (parts.next()??, parts.next()??, parts.next()??);
+    let hours = parts.next()??;
+    let minutes = parts.next()??;
+    let seconds = parts.next()??;
     (parts.next().is_none() && minutes < 60 && seconds < 60)
         .then_some(((hours * 60 + minutes) * 60 + seconds) * 1000)
 }

@@ -37,7 +37,8 @@ impl<'c> Round<'c> {
 
     /// The tiers in which a job can look for victims.
     pub(super) fn targets(&mut self, candidate: Candidate<'c>) -> Targets<'c> {
-        let (holdings, terms) = (&self.records.holdings, candidate.waiter.terms());
+        let holdings = &self.records.holdings;
+        let terms = candidate.waiter.terms();
         if !self.can_preempt(candidate) {
             return Targets::new();
         }
@@ -84,7 +85,8 @@ impl<'c> Round<'c> {
 
     /// Whether `Quotas::may_preempt` can allow any holding of the tier.
     fn policy_may_allow(&self, candidate: Candidate<'_>, tier: &Tier) -> bool {
-        let (terms, class) = (candidate.waiter.terms(), candidate.waiter.class());
+        let terms = candidate.waiter.terms();
+        let class = candidate.waiter.class();
         let outranks = terms.priority > tier.priority;
         let Some(queue) = terms.queue else {
             return terms.can_preempt && outranks && tier.queue.is_none();
@@ -146,7 +148,8 @@ impl<'c> Round<'c> {
         holding: &Holding,
         grounds: Grounds,
     ) -> Option<PreemptionCause> {
-        let (claim, victim) = (candidate.claim(), self.claim_of(holding.id)?);
+        let claim = candidate.claim();
+        let victim = self.claim_of(holding.id)?;
         let by_policy = || self.quotas.may_preempt(claim, &victim);
         match grounds {
             Grounds::Policy => by_policy(),

@@ -17,7 +17,8 @@ impl<'c> Round<'c> {
         let nominees = self.valid_nominees();
         nominees.iter().for_each(|(candidate, slots)| self.hold(*candidate, slots));
         for (candidate, slots) in nominees {
-            let (shape, claim) = (candidate.shape(), candidate.claim());
+            let shape = candidate.shape();
+            let claim = candidate.claim();
             for (rank, slot) in slots.iter().enumerate() {
                 self.nodes.release(shape, shape.role_of(rank), *slot);
             }
@@ -63,13 +64,15 @@ impl<'c> Round<'c> {
     }
 
     fn check_nomination(&mut self, job: &'c Job) -> Option<(Candidate<'c>, &'c [Slot])> {
-        let (waiter, nomination) = (job.waiter()?, job.view.nomination.as_ref()?);
+        let waiter = job.waiter()?;
+        let nomination = job.view.nomination.as_ref()?;
         let choice = waiter.claims.iter().position(|claim| {
             let admission = self.quotas.admission(claim);
             admission.queue == nomination.admission.queue
                 && admission.flavors == nomination.admission.flavors
         })?;
-        let (candidate, slots) = (Candidate { job, waiter, choice }, nomination.slots.as_slice());
+        let candidate = Candidate { job, waiter, choice };
+        let slots = nomination.slots.as_slice();
         let is_valid = slots.len() == candidate.shape().size() as usize
             && self.quotas.fit(candidate.claim()).fits()
             && self.nodes.slots_fit(candidate.shape(), slots, IGNORING_HOLDS);

@@ -112,7 +112,8 @@ impl<'c> Round<'c> {
             let victims = self.evict(&victims);
             let admission = self.quotas.admission(candidate.claim());
             let nomination = Nomination { slots, admission, since: self.now };
-            let (job, attempt) = (candidate.id(), candidate.job.view.attempt);
+            let job = candidate.id();
+            let attempt = candidate.job.view.attempt;
             self.actions.push(Action::Preempt { job, attempt, victims, nomination });
         }
         true
@@ -180,7 +181,8 @@ impl<'c> Round<'c> {
         nodes: Option<&BTreeSet<NodeId>>,
         pricing: Pricing<'_, 'c>,
     ) -> Option<Clearance> {
-        let (shape, claim) = (search.candidate.shape(), search.candidate.claim());
+        let shape = search.candidate.shape();
+        let claim = search.candidate.claim();
         let (mut ranked, releasable) = self.rank_nodes(shape, nodes, pricing);
         if releasable.saturating_add(self.nodes.total_free_gpu_millis()) < gpu_millis(shape) {
             return None;
@@ -208,7 +210,8 @@ impl<'c> Round<'c> {
         let is_preemptible = candidate.waiter.class().is_preemptible;
         let least = if is_preemptible { SAMPLE_FOR_PREEMPTIBLE } else { SAMPLE };
         let size = least.max(WIDENING * candidate.shape().size() as usize);
-        let (by_node, start) = (&self.records.holdings.by_node, self.memory.next_sample);
+        let by_node = &self.records.holdings.by_node;
+        let start = self.memory.next_sample;
         if by_node.len() <= size {
             return None;
         }
@@ -284,9 +287,11 @@ impl<'c> Round<'c> {
         pricing: Pricing<'_, 'c>,
         offers: &mut Vec<Offer>,
     ) -> bool {
-        let (records, root) = (self.records, search.candidate.waiter.terms().root);
+        let records = self.records;
+        let root = search.candidate.waiter.terms().root;
         let seen: BTreeSet<HoldingId> = offers.iter().map(|offer| offer.holding.id).collect();
-        let (start, mut has_more) = (offers.len(), false);
+        let start = offers.len();
+        let mut has_more = false;
         for (tier, members) in
             Grip::ALL.into_iter().flat_map(|grip| records.holdings.tiers_in(grip, root))
         {
@@ -326,11 +331,13 @@ impl<'c> Round<'c> {
     /// not need. Changes nothing in the end.
     fn clear(&mut self, search: Search<'_, 'c>, offers: &[Offer]) -> Option<Clearance> {
         let Search { candidate, targets, until } = search;
-        let (shape, claim) = (candidate.shape(), candidate.claim());
+        let shape = candidate.shape();
+        let claim = candidate.claim();
         let fits =
             |round: &mut Self| round.quotas.fit(claim).fits() && round.nodes.fits(shape, until);
         let mark = self.nodes.mark();
-        let (mut leaving, mut victims) = (Vec::new(), Vec::new());
+        let mut leaving = Vec::new();
+        let mut victims = Vec::new();
         let mut is_enough = false;
         for offer in offers {
             let holding = &offer.holding;
@@ -397,7 +404,8 @@ impl<'c> Round<'c> {
     }
 
     fn victims_fit_elsewhere(&mut self, candidate: Candidate<'c>, clearance: &Clearance) -> bool {
-        let (records, mark) = (self.records, self.nodes.mark());
+        let records = self.records;
+        let mark = self.nodes.mark();
         for (id, _) in &clearance.victims {
             self.change_slots(*id, Nodes::release);
         }

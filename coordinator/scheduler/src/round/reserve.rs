@@ -188,7 +188,8 @@ impl<'c> Round<'c> {
 
     fn reserve(&mut self, blocked: Blocked<'c>) {
         let Blocked { candidate, turn } = blocked;
-        let (job, shape) = (candidate.id(), candidate.shape());
+        let job = candidate.id();
+        let shape = candidate.shape();
         self.list_grants();
         let pricing: Pricing<'_, 'c> = &|round, holding| round.price_of_wait(candidate, holding);
         let booking =
@@ -331,7 +332,8 @@ impl<'c> Round<'c> {
         candidate: Candidate<'c>,
         until: Timestamp,
     ) -> Option<(JobId, Due)> {
-        let (claim, terms) = (candidate.claim(), candidate.waiter.terms());
+        let claim = candidate.claim();
+        let terms = candidate.waiter.terms();
         let own = self.quota_holds.get(&terms.queue?).copied();
         let lenders = self.quota_holds.values().filter(|hold| {
             let other = hold.candidate.waiter.terms();
@@ -372,7 +374,8 @@ impl<'c> Round<'c> {
         if is_busy {
             return due;
         }
-        let (records, root) = (self.records, candidate.waiter.terms().root);
+        let records = self.records;
+        let root = candidate.waiter.terms().root;
         let tiers = Grip::ALL.into_iter().flat_map(|grip| records.holdings.tiers_in(grip, root));
         let ids = tiers.flat_map(|(_, members)| members.iter().rev().take(MAX_QUOTA_HOLDERS));
         let holdings = ids.filter_map(|(_, id)| records.jobs[&id.job].holding(id.part));

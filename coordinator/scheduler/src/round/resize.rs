@@ -181,7 +181,8 @@ impl<'c> Round<'c> {
     /// How many of the wanted replicas of the last role the quotas allow beside the charged claim.
     fn affordable(&self, job: &Job, claim: &Claim, wanted: u32) -> u32 {
         let Some(role) = job.shape.roles().last() else { return 0 };
-        let (mut low, mut high) = (0, wanted);
+        let mut low = 0;
+        let mut high = wanted;
         while low < high {
             let count = low + (high - low).div_ceil(2);
             let part = self.quotas.part(claim, &Request::default().with(role, count));

@@ -70,7 +70,8 @@ impl<'c> Round<'c> {
         let by_node = &self.records.holdings.by_node;
         let mut ranked: Vec<(Price, NodeId)> = Vec::new();
         let mut offers: Vec<(Price, u64)> = Vec::new();
-        let (mut work, mut releasable) = (0, 0u64);
+        let mut work = 0;
+        let mut releasable = 0u64;
         let mut rank = |node: NodeId, residents: &[Resident]| {
             work += residents.len();
             offers.clear();
@@ -129,7 +130,9 @@ impl<'c> Round<'c> {
         width: usize,
         pricing: Pricing<'_, 'c>,
     ) -> (Vec<Offer>, bool) {
-        let (mut offers, mut seen, mut used) = (Vec::new(), BTreeSet::new(), 0);
+        let mut offers = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut used = 0;
         for node in ranked {
             if used == width {
                 return (offers, true);
@@ -155,7 +158,8 @@ impl<'c> Round<'c> {
     /// Makes the grants so far visible to searches.
     pub(super) fn list_grants(&mut self) {
         for (index, grant) in self.grants.iter().enumerate().skip(self.listed_grants) {
-            let (view, terms) = (&grant.job.view, &grant.claim.terms);
+            let view = &grant.job.view;
+            let terms = &grant.claim.terms;
             let grip =
                 if view.settings.policy.preemptible { Grip::Preemptible } else { Grip::Firm };
             let holding = Holding {
@@ -199,7 +203,8 @@ impl<'c> Round<'c> {
         if let Part::Granted(index) = id.part {
             return Some(Cow::Owned(self.grants[index as usize].claim.clone()));
         }
-        let (held, replicas) = (job.held.as_ref()?, job.replicas(id.part));
+        let held = job.held.as_ref()?;
+        let replicas = job.replicas(id.part);
         if replicas.len() == job.view.placed.len() {
             return Some(Cow::Borrowed(held));
         }

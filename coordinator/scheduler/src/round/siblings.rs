@@ -18,9 +18,11 @@ impl<'c> Round<'c> {
     ) -> Vec<Slot> {
         let Some(set) = candidate.job.view.service_set() else { return slots };
         self.list_grants();
-        let (shape, until) = (candidate.shape(), self.until(candidate));
+        let shape = candidate.shape();
+        let until = self.until(candidate);
         let mark = self.nodes.mark();
-        let (mut tried, mut found) = (Some(slots.clone()), None);
+        let mut tried = Some(slots.clone());
+        let mut found = None;
         for _ in 0..=MAX_SKIPPED_NODES {
             let Some(node) = tried.iter().flatten().next().map(|slot| slot.node) else { break };
             if !self.jobs_on(node).any(|job| job.view.service_set() == Some(set)) {

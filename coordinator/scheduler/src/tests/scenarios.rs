@@ -48,7 +48,8 @@ fn check(scenario: &str) -> Vec<String> {
             _ => panic!("{title}: unknown line {subject}"),
         }
     }
-    let (mut world, mut differences) = (World::new(spec), Vec::new());
+    let mut world = World::new(spec);
+    let mut differences = Vec::new();
     let name_of = |job: JobId| rows[job.0 as usize][0];
     for (at, name, expected) in questions {
         world.run_until(at);
@@ -77,7 +78,8 @@ fn check(scenario: &str) -> Vec<String> {
 fn job(row: &[&str]) -> JobSpec {
     let (replicas, gpus) = row[3].split_once('x').unwrap_or(("1", row[3]));
     let (min, max) = replicas.split_once("..").unwrap_or((replicas, replicas));
-    let (min, max): (u32, u32) = (min.parse().unwrap(), max.parse().unwrap());
+    let min: u32 = min.parse().unwrap();
+    let max: u32 = max.parse().unwrap();
     let mut job = JobSpec {
         user: row[1].into(),
         submitted: time(row[2]),
@@ -132,7 +134,8 @@ fn time(text: &str) -> Timestamp {
 }
 
 fn show(time: Timestamp) -> String {
-    let (mut text, mut rest) = (String::new(), time.0);
+    let mut text = String::new();
+    let mut rest = time.0;
     for (unit, millis) in UNITS {
         text.extend((rest >= millis).then(|| format!("{}{unit}", rest / millis)));
         rest %= millis;

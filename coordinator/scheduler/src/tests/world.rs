@@ -121,12 +121,14 @@ fn config(spec: &WorldSpec) -> SchedulerConfig {
     let mut config = SchedulerConfig::default();
     config.limits.gpus_per_user = spec.gpus_per_user;
     for job in &spec.jobs {
-        let (value, never_preempts) = (job.priority, job.never_preempts);
+        let value = job.priority;
+        let never_preempts = job.never_preempts;
         let class = PriorityClass { value, never_preempts, ..PriorityClass::default() };
         config.priority_classes.insert(class_name(job), class);
     }
     for queue in &spec.queues {
-        let (name, flavor) = (QueueName(queue.name.clone()), FlavorName("default".into()));
+        let name = QueueName(queue.name.clone());
+        let flavor = FlavorName("default".into());
         config.flavors.insert(flavor.clone(), Flavor::default());
         let quota = Quota {
             nominal: queue.gpus,
@@ -307,7 +309,8 @@ impl World {
     }
 
     fn update_array(&mut self, job: &mut Active, indexes: u32) -> bool {
-        let (now, id) = (self.now, job.view.id);
+        let now = self.now;
+        let id = job.view.id;
         let has_stopped = job.stopped.take_if(|time| *time <= now).is_some();
         for replica in std::mem::take(&mut job.view.placed) {
             let has_ended = replica.since.plus(self.job(id).duration) <= now;
@@ -348,7 +351,8 @@ impl World {
 
     fn begin_repair(&mut self, job: &mut Active, max_size: u32) {
         self.pause(job);
-        let (min_size, replaceable) = (job.view.roles[0].replicas, job.view.placed.len() as u32);
+        let min_size = job.view.roles[0].replicas;
+        let replaceable = job.view.placed.len() as u32;
         (0..).zip(&mut job.view.placed).for_each(|(rank, replica)| replica.rank = Rank(rank));
         job.view.placed.retain(|replica| self.is_open(replica.slot.node));
         job.view.demand = Demand::Repair { min_size, max_size, replaceable };
@@ -420,7 +424,9 @@ impl World {
         let Placement { job: id, attempt, slots, admission } = placement;
         let is_admission = self.active[&id].view.demand == Demand::Gang;
         self.change(id, attempt, |world, job| {
-            let (view, spec, now) = (&mut job.view, world.job(id), world.now);
+            let view = &mut job.view;
+            let spec = world.job(id);
+            let now = world.now;
             assert!(is_expected(&view.demand), "job {id} has the demand {:?}", view.demand);
             let sizes = spec.replicas..=spec.replicas + spec.optional;
             assert!(sizes.contains(&(slots.len() as u32)), "job {id} starts in part");
@@ -459,7 +465,8 @@ impl World {
     fn stop(&mut self, victim: &Victim) {
         self.preemptions.push((self.now, victim.job));
         self.change(victim.job, victim.attempt, |world, job| {
-            let (is_array, now) = (job.view.policy.array.is_some(), world.now);
+            let is_array = job.view.policy.array.is_some();
+            let now = world.now;
             job.stopped.get_or_insert(now.plus(STOP_TIME));
             job.view.is_releasing |= victim.ranks.is_empty();
             for replica in &mut job.view.placed {

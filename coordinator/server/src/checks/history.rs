@@ -33,7 +33,8 @@ mod tests {
     #[test]
     fn the_slowest_nodes_recent_median_at_the_same_size_is_expected() {
         let at = |bandwidth| Measurement { nodes: 2, gpus: 16, bandwidth };
-        let (fast, slow) = ([90, 1, 95].map(at), [40, 900, 50, 45, 55, 1, 1, 1].map(at));
+        let fast = [90, 1, 95].map(at);
+        let slow = [40, 900, 50, 45, 55, 1, 1, 1].map(at);
         assert_eq!(expected_bandwidth([&fast[..], &slow].into_iter(), at(0)), Some(50));
         assert_eq!(expected_bandwidth([&fast[..2], &slow].into_iter(), at(0)), None);
         assert_eq!(

@@ -25,14 +25,16 @@ pub(crate) async fn run_preflights(
     agents: &Arc<AgentCalls>,
 ) -> Result<Infallible, DriverError> {
     let mut states = driver.states();
-    let (mut previous, mut state) = (Arc::new(State::new()), driver.snapshot().await?);
+    let mut previous = Arc::new(State::new());
+    let mut state = driver.snapshot().await?;
     let mut running = JoinSet::new();
     loop {
         for job in state.tables().gangs.changed_since(&previous.tables().gangs) {
             if let Some(fence) = pending_fence(&state, *job)
                 .filter(|fence| pending_fence(&previous, *job) != Some(*fence))
             {
-                let (agents, state) = (Arc::clone(agents), Arc::clone(&state));
+                let agents = Arc::clone(agents);
+                let state = Arc::clone(&state);
                 let check = Check {
                     agents,
                     state,

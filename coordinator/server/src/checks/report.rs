@@ -87,7 +87,9 @@ impl Report {
         if versions.len() > 1 {
             let groups = self.parts.iter().filter_map(|part| {
                 let code = part.nccl_version?;
-                let (major, minor, patch) = (code / 10_000, code / 100 % 100, code % 100);
+                let major = code / 10_000;
+                let minor = code / 100 % 100;
+                let patch = code % 100;
                 Some(format!("{major}.{minor}.{patch} on {}", list(check, &part.nodes)))
             });
             sentences.push(format!(

@@ -63,7 +63,9 @@ async fn test_pairs<F: Future<Output = Outcome>>(
 ) -> Vec<(Pair, Outcome)> {
     let mut outcomes = Vec::new();
     while !pairs.is_empty() {
-        let (mut busy, mut round, mut running) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let mut busy = BTreeSet::new();
+        let mut round = Vec::new();
+        let mut running = Vec::new();
         for pair in std::mem::take(&mut pairs) {
             if pair.iter().any(|node| busy.contains(node)) {
                 pairs.push(pair);

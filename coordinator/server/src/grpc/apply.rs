@@ -44,7 +44,9 @@ pub(super) async fn apply(
         folder: request.folder.clone(),
     };
     // `sources[i]` is the document that `writes[i]` comes from.
-    let (mut writes, mut sources, mut refused) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut writes = Vec::new();
+    let mut sources = Vec::new();
+    let mut refused = BTreeMap::new();
     for (index, document) in documents.iter().enumerate() {
         match Resource::of_manifest(&document.value) {
             Ok(resource) => {
@@ -72,7 +74,8 @@ pub(super) async fn apply(
         Ok(_) => {}
         Err(WriteError::Refused(refusals)) => {
             for (index, refusal) in &refusals {
-                let (document, write) = (sources[*index], &writes[*index]);
+                let document = sources[*index];
+                let write = &writes[*index];
                 let order =
                     documents.iter().position(|candidate| std::ptr::eq(candidate, document));
                 let refusal = refusal_of(document, Some(write), refusal, &sources);
@@ -164,7 +167,8 @@ fn refusal_of(
     refusal: &Refusal,
     sources: &[&Document],
 ) -> wire::Refused {
-    let (document, mut fields) = (document.describe(), Vec::new());
+    let document = document.describe();
+    let mut fields = Vec::new();
     let (code, message) = match refusal {
         Refusal::Rejected(rejection) => {
             if let Rejection::Invalid { errors, .. } | Rejection::Immutable { errors, .. } =
@@ -214,7 +218,8 @@ fn refusal_of(
 /// Maps a refusal to its stable reason, if it has one.
 fn reason(write: &Write, refusal: &Refusal) -> Option<Reason> {
     let (namespace, name) = write.namespace_and_name();
-    let (info, name) = (write.resource.info(), name?);
+    let info = write.resource.info();
+    let name = name?;
     let job = write.resource.is_job().then(|| {
         Some(JobKey {
             namespace: Namespace::new(namespace).ok()?,

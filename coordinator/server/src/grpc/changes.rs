@@ -44,14 +44,16 @@ impl Changes {
         let stream_caller = request.extensions().get::<StreamCaller>().cloned();
         let stream_caller = stream_caller
             .ok_or_else(|| Status::internal("the stream has no authenticated caller"))?;
-        let (inbound, stop) = (Some(request.into_inner()), stop.clone().cancelled_owned());
+        let inbound = Some(request.into_inner());
+        let stop = stop.clone().cancelled_owned();
         Ok(Self { api, stream_caller, inbound, stop: Box::pin(stop), in_flight: JoinSet::new() })
     }
 
     fn spawn_change(&mut self, request: wire::ChangeRequest) {
         let wire::ChangeRequest { number, change } = request;
         let method = change.as_ref().map_or("muster.v1.Muster/Change", method);
-        let (api, (entry, caller)) = (self.api.clone(), self.stream_caller.admit(method));
+        let api = self.api.clone();
+        let (entry, caller) = self.stream_caller.admit(method);
         let span = debug_span!(
             "request",
             otel.name = method,

@@ -24,7 +24,9 @@ pub(super) async fn delete(
     {
         // This is a retry of a request that has already been applied, so the object may no
         // longer exist.
-        let (kind, namespace, name) = (request.kind, request.namespace, request.name);
+        let kind = request.kind;
+        let namespace = request.namespace;
+        let name = request.name;
         let reference = wire::Ref { kind, namespace, name, ..wire::Ref::default() };
         return Ok(wire::DeleteReply { r#ref: Some(reference) });
     }

@@ -30,7 +30,8 @@ fn describe(
     reader: Reader<'_>,
     id: JobId,
 ) -> Option<wire::ExplainReply> {
-    let (job, gang) = (state.job(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let gang = state.gang(id)?;
     let mut summary = job_summary(state, leader, id)?;
     let mut reply = wire::ExplainReply {
         r#ref: Some(job_ref(&job.key, &job.uid)),

@@ -117,7 +117,8 @@ struct FileSource {
 
 impl FileSource {
     fn of(state: &State, id: JobId, rank: Rank, mut files: wire::FilesWanted) -> Option<Self> {
-        let (job, gang) = (state.job(id)?, state.gang(id)?);
+        let job = state.job(id)?;
+        let gang = state.gang(id)?;
         let trial_folder = job.gang.role(job.gang.place(rank)?.0).pod.trial_folder();
         let inside = trial_folder.and_then(|folder| {
             Some(Path::new(&files.path).strip_prefix(folder).ok()?.display().to_string())

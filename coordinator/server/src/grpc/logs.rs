@@ -179,7 +179,9 @@ impl Logs {
     }
 
     async fn available_logs(&mut self) -> Result<Option<JobLogs>, Status> {
-        let (id, request, seen) = (self.id, self.request.clone(), self.array.seen.take());
+        let id = self.id;
+        let request = self.request.clone();
+        let seen = self.array.seen.take();
         let read = self.context.read(move |state| {
             let is_array = state.job(id).is_some_and(|job| job.gang.scheduling.array.is_some());
             (available_logs(state, seen.as_ref(), id, &request), is_array.then(|| state.clone()))
@@ -315,7 +317,9 @@ fn available_logs(
     id: JobId,
     request: &wire::LogsRequest,
 ) -> Option<JobLogs> {
-    let (job, status, gang) = (state.job(id)?, state.status(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let status = state.status(id)?;
+    let gang = state.gang(id)?;
     let ended = status.phase.is_final() || job.deleting.is_some();
     let is_finished = ended && gang.phase == GangPhase::Released;
     if job.gang.scheduling.array.is_some() {

@@ -125,7 +125,8 @@ impl wire::members_server::Members for MembersApi {
     ) -> Result<Response<wire::RemoveMemberReply>, Status> {
         let wire::RemoveMemberRequest { member, request_id: request } = request.into_inner();
         audit::object("members", "", &member.to_string());
-        let (id, request) = (MemberId(member), request_id(&request)?);
+        let id = MemberId(member);
+        let request = request_id(&request)?;
         self.check_removal(id).await?;
         let body = Body::RemoveMember(RemoveMember { id });
         self.driver.submit(request, body).await.map_err(|error| status_of(&error))?;

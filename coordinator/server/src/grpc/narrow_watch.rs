@@ -101,7 +101,8 @@ impl NarrowWatch {
 
     /// Returns the current objects.
     pub(super) async fn list(&mut self) -> Result<Vec<wire::Object>, Status> {
-        let (context, subject) = (self.context.clone(), self.subject.clone());
+        let context = self.context.clone();
+        let subject = self.subject.clone();
         let render = move |state: &State| {
             let started = Instant::now();
             (subject.versions(state), subject.render(&context, state), started.elapsed())
@@ -116,7 +117,8 @@ impl NarrowWatch {
     pub(super) async fn next(&mut self) -> Result<Vec<wire::Object>, Status> {
         tokio::time::sleep(self.pause).await;
         let Self { context, subject, states, job_watcher, versions, .. } = &mut *self;
-        let (subject, versions) = (&*subject, &*versions);
+        let subject = &*subject;
+        let versions = &*versions;
         let records_changed = async {
             let changed = states.wait_for(|state| subject.versions(state) != *versions);
             changed.await.map(drop).map_err(|_| DriverError::Stopping)

@@ -68,7 +68,8 @@ async fn change(
     body: Body,
 ) -> Result<wire::NodeReply, Status> {
     let request = request_id(request)?;
-    let (owned_context, owned_name) = (context.clone(), name.to_owned());
+    let owned_context = context.clone();
+    let owned_name = name.to_owned();
     let read_node = move |state: &State| {
         let id = state.node_id(&owned_name)?;
         if !brief {
@@ -109,7 +110,8 @@ fn gangs_on_node(state: &State, name: &str) -> Option<wire::ListGangsReply> {
         }
     }
     let gangs = live_ranks.into_iter().filter_map(|(id, here)| {
-        let (job, gang) = (state.job(id)?, state.gang(id)?);
+        let job = state.job(id)?;
+        let gang = state.gang(id)?;
         let roles = &job.gang.roles;
         Some(wire::GangOnNode {
             r#ref: Some(job_ref(&job.key, &job.uid)),

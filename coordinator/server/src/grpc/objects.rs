@@ -250,7 +250,8 @@ impl ApiContext {
         request: &wire::ListRequest,
         selector: LabelSelector,
     ) -> wire::ListReply {
-        let (selection, resource_version) = (Selection::new(request, selector), state.applied().0);
+        let selection = Selection::new(request, selector);
+        let resource_version = state.applied().0;
         let kind = match object_type {
             ObjectType::AnyJob => None,
             ObjectType::One(resource) if resource.source() == Source::Jobs => {
@@ -378,7 +379,8 @@ impl ApiContext {
                 Err(status_of(&DriverError::Rejected(Reason::JobNotFound { job })))
             }
             (0, ..) => {
-                let (namespace, name) = (namespace.to_string(), name.to_string());
+                let namespace = namespace.to_string();
+                let name = name.to_string();
                 let missing = format!("job {name} not found in namespace {namespace}");
                 let advice = self.read(move |state| advice_for(state, &namespace, &name)).await?;
                 Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{missing}; {advice}")))
@@ -401,7 +403,8 @@ const LIST_CHUNK_BYTES: usize = 1 << 20;
 pub(super) fn split_list(reply: wire::ListReply) -> Vec<wire::ListReply> {
     let wire::ListReply { items, resource_version, omitted } = reply;
     let empty = || wire::ListReply { items: Vec::new(), resource_version, omitted };
-    let (mut chunks, mut bytes) = (vec![empty()], 0);
+    let mut chunks = vec![empty()];
+    let mut bytes = 0;
     for item in items {
         if bytes >= LIST_CHUNK_BYTES {
             chunks.push(empty());

@@ -64,7 +64,9 @@ async fn send_progress(
     let mut last_sent = None;
     loop {
         states.borrow_and_update();
-        let (run_key, owned_context, started_at) = (key.clone(), context.clone(), Instant::now());
+        let run_key = key.clone();
+        let owned_context = context.clone();
+        let started_at = Instant::now();
         let progress = context
             .render(move |state| {
                 progress(

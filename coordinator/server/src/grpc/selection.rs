@@ -56,7 +56,8 @@ impl<'r> Selection<'r> {
                 && self.matches_progress(phase.as_str(), ended)
                 && (!self.request.skip_owned || state.owners_of(&Owned::Job(id)).is_empty())
         };
-        let (mut ids, mut ended) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut ended = Vec::new();
         for ((id, job), (_, status)) in tables.jobs.iter().zip(tables.statuses.iter()) {
             let has_labels = || {
                 let manifest: Value = serde_json::from_str(&job.manifest).unwrap_or_default();

@@ -48,7 +48,8 @@ fn stacks_json(state: &State, job: JobId, answers: &BTreeMap<NodeId, answer::Wha
             "node": node.map(|node| node.name.as_str()),
         })
     };
-    let (mut groups, mut missing) = (StackGroups::default(), Vec::new());
+    let mut groups = StackGroups::default();
+    let mut missing = Vec::new();
     for (id, replica) in state.replicas_of(job).filter(|(_, replica)| !replica.phase.is_exited()) {
         let json = match answers.get(&replica.node) {
             Some(answer::What::Stacks(stacks)) => stacks.replicas.get(&id.rank.0),

@@ -144,7 +144,8 @@ impl Watch {
             }
             return Ok(());
         }
-        let (context, request) = (self.context.clone(), self.request.clone());
+        let context = self.context.clone();
+        let request = self.request.clone();
         let subject = self.subject.clone();
         let objects = self
             .context

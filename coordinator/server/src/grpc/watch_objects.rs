@@ -52,7 +52,8 @@ pub(super) async fn run(
     } else {
         // List from the state, so that a client that only checks whether an object is gone does not
         // start the feed.
-        let (owned_context, wanted) = (context.clone(), list.clone());
+        let owned_context = context.clone();
+        let wanted = list.clone();
         let select = move |state: &State| {
             let object_type = objects::ObjectType::One(resource);
             owned_context.select(state, object_type, &wanted, Default::default()).items

@@ -41,7 +41,8 @@ impl Rounds {
     }
 
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Input>) -> Result<(), Infallible> {
-        let (started, mut inputs) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut inputs = Vec::new();
         let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.driver.role().leads {

@@ -50,7 +50,8 @@ mod tests {
     #[test]
     fn a_member_has_streams_until_the_last_one_ends() {
         let streams = InboundStreams::default();
-        let (first, second) = (streams.open(2), streams.open(2));
+        let first = streams.open(2);
+        let second = streams.open(2);
         drop(first);
         assert!(streams.any_from(2) && !streams.any_from(3));
         drop(second);

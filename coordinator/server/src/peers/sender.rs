@@ -208,7 +208,9 @@ impl Sender {
     }
 
     fn send_snapshot(&self, client: &PeerClient, index: u64, message: Bytes) {
-        let (context, peer, client) = (self.context.clone(), self.peer, client.clone());
+        let context = self.context.clone();
+        let peer = self.peer;
+        let client = client.clone();
         self.context.tasks.spawn(SNAPSHOT, async move {
             let head = wire::SnapshotHead {
                 cluster: context.cluster.clone(),

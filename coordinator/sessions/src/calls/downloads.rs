@@ -39,7 +39,8 @@ impl AgentCalls {
     fn download(self: &Arc<Self>, node: Option<NodeId>, call: impl Fn() -> Call) -> CallOutputs {
         let nodes = node.map_or_else(|| self.hub.connected(), |node| [node].into());
         let attempt = |node| {
-            let (calls, call) = (Arc::clone(self), call());
+            let calls = Arc::clone(self);
+            let call = call();
             async move {
                 let mut outputs = calls.open(node, call).await?;
                 let first = outputs.try_next().await?;

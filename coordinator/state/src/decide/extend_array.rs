@@ -10,7 +10,8 @@ use crate::lifecycle;
 use crate::record::Gang;
 
 pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accepted, Reason> {
-    let (id, slots) = (placement.job, &placement.slots);
+    let id = placement.job;
+    let slots = &placement.slots;
     let gang = current_gang(draft, id, placement.attempt)?.clone();
     let spec = &draft.expect_job(id).gang;
     let startable = draft.base.startable_indexes(id) as usize;

@@ -10,7 +10,8 @@ use crate::draft::Draft;
 pub(super) fn decide(draft: &mut Draft<'_>, change: &LabelNode) -> Result<Accepted, Reason> {
     let (id, mut node) = named_node(draft, &change.name)?;
     let conflicts = change.labels.iter().filter_map(|(key, new)| {
-        let (old, new) = (node.label(key)?, new.as_ref()?);
+        let old = node.label(key)?;
+        let new = new.as_ref()?;
         (old != new).then(|| format!("label {key} (it is {old:?}, not {new:?})"))
     });
     let conflicts: Vec<String> = if change.overwrite { Vec::new() } else { conflicts.collect() };

@@ -60,7 +60,8 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         }
         (Some(old), Some(based_on)) => {
             check_version(draft, key, based_on)?;
-            let (generation, json) = (old.generation + 1, put.json.clone());
+            let generation = old.generation + 1;
+            let json = put.json.clone();
             let owner = owner.or_else(|| old.owner.clone());
             Object { generation, json, held: put.held, quota: put.quota.clone(), owner, ..old }
         }
@@ -135,7 +136,9 @@ mod tests {
     use crate::state::State;
 
     fn key() -> ObjectKey {
-        let (resource, namespace, name) = ("configmaps".into(), "default".into(), "a".into());
+        let resource = "configmaps".into();
+        let namespace = "default".into();
+        let name = "a".into();
         ObjectKey { resource, namespace, name }
     }
 
@@ -247,9 +250,11 @@ mod tests {
     #[test]
     fn nothing_new_comes_into_a_namespace_that_is_being_deleted() {
         let mut state = State::new();
-        let (resource, name) = ("namespaces".into(), "default".into());
+        let resource = "namespaces".into();
+        let name = "default".into();
         let namespace = ObjectKey { resource, namespace: String::new(), name };
-        let (named, uid) = (namespace.clone(), Uid("n".into()));
+        let named = namespace.clone();
+        let uid = Uid("n".into());
         let put = PutObject {
             key: named,
             based_on: None,

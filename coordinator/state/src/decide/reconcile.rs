@@ -47,7 +47,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
         // Seeded bug: the status update is dropped.
     } else if status.is_some() && *status != old.status {
         draft.require(Feature::ResourceStatus)?;
-        let (status, phase) = (status.clone(), phase.clone());
+        let status = status.clone();
+        let phase = phase.clone();
         draft.set_object(key.clone(), Some(Object { status, phase, ..old }));
     }
     Ok(Accepted::Done)

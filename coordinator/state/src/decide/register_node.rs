@@ -20,7 +20,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         && !old.agent.is_empty()
         && old.agent != register.agent
     {
-        let (node, address) = (old.name.clone(), old.address.clone());
+        let node = old.name.clone();
+        let address = old.address.clone();
         return Err(Reason::NodeNameTaken { node, address });
     }
     let phase = match old.map(|node| node.phase) {

@@ -11,7 +11,8 @@ const MAX_TOKENS: usize = 10_000;
 
 /// Creates a token and deletes those that have expired.
 pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Accepted, Reason> {
-    let (base, now) = (draft.base, draft.now);
+    let base = draft.base;
+    let now = draft.now;
     let tokens = &base.tables().tokens;
     let is_expired = |token: &Token| token.expires.is_some_and(|end| end <= now);
     let expired: Vec<_> =

@@ -17,7 +17,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, unreachable: &NodeUnreachable) -> Ac
     let Some(node) = draft.node(unreachable.node).filter(|node| node.phase.is_ready()) else {
         return Accepted::Done;
     };
-    let (name, cut_off) = (node.name.clone(), node.cut_off);
+    let name = node.name.clone();
+    let cut_off = node.cut_off;
     let node = Node { phase: NodePhase::Unreachable { since: draft.now }, ..node.clone() };
     draft.set_node(unreachable.node, Some(node));
     let live = draft

@@ -35,7 +35,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
             ),
         });
     }
-    let (mut old, new) = (job.gang.run_policy.clone(), update.gang.run_policy.clone());
+    let mut old = job.gang.run_policy.clone();
+    let new = update.gang.run_policy.clone();
     let reopens = update.reopens && draft.expect_status(id).phase.is_final();
     if reopens {
         lifecycle::reopen(draft, id)?;
@@ -89,7 +90,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
     // The job's size or priority may have changed.
     let is_rescheduled = job.gang != draft.expect_job(id).gang;
-    let (external, is_deleting) = (job.external, job.deleting.is_some());
+    let external = job.external;
+    let is_deleting = job.deleting.is_some();
     let before = &draft.expect_job(id).gang;
     let takes_more = old.suspend
         || quota::class_of(before) != quota::class_of(&job.gang)

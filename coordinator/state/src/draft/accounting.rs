@@ -275,7 +275,8 @@ impl Ledger<'_, '_> {
     /// Moves the oldest records into days and the oldest days into months, and drops the months beyond the limit. Rows that
     /// this decision has added to the summaries count against their limit in the next one.
     fn summarize_old_rows(&mut self) {
-        let (now, limits) = (self.draft.now, self.draft.policy.usage);
+        let now = self.draft.now;
+        let limits = self.draft.policy.usage;
         let excess = self.months.base.len().saturating_sub(limits.max_summaries);
         for (key, _) in self.months.base.iter().take(excess) {
             self.months.set(key.clone(), None);

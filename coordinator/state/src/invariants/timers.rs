@@ -41,7 +41,8 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             return violated(NAME, format!("job {id}: resize timer {:?}", at(TimerKind::Resize)));
         }
         if at(TimerKind::Evict) != eviction(state, *id) {
-            let (has, want) = (at(TimerKind::Evict), eviction(state, *id));
+            let has = at(TimerKind::Evict);
+            let want = eviction(state, *id);
             return violated(NAME, format!("job {id}: eviction timer {has:?}, not {want:?}"));
         }
         if at(TimerKind::Deadline) != deadline(job, status, gang) {
@@ -65,7 +66,8 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
 
 /// When the job's gang must leave a tainted node.
 fn eviction(state: &State, id: JobId) -> Option<Timestamp> {
-    let (job, gang) = (state.job(id)?, state.gang(id)?);
+    let job = state.job(id)?;
+    let gang = state.gang(id)?;
     let rules: Vec<NodeRules> = job.gang.roles.iter().map(|role| gang.node_rules(role)).collect();
     let places = state
         .replicas_of(id)

@@ -19,7 +19,8 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let sum = sums.entry(job).or_default();
         *sum = Held { replicas: sum.replicas + replicas, rate: sum.rate.plus(rate) };
     };
-    let (mut held, mut counted) = (BTreeMap::new(), BTreeMap::new());
+    let mut held = BTreeMap::new();
+    let mut counted = BTreeMap::new();
     let is_on = state.meta().level.supports(Feature::Usage);
     let replicas = state.tables().replicas.iter();
     for (id, replica) in replicas.filter(|(_, replica)| is_on && replica.holds_resources) {

@@ -34,7 +34,8 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             if let Some((replica, record)) =
                 others.find(|(_, record)| record.current_fence() != gang.fence())
             {
-                let (has, want) = (record.current_fence(), gang.fence());
+                let has = record.current_fence();
+                let want = gang.fence();
                 return violated(NAME, format!("replica {replica} has fence {has}, not {want}"));
             }
         }

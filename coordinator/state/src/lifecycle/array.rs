@@ -232,7 +232,8 @@ fn retry_phase(draft: &Draft<'_>, job: JobId, delay: Millis) -> IndexPhase {
 /// Retries a failed index, gives it up, or fails the whole array.
 fn on_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: bool) {
     let Some(run) = index_run(draft, id) else { return };
-    let (job, spec) = (id.job, &draft.expect_job(id.job).gang);
+    let job = id.job;
+    let spec = &draft.expect_job(id.job).gang;
     let policy = spec.scheduling.array.unwrap_or_default();
     let mut status = draft.expect_status(job).clone();
     let failures = run.failures + 1;
@@ -251,7 +252,8 @@ fn on_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: boo
     let phase = if is_final {
         status.failed_indexes += 1;
         let mut gang = draft.expect_gang(job).clone();
-        let (rank, message) = (id.rank, Some(cause.clone()));
+        let rank = id.rank;
+        let message = Some(cause.clone());
         let exit_status = exit.status.clone();
         gang.failure.get_or_insert(Failure { rank, status: exit_status, count: 1, message });
         draft.set_gang(job, Some(gang));
@@ -296,8 +298,8 @@ pub(super) fn has_failed(draft: &Draft<'_>, job: JobId) -> bool {
 
 /// Fails an array for which [`has_failed`] holds.
 pub(super) fn fail(draft: &mut Draft<'_>, job: JobId) {
-    let (failed, size) =
-        (draft.expect_status(job).failed_indexes, draft.expect_job(job).gang.size());
+    let failed = draft.expect_status(job).failed_indexes;
+    let size = draft.expect_job(job).gang.size();
     let first = draft.expect_gang(job).failure.as_ref().and_then(|failure| failure.message.clone());
     let message = format!("{failed} of {size} indexes failed. {}.", first.unwrap_or_default());
     finish::fail(draft, job, message);
@@ -335,7 +337,8 @@ pub(super) fn on_stopping(draft: &mut Draft<'_>, job: JobId) {
 pub(super) fn reopen(draft: &mut Draft<'_>, job: JobId) {
     let groups = [IndexGroup::Pending, IndexGroup::Failed];
     for id in groups.map(|group| indexes_in(draft, job, group)).concat() {
-        let (phase, since) = (IndexPhase::Pending, draft.now);
+        let phase = IndexPhase::Pending;
+        let since = draft.now;
         set_index_run(
             draft,
             id,

@@ -13,7 +13,8 @@ use crate::{messages, training};
 /// Preempts a placed gang. The victim's ranks must be sorted.
 pub(crate) fn preempt(draft: &mut Draft<'_>, victim: &Victim, preemptor: JobId) {
     let job = victim.job;
-    let (gang, spec) = (draft.expect_gang(job), &draft.expect_job(job).gang);
+    let gang = draft.expect_gang(job);
+    let spec = &draft.expect_job(job).gang;
     let phase = gang.phase;
     if matches!(phase, GangPhase::Draining { .. }) {
         // The job has succeeded, so its remaining ranks only need to be stopped.

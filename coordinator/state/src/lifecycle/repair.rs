@@ -27,7 +27,8 @@ pub(super) fn begin(draft: &mut Draft<'_>, job: JobId) {
 /// that it keeps, if any. Returns `None` if a survivor has to leave, so that the gang must be queued
 /// again.
 pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slot>>> {
-    let (spec, gang) = (&draft.expect_job(job).gang, draft.expect_gang(job));
+    let spec = &draft.expect_job(job).gang;
+    let gang = draft.expect_gang(job);
     let given_up = gang.preemption.as_ref().map_or(&[][..], |preemption| &preemption.ranks[..]);
     let mut slots = Vec::new();
     for id in draft.replica_ids(job) {
@@ -52,7 +53,8 @@ pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slo
     if gang.paused > 0 || gang.preemption.is_some() {
         desired = desired.min(last_role.len()).max(elastic.min as usize);
     }
-    let (mut slots_left, mut gaps_left) = (desired, desired.saturating_sub(kept));
+    let mut slots_left = desired;
+    let mut gaps_left = desired.saturating_sub(kept);
     last_role.retain(|slot| {
         let left = if slot.is_some() { &mut slots_left } else { &mut gaps_left };
         let is_wanted = *left > 0;
@@ -67,7 +69,8 @@ pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slo
 /// Whether a node has more reserved than its capacity of a resource that the role needs, as after
 /// the loss of a GPU.
 fn is_overcommitted(draft: &Draft<'_>, id: NodeId, role: &RoleSpec) -> bool {
-    let (reserved, mut request) = (draft.base.reserved(id), role.pod.request());
+    let reserved = draft.base.reserved(id);
+    let mut request = role.pod.request();
     if role.gpu_share() > 0 {
         request.set(muster_model::ResourceName::nvidia_gpu(), 1);
     }

@@ -31,7 +31,8 @@ pub(crate) fn resize(draft: &mut Draft<'_>, job: JobId) {
         return;
     }
     let spec = &draft.expect_job(job).gang;
-    let (size, desired) = (spec.size(), *spec.sizes().end());
+    let size = spec.size();
+    let desired = *spec.sizes().end();
     let reason = if size < desired {
         "it grows when there is room that no other job is waiting for"
     } else if let max_shrinkage @ 1.. = training::max_shrinkage(draft, job) {

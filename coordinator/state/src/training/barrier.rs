@@ -22,7 +22,8 @@ impl Edit<'_, '_> {
         if open != Some(checkpoint) {
             self.abort(&format!("{} has saved step {} instead", self.name(rank), checkpoint.step));
         }
-        let (size, until) = (self.size(), self.draft.now.plus(self.training.settings.timeout));
+        let size = self.size();
+        let until = self.draft.now.plus(self.training.settings.timeout);
         let new =
             Barrier { checkpoint, arrived: Ranks::default(), shards: Shards::default(), until };
         let barrier = self.training.barrier.get_or_insert(new);
@@ -77,7 +78,9 @@ impl Edit<'_, '_> {
         let trained = timeline::on_committed(self.draft, self.job, id.step, written);
         let kept = &mut self.training.kept;
         kept.retain(|checkpoint| checkpoint.damage.is_none() || !checkpoint.pins.is_empty());
-        let (committed, durability, pins) = (self.draft.now, Durability::Written, Vec::new());
+        let committed = self.draft.now;
+        let durability = Durability::Written;
+        let pins = Vec::new();
         kept.push(Checkpoint { id, shards, committed, trained, damage: None, durability, pins });
         self.apply_pending_pins(id);
         self.training.apply_retention();
@@ -106,8 +109,8 @@ impl Edit<'_, '_> {
         if let Some(open) =
             self.training.barrier.as_ref().filter(|open| open.until <= self.draft.now)
         {
-            let (late, timeout) =
-                (self.describe_late_ranks(&open.arrived), self.training.settings.timeout);
+            let late = self.describe_late_ranks(&open.arrived);
+            let timeout = self.training.settings.timeout;
             let deferred = self.training.deferred.map(|deferred| deferred.checkpoint);
             let advice = if deferred == Some(open.checkpoint) {
                 "every process has to call muster.checkpoint(), and its futures have to complete"

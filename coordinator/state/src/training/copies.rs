@@ -125,7 +125,8 @@ impl Edit<'_, '_> {
     }
 
     fn on_transferred(&mut self, goal: Durability, rank: Rank, ack: &Ack) {
-        let (size, name) = (self.size(), self.name(rank));
+        let size = self.size();
+        let name = self.name(rank);
         let is_open = |entry: &&mut Transfer| {
             entry.goal == goal
                 && entry.checkpoint.id == ack.checkpoint

@@ -40,7 +40,8 @@ impl Edit<'_, '_> {
     /// Once the stacks are complete or the timeout has passed, records a `Hang` event and returns
     /// the failure.
     fn diagnose(&mut self) -> Option<Failure> {
-        let (size, now) = (self.size(), self.draft.now);
+        let size = self.size();
+        let now = self.draft.now;
         let mut hang =
             self.training.hang.take_if(|hang| hang.arrived.count() == size || hang.until <= now)?;
         if self.draft.expect_gang(self.job).phase != GangPhase::Running {

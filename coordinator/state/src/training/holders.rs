@@ -61,7 +61,8 @@ impl State {
         // A placed gang keeps its nodes, and may add any others.
         self.gang(job).filter(|gang| !gang.phase.is_placed())?;
         let training = self.tables().trainings.get(&job).filter(|found| !found.kept.is_empty())?;
-        let (nodes, spec) = (&training.holders.as_ref()?.nodes, &self.job(job)?.gang);
+        let nodes = &training.holders.as_ref()?.nodes;
+        let spec = &self.job(job)?.gang;
         let usable_name = |id: &NodeId| {
             let node = self.node(*id)?;
             let replicas = nodes.iter().filter(|other| *other == id).count() as u64;

@@ -16,7 +16,10 @@ const ASSUMED_PAUSE: Millis = Millis(1000);
 ///
 /// Exceptions do not count: saving more often would only push out the checkpoints from before a bug.
 pub(super) fn effective(requested: Millis, spans: &[Span], now: Timestamp) -> Millis {
-    let (mut failures, mut training, mut paused, mut commits) = (0, 0, 0, 0);
+    let mut failures = 0;
+    let mut training = 0;
+    let mut paused = 0;
+    let mut commits = 0;
     for span in spans {
         let Some(first_step) = span.first_step else { continue };
         let has_failed =

@@ -21,7 +21,8 @@ impl Ranks {
 
     /// Adds a rank and returns whether it was new.
     pub(super) fn insert(&mut self, rank: Rank) -> bool {
-        let (is_new, word) = (!self.contains(rank), rank.0 as usize / 64);
+        let is_new = !self.contains(rank);
+        let word = rank.0 as usize / 64;
         self.0.resize(self.0.len().max(word + 1), 0);
         self.0[word] |= 1 << (rank.0 % 64);
         is_new

@@ -124,7 +124,8 @@ impl Edit<'_, '_> {
 
     /// Schedules the next request: a periodic one, or the one that accompanies the signal before the deadline.
     pub(super) fn schedule(&mut self) {
-        let (now, interval) = (self.draft.now, self.training.settings.interval);
+        let now = self.draft.now;
+        let interval = self.training.settings.interval;
         let spans = timeline::spans(self.draft, self.job);
         let periodic = interval.map(|every| now.plus(interval::effective(every, spans, now)));
         let signal = crate::lifecycle::early_signal(self.draft, self.job).map(|(_, due)| due);

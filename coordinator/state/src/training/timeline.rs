@@ -145,7 +145,8 @@ fn change(
 
 pub(super) fn begin(draft: &mut Draft<'_>, job: JobId) {
     let Some(mut timeline) = draft.timeline(job).cloned() else { return };
-    let (fence, now) = (draft.expect_gang(job).fence(), draft.now);
+    let fence = draft.expect_gang(job).fence();
+    let now = draft.now;
     let in_place = timeline.spans.last().filter(|last| last.fence.attempt == fence.attempt);
     let began = in_place.map_or(now, |last| last.until(now));
     if timeline.spans.len() == MAX_SPANS {

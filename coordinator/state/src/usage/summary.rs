@@ -46,7 +46,8 @@ impl UsageSummary {
     /// The part from `since` up to `until`. GPU and CPU time are spread evenly, and attempts count at the start. Adjacent
     /// parts add up to the whole exactly.
     pub(crate) fn part(self, since: Timestamp, until: Timestamp) -> Option<Self> {
-        let (start, end) = (self.start.max(since), self.end.min(until));
+        let start = self.start.max(since);
+        let end = self.end.min(until);
         let has_start = (since..until).contains(&self.start);
         if has_start && end == self.end {
             return Some(self);

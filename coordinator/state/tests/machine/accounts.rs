@@ -106,7 +106,8 @@ fn only_the_namespace_with_the_annotation_may_use_other_accounts() {
 fn a_job_that_needs_isolation_waits_for_a_node_that_has_it() {
     let mut world = World::with_scheduler(&[64], "0.3.0");
     put(&mut world, key(POLICIES, "cluster"), &json!({"spec": {"namespaces": ["a"]}})).unwrap();
-    let (strict, other) = (submit(&mut world, "a", "strict"), submit(&mut world, "b", "other"));
+    let strict = submit(&mut world, "a", "strict");
+    let other = submit(&mut world, "b", "other");
     assert_eq!(world.gang_phase(strict), GangPhase::Waiting);
     assert!(!account(&world, other).unwrap().requires_isolation);
 

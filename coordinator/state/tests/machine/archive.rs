@@ -30,7 +30,9 @@ fn describe(state: &State, id: JobId) -> String {
     let events: Vec<_> = state.events_of(id).collect();
     let failed: Vec<_> = state.indexes_in(id, IndexGroup::Failed).collect();
     let ids = [state.job_id(&job.key), state.job_by_uid(&job.uid)];
-    let (status, gang, version) = (state.status(id), state.gang(id), state.job_version(id));
+    let status = state.status(id);
+    let gang = state.gang(id);
+    let version = state.job_version(id);
     let usage = state.usage(&job.key.namespace);
     format!(
         "{job:?} {status:?} {gang:?} {replicas:?} {events:?} {failed:?} {ids:?} {version} {usage:?}"

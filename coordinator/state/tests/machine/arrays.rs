@@ -72,7 +72,8 @@ fn a_failed_index_runs_again_alone_until_the_job_reaches_its_backoff_limit() {
 
 #[test]
 fn a_failed_array_keeps_the_records_of_its_stopped_indexes() {
-    let (backoff_limit, clean_pod_policy) = (Some(0), CleanPodPolicy::Running);
+    let backoff_limit = Some(0);
+    let clean_pod_policy = CleanPodPolicy::Running;
     let run_policy = RunPolicy { backoff_limit, clean_pod_policy, ..RunPolicy::default() };
     let (mut world, job) = start(&[2], &Shape { run_policy, ..Shape::array(4, 2) });
     end(&mut world, job, 1, 3);

@@ -89,8 +89,8 @@ fn launch_contents(world: &World, job: JobId) -> Vec<Vec<Content>> {
 fn a_gang_waits_for_what_its_pods_refer_to_and_all_ranks_read_the_same() {
     let mut world = World::with_nodes(&[4]);
     let job = submit(&mut world);
-    let (secret, settings) =
-        (source(SourceKind::Secret, "token"), source(SourceKind::ConfigMap, "settings"));
+    let secret = source(SourceKind::Secret, "token");
+    let settings = source(SourceKind::ConfigMap, "settings");
     let claim = source(SourceKind::PersistentVolumeClaim, "data");
     let namespace = Namespace::default_namespace();
     let missing = |source: &SourceRef| MissingRef::Object {

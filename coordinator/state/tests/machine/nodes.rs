@@ -67,7 +67,8 @@ fn a_placement_on_a_node_that_was_cordoned_meanwhile_is_refused() {
     let mut world = World::with_nodes(&[2]);
     let job = world.submit("ddp", &Shape::ddp(0));
     world.cordon(node(0), true).unwrap();
-    let (slots, admission) = (vec![node(0).into()], Admission::default());
+    let slots = vec![node(0).into()];
+    let admission = Admission::default();
     let placement = Placement { job, attempt: Attempt(0), slots, admission };
     let bind = || Body::Schedule(Box::new(Action::Bind(placement.clone())));
     assert!(matches!(world.command(bind()), Reply::Rejected(Reason::StalePlan { .. })));
@@ -365,10 +366,15 @@ fn labels_and_taints_of_operators_survive_the_agent() {
     let register = |world: &mut World, labels: &[(&str, &str)]| {
         let old = world.state.node(node(0)).unwrap().clone();
         let labels = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
-        let (name, agent) = (old.name, old.agent);
-        let (address, capacity, version) = (old.address, old.capacity, old.version);
+        let name = old.name;
+        let agent = old.agent;
+        let address = old.address;
+        let capacity = old.capacity;
+        let version = old.version;
         let labels = labels.collect();
-        let (cut_off, peer_address, members) = (old.cut_off, old.peer_address, old.members);
+        let cut_off = old.cut_off;
+        let peer_address = old.peer_address;
+        let members = old.members;
         let hello = RegisterNode {
             name,
             address,

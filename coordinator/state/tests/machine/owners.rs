@@ -11,12 +11,14 @@ use crate::world::{Shape, World, key};
 const OWNED_MANIFEST: &str = r#"{"metadata": {"ownerReferences": [{"uid": "owner"}]}}"#;
 
 fn object(name: &str) -> ObjectKey {
-    let (resource, namespace) = ("series.muster.dev".into(), "default".into());
+    let resource = "series.muster.dev".into();
+    let namespace = "default".into();
     ObjectKey { resource, namespace, name: name.into() }
 }
 
 pub(crate) fn announce(world: &mut World, version: &str) -> Result<Accepted, Reason> {
-    let (id, address) = (MemberId(1), "a:1".into());
+    let id = MemberId(1);
+    let address = "a:1".into();
     let announce = AnnounceMember { id, address, version: version.into() };
     world.command(Body::AnnounceMember(announce)).into_result()
 }
@@ -46,7 +48,8 @@ fn job(world: &World, name: &str, manifest: &str) -> CreateJob {
 
 fn step(world: &World, step: Step) -> Body {
     let based_on = world.state.tables().objects.version(&object("a")).unwrap_or_default();
-    let (object, uid) = (object("a"), Uid("owner".into()));
+    let object = object("a");
+    let uid = Uid("owner".into());
     Body::Reconcile(Box::new(Reconcile { object, uid, based_on, step }))
 }
 

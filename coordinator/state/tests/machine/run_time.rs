@@ -69,7 +69,8 @@ fn the_limit_of_the_queue_ends_a_job() {
     let mut world = world("0.3.0");
     let job = world.submit("job", &Shape::ddp(0));
     let admission = Admission { time_limit: Some(Millis::from_secs(5)), ..Admission::default() };
-    let (attempt, slots) = (world.state.gang(job).unwrap().attempt, vec![NodeId(0).into()]);
+    let attempt = world.state.gang(job).unwrap().attempt;
+    let slots = vec![NodeId(0).into()];
     world.schedule(Action::Bind(Placement { job, attempt, slots, admission })).unwrap();
     assert_time_left(&mut world, job, 5);
     assert!(world.message(job, ConditionType::Failed).contains("the time limit of its queue (5s)"));

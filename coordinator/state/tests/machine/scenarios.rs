@@ -561,7 +561,8 @@ fn a_placement_that_no_longer_fits_is_refused() {
     let b = world.submit("b", &Shape::ddp(1));
     let node = *world.agents.keys().next().unwrap();
     let bind = |job| {
-        let (slots, admission) = (vec![node.into(); 2], Admission::default());
+        let slots = vec![node.into(); 2];
+        let admission = Admission::default();
         Body::Schedule(Box::new(Action::Bind(Placement {
             job,
             attempt: Attempt(0),

@@ -51,7 +51,8 @@ fn bind(world: &mut World, job: JobId, node: NodeId, shared_gpu: Option<u16>) ->
 #[test]
 fn a_placement_is_refused_unless_its_shared_gpu_has_room() {
     let mut world = World::new();
-    let (node, old_node) = (register(&mut world, "new", true), register(&mut world, "old", false));
+    let node = register(&mut world, "new", true);
+    let old_node = register(&mut world, "old", false);
     let [first, second, third, whole] =
         [("a", Some(600)), ("b", Some(600)), ("c", Some(400)), ("d", None)]
             .map(|(name, share)| submit(&mut world, name, share));

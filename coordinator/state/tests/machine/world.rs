@@ -93,7 +93,8 @@ impl Shape {
 
     /// An array with the default limits.
     pub(crate) fn array(indexes: u32, parallelism: u32) -> Self {
-        let (parallelism, array) = (Some(parallelism), Some(ArrayPolicy::default()));
+        let parallelism = Some(parallelism);
+        let array = Some(ArrayPolicy::default());
         Self { masters: indexes, parallelism, array, ..Self::ddp(0) }
     }
 
@@ -428,7 +429,8 @@ impl World {
         let mut reports = Vec::new();
         for (id, status) in ends {
             let replica = self.state.replica(id).expect("the replica exists");
-            let (fence, exit) = (replica.fence, Exit { status, after_stop: false, message: None });
+            let fence = replica.fence;
+            let exit = Exit { status, after_stop: false, message: None };
             assert_eq!(*node.get_or_insert(replica.node), replica.node);
             reports.push(ReplicaReport { id, fence, change: Reported::Exited(exit) });
         }
@@ -509,7 +511,8 @@ impl World {
         let Some(record) = self.state.node(node) else {
             return;
         };
-        let (name, cores) = (record.name.as_str().to_owned(), record.capacity.clone());
+        let name = record.name.as_str().to_owned();
+        let cores = record.capacity.clone();
         let agent = self.agents.get_mut(&node).expect("a known node");
         agent.connected = true;
         if forgetful {

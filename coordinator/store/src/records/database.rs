@@ -27,7 +27,8 @@ impl Deref for Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        let (db, (closing, closed)) = (self.0.take(), mpsc::channel::<()>());
+        let db = self.0.take();
+        let (closing, closed) = mpsc::channel::<()>();
         // If no thread can be started, the database is closed here, with the closure.
         let _ = std::thread::Builder::new().name("records-close".into()).spawn(move || {
             drop(db);

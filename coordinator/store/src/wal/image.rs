@@ -151,7 +151,8 @@ mod tests {
     }
 
     fn entry(index: u64, term: u64) -> Record {
-        let (index, term) = (Index(index), Term(term));
+        let index = Index(index);
+        let term = Term(term);
         Record::Entry(Entry { index, term, kind: 0, data: [][..].into(), context: [][..].into() })
     }
 

@@ -99,7 +99,8 @@ impl Reader<'_> {
                 let [kind] = self.take::<1>()?;
                 let data = self.length()?;
                 let context = self.length()?;
-                let (data, context) = (self.bytes(data)?, self.bytes(context)?);
+                let data = self.bytes(data)?;
+                let context = self.bytes(context)?;
                 Record::Entry(Entry { index: at.index, term: at.term, kind, data, context })
             }
             2 => Record::HardState(self.state()?),
@@ -115,7 +116,8 @@ impl Reader<'_> {
     }
 
     fn state(&mut self) -> Option<HardState> {
-        let (term, vote) = (Term(self.number()?), self.number()?);
+        let term = Term(self.number()?);
+        let vote = self.number()?;
         Some(HardState { term, vote, commit: Index(self.number()?) })
     }
 
@@ -151,7 +153,8 @@ mod tests {
     fn records_round_trip_and_their_format_is_stable() {
         let at = Position::new(Index(0x0102), Term(3));
         let state = HardState { term: Term(4), vote: 5, commit: Index(6) };
-        let (data, context) = (Bytes::from_static(b"da"), Bytes::from_static(b"c"));
+        let data = Bytes::from_static(b"da");
+        let context = Bytes::from_static(b"c");
         let entry = Entry { index: Index(7), term: Term(8), kind: 9, data, context };
         let mut bytes = Vec::new();
         put_checkpoint(&mut bytes, at, state);

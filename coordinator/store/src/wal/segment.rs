@@ -74,7 +74,8 @@ impl Head {
         let u64_at =
             |at: usize| u64::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
         if u32_at(8) > FORMAT_VERSION {
-            let (found, supported) = (u32_at(8), FORMAT_VERSION);
+            let found = u32_at(8);
+            let supported = FORMAT_VERSION;
             return Err(Error::NewerFormat { file: file.to_owned(), found, supported });
         }
         let mut without_crc = *head;

@@ -23,8 +23,8 @@ fn log_of_batches(scratch: &Scratch, batches: u64) -> Vec<usize> {
 fn a_batch_torn_at_any_byte_is_cut_and_everything_before_it_stays() {
     let scratch = Scratch::new();
     let batch_offsets = log_of_batches(&scratch, 6);
-    let (begin, end) =
-        (batch_offsets[batch_offsets.len() - 2], batch_offsets[batch_offsets.len() - 1]);
+    let begin = batch_offsets[batch_offsets.len() - 2];
+    let end = batch_offsets[batch_offsets.len() - 1];
     let (path, _) = scratch.tail();
     let whole = fs::read(&path).expect("a segment");
     let written = scratch.open().1.entries;

@@ -134,7 +134,8 @@ fn a_reset_to_a_received_snapshot_replaces_the_log() {
     append(&mut store, &entries(2..300, 1));
     let segments = scratch.segments().len();
     snapshot(&store, at(500, 3));
-    let (reset, hard_state) = (Some(at(500, 3)), Some(state(3, 0, 500)));
+    let reset = Some(at(500, 3));
+    let hard_state = Some(state(3, 0, 500));
     let entries_after = entries(501..503, 3);
     store
         .append(&Batch { reset, entries: &entries_after, hard_state, sync: true })

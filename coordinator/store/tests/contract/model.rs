@@ -45,7 +45,8 @@ fn any_action() -> impl Strategy<Value = Action> {
 
 impl Model {
     fn new() -> Self {
-        let (entries, hard_state) = (Vec::new(), state(1, 0, 1));
+        let entries = Vec::new();
+        let hard_state = state(1, 0, 1);
         Self { base: INITIAL_POSITION, entries, hard_state, snapshot: INITIAL_POSITION, term: 1 }
     }
 

@@ -122,7 +122,9 @@ impl Rebuild<'_> {
         for line in names.unwrap_or_default().lines() {
             let mut words = line.splitn(3, ' ');
             let mut word = || words.next().expect("three words a line");
-            let (kind, inode, name) = (word(), word(), word());
+            let kind = word();
+            let inode = word();
+            let name = word();
             let inode = inode.parse().expect("an inode number");
             match kind {
                 "d" => self.dir(inode, &to.join(name)),
@@ -172,7 +174,8 @@ struct Outcome {
 /// Cuts a writer's power several times, reusing the same directory.
 fn cut_power(rounds: u64, skips_sync: bool, unsynced: Unsynced) -> Option<Outcome> {
     let power = Power::new()?;
-    let (mut history, mut outcome) = (History::default(), Outcome::default());
+    let mut history = History::default();
+    let mut outcome = Outcome::default();
     let mut rng = Rng(99);
     for seed in 0..rounds {
         power.on();

@@ -12,7 +12,8 @@ use crate::{Action, Dependents, Grace, Ledger, NodeFault, Plan, Predecessor, Set
 const PEER_LOSS: &str = "RuntimeError: Connection closed by peer";
 
 fn started(job: Value) -> (Cluster, Operator) {
-    let (mut cluster, mut operator) = (Cluster::new(), Operator::default());
+    let mut cluster = Cluster::new();
+    let mut operator = Operator::default();
     cluster.put_job(job);
     operator.run(&mut cluster);
     (cluster, operator)
@@ -149,7 +150,8 @@ fn a_suspended_job_has_no_pods_and_resumes_with_its_new_template() {
 
 #[test]
 fn a_gang_that_does_not_fit_gives_way_to_one_that_does() {
-    let (mut cluster, mut operator) = (Cluster::new(), Operator::default());
+    let mut cluster = Cluster::new();
+    let mut operator = Operator::default();
     cluster.capacity = 3;
     cluster.put_job(pytorch("big", 3));
     operator.run(&mut cluster);
@@ -164,7 +166,8 @@ fn a_gang_that_does_not_fit_gives_way_to_one_that_does() {
 
 #[test]
 fn half_a_gang_never_runs_and_says_why() {
-    let (mut cluster, mut operator) = (Cluster::new(), Operator::default());
+    let mut cluster = Cluster::new();
+    let mut operator = Operator::default();
     cluster.quota = 2;
     cluster.put_job(pytorch("j", 2));
     operator.run(&mut cluster);
@@ -174,13 +177,12 @@ fn half_a_gang_never_runs_and_says_why() {
 
 #[test]
 fn running_pods_are_adopted_without_a_restart() {
-    let (mut cluster, mut operator) = (Cluster::new(), Operator::default());
+    let mut cluster = Cluster::new();
+    let mut operator = Operator::default();
     cluster.put_job(pytorch("j", 2));
     let job = &cluster.current().jobs["j"];
-    let (plan, ledger) = (
-        Plan::new(job, None, &Settings::default()).unwrap(),
-        Ledger::new(job.uid.clone(), cluster.now),
-    );
+    let plan = Plan::new(job, None, &Settings::default()).unwrap();
+    let ledger = Ledger::new(job.uid.clone(), cluster.now);
     for rank in 0..3 {
         let mut pod = plan.pod(Rank(rank), &ledger, &[]);
         pod["metadata"]["annotations"] = json!({});
@@ -212,7 +214,8 @@ fn running_pods_are_adopted_without_a_restart() {
 
 #[test]
 fn a_train_job_that_has_a_job_set_is_followed_to_its_end() {
-    let (mut cluster, mut operator) = (Cluster::new(), Operator::default());
+    let mut cluster = Cluster::new();
+    let mut operator = Operator::default();
     operator.predecessor = Some(Predecessor::Active);
     let spec = json!({"runtimeRef": {"name": "torch-distributed"}});
     cluster.put_job(manifest("trainer.kubeflow.org/v1alpha1", "TrainJob", "j", spec));
@@ -225,7 +228,8 @@ fn a_train_job_that_has_a_job_set_is_followed_to_its_end() {
 
 #[test]
 fn the_launcher_is_created_when_the_workers_are_ready() {
-    let (mut cluster, mut operator) = (Cluster::new(), Operator::default());
+    let mut cluster = Cluster::new();
+    let mut operator = Operator::default();
     cluster.put_job(mpi("v2beta1", "j", 2));
     operator.settle(&mut cluster);
     assert_eq!(cluster.pod_names(), ["j-worker-0", "j-worker-1"]);

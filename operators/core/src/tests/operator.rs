@@ -126,11 +126,12 @@ impl Operator {
                 round.actions.retain(|action| is_written || !matches!(action, Action::Record(_)));
             }
             Action::CreatePod(rank) => {
-                let (plan, ledger) =
-                    (self.plans[&name].as_ref().unwrap(), round.job.ledger.as_ref().unwrap());
+                let plan = self.plans[&name].as_ref().unwrap();
+                let ledger = round.job.ledger.as_ref().unwrap();
                 self.refusals.remove(&name);
                 if !cluster.create_pod(plan.pod(*rank, ledger, &round.pods)) {
-                    let (generation, message) = (ledger.generation, "exceeded quota".to_owned());
+                    let generation = ledger.generation;
+                    let message = "exceeded quota".to_owned();
                     self.refusals
                         .insert(name, Refusal { generation, kind: RefusalKind::Blocked, message });
                 }

@@ -40,7 +40,8 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64) -> Self {
-        let (mut random, mut cluster) = (Random(seed), Cluster::new());
+        let mut random = Random(seed);
+        let mut cluster = Cluster::new();
         // Each gang fits alone, but not always beside another.
         cluster.capacity = 4 + random.below(7);
         cluster.quota = 5 + random.below(10);
@@ -97,7 +98,8 @@ impl Simulation {
 
     fn inject_fault(&mut self) {
         let Self { random, cluster, pause, .. } = self;
-        let (job, node) = (JOBS[random.below(JOBS.len())], NODES[random.below(NODES.len())]);
+        let job = JOBS[random.below(JOBS.len())];
+        let node = NODES[random.below(NODES.len())];
         let pod = random.pick(&cluster.pod_names());
         let running = pod.clone().filter(|pod| cluster.is_running(pod));
         match (random.below(14), pod, running) {

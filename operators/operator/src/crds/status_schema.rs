@@ -11,7 +11,8 @@ pub(super) fn of(resource: Resource) -> Value {
     if info.group == TRAINER_GROUP {
         return train_job();
     }
-    let (text, count) = (json!({"type": "string"}), count());
+    let text = json!({"type": "string"});
+    let count = count();
     let condition = json!({"type": "object", "required": ["type", "status"], "properties": {
         "type": text, "status": truth(), "reason": text, "message": text,
         "lastUpdateTime": time(), "lastTransitionTime": time(),

@@ -55,7 +55,8 @@ pub(crate) fn all(pods: &mut [Pod], expression: &str) -> String {
 impl Pod {
     pub(crate) fn start(place: Place<'_>) -> Self {
         let directory = TempDir::new().unwrap();
-        let (path, rank) = (directory.path(), u32::from(place.leader.is_some()));
+        let path = directory.path();
+        let rank = u32::from(place.leader.is_some());
         let config = json!({
             "directory": path,
             "generation": place.generation,

@@ -20,7 +20,8 @@ fn conflicts<T: std::fmt::Debug>(answer: Result<T, Error>) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn managers_of_fields_hear_of_conflicts_and_can_take_fields_over() {
     let cluster = Cluster::open().await;
-    let (first, other) = (PatchParams::apply("one"), PatchParams::apply("other"));
+    let first = PatchParams::apply("one");
+    let other = PatchParams::apply("other");
 
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let map =

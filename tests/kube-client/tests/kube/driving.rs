@@ -19,7 +19,8 @@ fn phase(pod: &Pod) -> Option<&str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_is_driven_to_its_end_with_its_log_and_watchers_see_what_a_list_shows() {
     let cluster = Cluster::open().await;
-    let (jobs, pods) = (cluster.jobs(), Api::<Pod>::default_namespaced(cluster.client.clone()));
+    let jobs = cluster.jobs();
+    let pods = Api::<Pod>::default_namespaced(cluster.client.clone());
     let mut jobs_seen = Follower::new(jobs.clone(), pytorch_jobs(), watcher::Config::default());
     // With a streaming list, the existing objects arrive as watch events.
     let streaming = watcher::Config::default().streaming_lists();
@@ -66,7 +67,8 @@ async fn a_job_is_driven_to_its_end_with_its_log_and_watchers_see_what_a_list_sh
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_follow_a_job_that_is_suspended_resumed_and_deleted() {
     let cluster = Cluster::open().await;
-    let (jobs, pods) = (cluster.jobs(), Api::<Pod>::default_namespaced(cluster.client.clone()));
+    let jobs = cluster.jobs();
+    let pods = Api::<Pod>::default_namespaced(cluster.client.clone());
     let mut jobs_seen = Follower::new(jobs.clone(), pytorch_jobs(), watcher::Config::default());
     let selected = watcher::Config::default().labels("training.kubeflow.org/job-name=held");
     let mut pods_seen = Follower::new(pods.clone(), (), selected);

@@ -24,7 +24,8 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, Error>) -> Status {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusals_have_the_code_and_the_reason_that_clients_branch_on() {
     let cluster = Cluster::open().await;
-    let (jobs, post) = (cluster.jobs(), PostParams::default());
+    let jobs = cluster.jobs();
+    let post = PostParams::default();
 
     let status = refused(jobs.get("nope").await);
     assert!(status.is_not_found() && status.code == 404, "{status:?}");

@@ -152,7 +152,8 @@ impl AllReduces {
         let others = self.runtime.usage().into_iter().filter(|replica| Some(replica.id.job) != job);
         let taken: BTreeSet<u32> = others.flat_map(|replica| replica.gpus).collect();
         let (lost, machine) = (self.lost_gpus.borrow().clone(), self.machine.borrow());
-        let (mut uuids, mut left_out) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut uuids = BTreeMap::new();
+        let mut left_out = BTreeMap::<_, Vec<_>>::new();
         for gpu in &machine.gpus {
             let reason = if settings.is_some_and(|job| !job.gpus.contains(&gpu.index)) {
                 continue;

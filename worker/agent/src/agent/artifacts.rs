@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn only_unused_steps_of_deleted_runs_are_removed_and_no_link_is_followed() {
-        let (claims, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let claims = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         let claims = claims.path();
         let [live, deleted, reused] = ["a", "b", "c"].map(|letter| letter.repeat(UID_LEN));
         let pipeline = claims.join("team/pipeline-artifacts/train");

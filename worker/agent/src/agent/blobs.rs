@@ -21,7 +21,8 @@ const WINDOW_BYTES: u32 = 8 << 20;
 
 /// The agent at a peer address, as a source of blobs.
 pub(super) fn other_agent(address: &str, credentials: &Credentials) -> Arc<dyn Source> {
-    let (address, credentials) = (address.to_owned(), credentials.clone());
+    let address = address.to_owned();
+    let credentials = credentials.clone();
     Arc::new(OtherAgent { address, credentials, peer: OnceLock::new() })
 }
 

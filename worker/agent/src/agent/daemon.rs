@@ -253,7 +253,8 @@ impl Agent {
         let standing: SharedStanding = Arc::new(Mutex::new(standing));
         let mut peer_address = String::new();
         if matches!(promise, FencingPromise::StopAfter(_)) {
-            let (required_port, previous_port) = (config.witness_port, identity.witness_port());
+            let required_port = config.witness_port;
+            let previous_port = identity.witness_port();
             let listener =
                 PeerListener::bind(&address, required_port, previous_port, certificate.as_ref())
                     .await;
@@ -290,7 +291,8 @@ impl Agent {
         exec::listen_for_ranks(&config.data, &link, isolated.clone(), &tasks);
         lighthouse::listen_for_shims(&config.data, &link, isolated, &tasks);
         if let Some(certificate) = certificate {
-            let (renewing, data) = (link.clone(), config.data.clone());
+            let renewing = link.clone();
+            let data = config.data.clone();
             tasks.spawn(RENEW_CERTIFICATE, async move {
                 let never: Result<(), Infallible> =
                     Err(enrol::renew(certificate, renewing, data).await);
@@ -307,7 +309,8 @@ impl Agent {
             watch_address: watcher.as_ref().map(Watcher::announcement),
             ..hello(&config, address, &machine)
         };
-        let (data, overrides) = (config.data.clone(), config.overrides.clone());
+        let data = config.data.clone();
+        let overrides = config.overrides.clone();
         let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
         let libraries = config.data.join("libraries");
         // A killed agent leaves the links of its checks behind.
@@ -323,7 +326,8 @@ impl Agent {
             isolates_users: config.isolates_users,
             active: Mutex::default(),
         });
-        let (node, credentials) = (config.node_name.to_string(), link.credentials().clone());
+        let node = config.node_name.to_string();
+        let credentials = link.credentials().clone();
         let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
         Ok(Self {
             hello: Arc::new(Mutex::new(hello)),
@@ -424,9 +428,12 @@ impl Agent {
     }
 
     fn connect(&self, events: mpsc::Sender<LinkEvent>) {
-        let (link, hello, data) = (self.link.clone(), Arc::clone(&self.hello), self.data.clone());
+        let link = self.link.clone();
+        let hello = Arc::clone(&self.hello);
+        let data = self.data.clone();
         let runtime = Arc::clone(&self.runtime);
-        let (standing, promise) = (Arc::clone(&self.standing), self.promise);
+        let standing = Arc::clone(&self.standing);
+        let promise = self.promise;
         self.tasks.spawn(LINK, async move {
             let hello = move || {
                 let mut standing = standing.lock();

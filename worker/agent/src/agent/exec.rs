@@ -131,13 +131,15 @@ pub(super) fn listen_for_ranks(
             return;
         }
     };
-    let (link, connection_tasks) = (link.clone(), tasks.clone());
+    let link = link.clone();
+    let connection_tasks = tasks.clone();
     let permits = Arc::new(tokio::sync::Semaphore::new(MAX_RANK_CONNECTIONS));
     tasks.spawn(LISTENER, async move {
         loop {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
             let (stream, _) = listener.accept().await?;
-            let (mut client, isolated) = (link.client(), isolated.clone());
+            let mut client = link.client();
+            let isolated = isolated.clone();
             let caller = stream.peer_cred().ok().map(|peer| peer.uid());
             connection_tasks.spawn(PROGRAM, async move {
                 let _permit = permit;
@@ -234,7 +236,8 @@ where
         }
         Ok(())
     };
-    let (mut up, mut down) = (pin!(up), pin!(down));
+    let mut up = pin!(up);
+    let mut down = pin!(down);
     tokio::select! {
         result = &mut up => {
             let last = tokio::time::timeout(CLOSE_TIMEOUT, down).await;

@@ -42,7 +42,8 @@ pub(super) fn probe_all(
     for (address, dialler) in
         members.chain(with_dialler(witnesses, credentials.dialler().to_agents()))
     {
-        let (credentials, replies) = (credentials.clone(), replies.clone());
+        let credentials = credentials.clone();
+        let replies = replies.clone();
         tasks.spawn(LEADER_PROBE, async move {
             if let Some(answer) = probe(&address, &dialler, credentials).await {
                 // The send fails only if the agent is shutting down.

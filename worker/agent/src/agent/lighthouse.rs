@@ -69,7 +69,8 @@ async fn accept(
 ) -> Result<(), Infallible> {
     loop {
         let (stream, _) = axum::serve::Listener::accept(&mut listener).await;
-        let (mut client, isolated) = (link.client(), isolated.clone());
+        let mut client = link.client();
+        let isolated = isolated.clone();
         let caller = stream.peer_cred().ok().map(|peer| peer.uid());
         tasks.spawn(LIGHTHOUSE, async move {
             let (outbound, reports) = mpsc::channel(1);

@@ -175,8 +175,10 @@ impl Tunnels {
                 set_silence(Some(silence.clone()));
             }
             let Some(port) = open.port else { return };
-            let (this, address) = (self.clone(), address.to_owned());
-            let (results, silence) = (results.clone(), silence.clone());
+            let this = self.clone();
+            let address = address.to_owned();
+            let results = results.clone();
+            let silence = silence.clone();
             self.spawn(async move {
                 if let Err(error) = this.open(&address, open.id, port, silence).await {
                     let error = Some(format!("the replica cannot be reached: {error}"));
@@ -236,7 +238,8 @@ impl Tunnels {
 
     async fn forward_upstream(self, port: wire::TunnelPort, stream: TcpStream) {
         let _ = stream.set_nodelay(true);
-        let (started, mut backoff) = (Instant::now(), RECONNECT_BACKOFF);
+        let started = Instant::now();
+        let mut backoff = RECONNECT_BACKOFF;
         while started.elapsed() < 2 * SILENCE_TIMEOUT {
             if let Some((address, silence)) = self.next_member()
                 && let Ok(mut member) = self.dial(&address, Purpose::Upstream(port)).await

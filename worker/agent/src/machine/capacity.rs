@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn a_disk_is_full_until_there_is_room_again() {
-        let (total, mib) = (100 << 30, 1 << 20);
+        let total = 100 << 30;
+        let mib = 1 << 20;
         assert!(!is_full(total, 1100 * mib, false) && is_full(total, 1000 * mib, false));
         assert!(is_full(total, 1100 * mib, true) && !is_full(total, 2100 * mib, true));
         // On a small disk the threshold is a fraction of the size.

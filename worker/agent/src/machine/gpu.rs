@@ -221,7 +221,8 @@ mod tests {
         assert_eq!(offered("1,8,2"), [1, 2]);
         assert!(offered("").is_empty() && offered("-1").is_empty());
         for slice in 0..2 {
-            let (index, uuid) = (slice_number(4, slice), format!("MIG-{slice}abc"));
+            let index = slice_number(4, slice);
+            let uuid = format!("MIG-{slice}abc");
             gpus.push(Gpu { index, card: 4, uuid, ..gpus[0].clone() });
         }
         let offered = only_visible(gpus, &[], "MIG-1abc,4");

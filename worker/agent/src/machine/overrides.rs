@@ -55,7 +55,8 @@ impl FromStr for Overrides {
                 .split_once('=')
                 .filter(|(name, _)| !name.trim().is_empty())
                 .ok_or_else(|| OverridesError::NoPair(part.to_owned()))?;
-            let (name, amount) = (ResourceName::from(name.trim()), amount.trim());
+            let name = ResourceName::from(name.trim());
+            let amount = amount.trim();
             let quantity: Quantity = amount
                 .parse()
                 .map_err(|source| OverridesError::Quantity { name: name.to_string(), source })?;

@@ -57,7 +57,8 @@ async fn an_agent_does_not_start_beside_a_replica_that_it_cannot_understand() {
     let mut node = lab.open().await;
     let spec = sleeper(&lab, 0);
     node.start(&spec).await;
-    let (shim, launch) = (node.shim(&spec), node.directory(&spec).join("launch.json"));
+    let shim = node.shim(&spec);
+    let launch = node.directory(&spec).join("launch.json");
     node.close().await;
     let text = std::fs::read(&launch).expect("it is there");
     std::fs::write(&launch, "{\"of\": \"another version\"}").expect("it is ours");

@@ -24,7 +24,8 @@ fn empty_dir(name: &str, memory: bool) -> Volume {
 }
 
 fn mount(volume: &str, path: &str) -> VolumeMount {
-    let (volume, path) = (volume.to_owned(), path.to_owned());
+    let volume = volume.to_owned();
+    let path = path.to_owned();
     VolumeMount { volume, path, ..VolumeMount::default() }
 }
 

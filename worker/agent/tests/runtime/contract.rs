@@ -253,7 +253,8 @@ async fn a_program_that_does_not_want_to_end_is_killed_after_the_grace_period(la
 async fn what_ended_by_itself_was_not_stopped(lab: Lab) {
     let mut node = lab.open().await;
     // The sidecar delays the replica's exit after its main container has exited.
-    let (armed, signalled) = (lab.path("armed"), lab.path("asked"));
+    let armed = lab.path("armed");
+    let signalled = lab.path("asked");
     let side = format!(
         "trap 'echo > {}' TERM; echo > {}; while :; do sleep 0.01; done",
         signalled.display(),

@@ -36,7 +36,9 @@ async fn no_gpu_is_given_twice_not_even_after_a_restart() {
     let mut lab = Lab::new();
     lab.options.gpus = vec![0, 1, 2, 3];
     let mut node = lab.open().await;
-    let (double, single, none) = (holder(&lab, 1, 2), holder(&lab, 2, 1), holder(&lab, 3, 0));
+    let double = holder(&lab, 1, 2);
+    let single = holder(&lab, 2, 1);
+    let none = holder(&lab, 3, 0);
     for spec in [&double, &single, &none] {
         node.start(spec).await;
     }

@@ -103,8 +103,8 @@ async fn limits_that_cannot_be_enforced_are_reported_once_for_each_job() {
     let mut main = container("main", &["true"]);
     let free = at_rank(replica(&lab.job, main.clone()), 1);
     main.limits = Resources::new().with("memory", 1 << 30);
-    let (first, second) =
-        (at_rank(replica(&lab.job, main.clone()), 2), at_rank(replica(&lab.job, main), 3));
+    let first = at_rank(replica(&lab.job, main.clone()), 2);
+    let second = at_rank(replica(&lab.job, main), 3);
     for spec in [&free, &first, &second] {
         assert!(node.run(spec).await.is_success());
     }

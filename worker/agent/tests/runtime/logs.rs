@@ -222,7 +222,8 @@ for _ in range(5000): os.write(1, line)
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert!(node.exit(&spec).await.status.is_success());
-    let (took, bytes) = (started.elapsed(), 5000 * 64_000_u64);
+    let took = started.elapsed();
+    let bytes = 5000 * 64_000_u64;
     eprintln!("{} MB in {took:?}; the shim's memory peaked at {peak_kib} KiB", bytes / 1_000_000);
     assert!(peak_kib < 32 << 10, "{peak_kib} KiB");
     let folder = lab.options.data.join("logs").join(&lab.job.0);

@@ -339,7 +339,8 @@ async fn each_replica_has_a_tmp_of_its_own_with_what_it_names_there() {
     let mut node = lab.open().await;
     let folder = lab.path("data");
     fs::create_dir_all(&folder).unwrap();
-    let (name, data) = (format!("muster-{}", std::process::id()), folder.display());
+    let name = format!("muster-{}", std::process::id());
+    let data = folder.display();
     let text = format!(
         "ls -A /tmp | grep -c {name}; echo x > /tmp/{name}; echo x > /dev/shm/{name}; cat /tmp/{name}; \
          echo y > {data}/y; stat -c %a /tmp"
@@ -364,7 +365,8 @@ async fn secrets_and_config_maps_are_files_and_variables() {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let source = |kind| SourceRef { kind, name: "x".into() };
-    let (secret, settings) = (source(SourceKind::Secret), source(SourceKind::ConfigMap));
+    let secret = source(SourceKind::Secret);
+    let settings = source(SourceKind::ConfigMap);
     let files = |source: &SourceRef, items| Volume {
         name: source.kind.to_string(),
         source: VolumeSource::Projected {

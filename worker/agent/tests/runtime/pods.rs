@@ -177,7 +177,8 @@ async fn a_replica_succeeds_when_all_its_processes_have() {
 async fn sidecars_are_stopped_when_the_main_container_ends() {
     let lab = Lab::new();
     let mut node = lab.open().await;
-    let (armed, recorded) = (lab.path("armed"), lab.path("said"));
+    let armed = lab.path("armed");
+    let recorded = lab.path("said");
     let side = format!(
         "trap 'echo asked > {}; exit 1' TERM; {}",
         recorded.display(),

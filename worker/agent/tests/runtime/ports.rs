@@ -26,7 +26,8 @@ async fn the_store_answers_from_the_opening_of_the_generation_to_the_end_of_the_
     spec.holds_store = true;
     node.runtime.prepare(spec.clone());
     let (store, free) = node.ready(&spec).await;
-    let (store, free) = (store.unwrap(), free.unwrap());
+    let store = store.unwrap();
+    let free = free.unwrap();
     assert_ne!(store, free);
     assert!(TcpListener::bind(("0.0.0.0", store)).is_err());
     assert!(TcpListener::bind(("0.0.0.0", free)).is_err());

@@ -83,7 +83,9 @@ async fn one_replica_is_ready_and_runs_within_milliseconds() {
     }
     let lab = Lab::new();
     let mut node = lab.open().await;
-    let (mut ready, mut running, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut running = Vec::new();
+    let mut ended = Vec::new();
     for rank in 0..30 {
         let spec = at_rank(replica(&lab.job, container("main", &["true"])), rank);
         let started = Instant::now();

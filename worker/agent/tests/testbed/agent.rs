@@ -42,7 +42,8 @@ async fn agent(options: &Options) {
         emit(&AgentMessage::Adopted(adopted.spec.id, adopted.spec.fence, state));
     }
     emit(&AgentMessage::Open);
-    let (runtime, mut events) = (opened.runtime, opened.events);
+    let runtime = opened.runtime;
+    let mut events = opened.events;
     let mut calls = calls();
     loop {
         tokio::select! {

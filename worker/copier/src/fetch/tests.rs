@@ -105,7 +105,8 @@ impl Node {
 #[tokio::test]
 async fn each_shard_comes_from_the_first_source_that_has_it() {
     let node = Node::new();
-    let (first, second) = (FakeSource::with_shards(&[1]), FakeSource::with_shards(&[0, 1]));
+    let first = FakeSource::with_shards(&[1]);
+    let second = FakeSource::with_shards(&[0, 1]);
     node.search(&[&first, &second]).await.unwrap();
     assert_eq!(node.content("0.bin").unwrap(), "weights 0");
     assert_eq!(node.content("1.bin").unwrap(), "weights 1");
@@ -143,7 +144,8 @@ async fn a_corrupt_copy_never_reaches_the_disk_and_the_next_source_is_tried() {
 
 #[tokio::test]
 async fn a_shard_is_lost_only_when_every_source_has_responded() {
-    let (node, partial) = (Node::new(), FakeSource::with_shards(&[0]));
+    let node = Node::new();
+    let partial = FakeSource::with_shards(&[0]);
     let error = node.search(&[&FakeSource::unreachable(), &partial]).await.unwrap_err();
     assert!(matches!(error, Error::ConnectionClosed), "{error}");
     let error = node.search(&[&FakeSource::default(), &partial]).await.unwrap_err();

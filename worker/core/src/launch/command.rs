@@ -35,7 +35,8 @@ pub fn command_and_args(
     let expanded = |words: &[String]| -> Vec<String> {
         words.iter().map(|word| expand(word, |name| value_of(environment, name))).collect()
     };
-    let (command, args) = (expanded(&container.command), expanded(&container.args));
+    let command = expanded(&container.command);
+    let args = expanded(&container.args);
     match command.iter().chain(&args).position(|word| word.contains('\0')) {
         Some(index) => {
             Err(Error::Nul { container: container.name.clone(), what: format!("argument {index}") })

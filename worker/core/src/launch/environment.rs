@@ -155,7 +155,8 @@ pub(super) fn capacity(node: &NodeFacts, resource: &ResourceName, per: u64) -> S
 
 /// Applies the manifest's variables and returns their names.
 fn set_manifest_variables(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Vec<String>, Error> {
-    let (container, mut names) = (&inputs.container.name, Vec::new());
+    let container = &inputs.container.name;
+    let mut names = Vec::new();
     let key_text = |name: &str, (object, key): (&SourceRef, &str), datum: &Datum| {
         text(datum).ok_or_else(|| Error::NoText {
             container: container.clone(),

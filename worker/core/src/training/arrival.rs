@@ -45,7 +45,8 @@ impl Trainers {
 
     /// Returns when the gang stops waiting for a process that has not reached the agreed step.
     pub(super) fn stalls_at(&self, process: &Process) -> Option<Millis> {
-        let (awaited_since, agreed) = (self.awaited_since?, self.order.as_ref()?.request?.step?);
+        let awaited_since = self.awaited_since?;
+        let agreed = self.order.as_ref()?.request?.step?;
         match process.state {
             _ if process.has_reached(agreed) || process.background.is_some() => None,
             State::Gone => Some(awaited_since),

@@ -188,7 +188,8 @@ impl Trainers {
         is_overdue: bool,
         now: Millis,
     ) -> Option<Reply> {
-        let (order, round) = (self.order.as_ref()?, self.saving.as_ref()?);
+        let order = self.order.as_ref()?;
+        let round = self.saving.as_ref()?;
         if order.kept.contains(&checkpoint) {
             let stop = self.is_stopping && order.request.is_none();
             return Some(Reply::Committed { kept: order.kept.clone(), stop });

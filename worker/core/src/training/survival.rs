@@ -77,8 +77,8 @@ impl Trainers {
         if !self.is_paused() || self.is_stopping || context.generation <= self.generation {
             return None;
         }
-        let (fence, context) =
-            (Fence { attempt: *attempt, generation: context.generation }, context.clone());
+        let fence = Fence { attempt: *attempt, generation: context.generation };
+        let context = context.clone();
         *self = Self { order: self.order.take(), ..Self::new(self.replica, fence.generation) };
         self.report.adopted = Some(fence);
         Some(context)

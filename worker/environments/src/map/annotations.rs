@@ -94,7 +94,8 @@ impl EnvironmentRequest {
         for name in options.packages_without_dependencies() {
             packages.iter_mut().for_each(|package| package.skip_dependencies_of(name));
         }
-        let (environment, needs_image) = (options.environment(), options.requires_image()?);
+        let environment = options.environment();
+        let needs_image = options.requires_image()?;
         Ok(Self {
             packages,
             environment,

@@ -49,7 +49,8 @@ fn a_prune_spares_what_is_held_or_used_by_a_live_process() {
     let used = fixture.ensure("iniconfig").expect("an environment");
     let mut user = Command::new("sleep").arg("600").spawn().expect("sleep");
     let registration = used.users().register(user.id()).expect("a record");
-    let (held_path, used_path) = (held.path.clone(), used.path.clone());
+    let held_path = held.path.clone();
+    let used_path = used.path.clone();
     drop(used);
 
     let pruned = fixture.store.prune(PruneRule::AllUnused, false).expect("a prune");
@@ -141,7 +142,8 @@ fn an_environment_is_removed_by_name_key_or_beginning_of_its_key() {
     let Some(fixture) = TestStore::new() else { return };
     for by in ["name", "key", "short", "beginning"] {
         let environment = fixture.ensure("six").expect("an environment");
-        let (path, key) = (environment.path.clone(), environment.key.clone());
+        let path = environment.path.clone();
+        let key = environment.key.clone();
         drop(environment);
         let name = path.file_name().and_then(|n| n.to_str()).expect("a name");
         let given = match by {

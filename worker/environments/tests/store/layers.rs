@@ -114,7 +114,8 @@ fn scripts_of_the_environment_run_with_the_layers_python() {
     fs::write(base.path.join("lib/libnear.so"), "").expect("room");
     let layers: Vec<Layer> = std::thread::scope(|scope| {
         let make = |name: &'static str| {
-            let (base, folder) = (&base, &folder);
+            let base = &base;
+            let folder = &folder;
             scope.spawn(move || base.layer(&folder.path().join(name)).expect("a layer"))
         };
         let threads: Vec<_> = ["a", "b", "c", "d"].into_iter().map(make).collect();

@@ -78,7 +78,8 @@ impl Downloader {
         input.write_all(&serde_json::to_vec(&order)?).await?;
         drop(input);
         loop {
-            let (tag, length) = (output.read_u8().await?, output.read_u32().await? as usize);
+            let tag = output.read_u8().await?;
+            let length = output.read_u32().await? as usize;
             if length > MAX_METADATA_BYTES {
                 return Err(io::ErrorKind::InvalidData.into());
             }

@@ -39,7 +39,8 @@ async fn an_oci_layout_is_read_as_a_folder_and_packed() {
     let folder = tempfile::tempdir().expect("a folder");
     let store = open(folder.path());
     let location = folder.path().join("layout");
-    let (first, second) = (test_image("one"), test_image("two"));
+    let first = test_image("one");
+    let second = test_image("two");
     layout(&location, &[("one", &first), ("r.example/two:1", &second)]);
     let mut archive = tar::Builder::new(Vec::new());
     archive.append_dir_all(".", &location).expect("memory");

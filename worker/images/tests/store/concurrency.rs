@@ -30,7 +30,8 @@ async fn pulls_of_one_image_do_the_work_once() {
     let server = Server::start();
     let test_image = large();
     let name = server.put("1", &test_image);
-    let (first, second) = (open(folder.path()), open(folder.path()));
+    let first = open(folder.path());
+    let second = open(folder.path());
     let process = Command::new(program())
         .arg(folder.path().join("store"))
         .arg(&name)
@@ -38,7 +39,8 @@ async fn pulls_of_one_image_do_the_work_once() {
         .spawn()
         .expect("cargo has built it");
     let (first, second) = tokio::join!(pull(&first, &name), pull(&second, &name));
-    let (first, second) = (first.expect("an image"), second.expect("an image"));
+    let first = first.expect("an image");
+    let second = second.expect("an image");
     assert_eq!(first.layers, second.layers);
     let output = process.wait_with_output().expect("our child");
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), first.digest.to_string());

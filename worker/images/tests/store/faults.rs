@@ -90,8 +90,8 @@ async fn the_image_for_this_machine_is_taken_from_an_index() {
     let store = open(folder.path());
     let server = Server::start();
     let layers = |name: &str| vec![Layer::new().file(name, "").pack(Packed::Plain)];
-    let (ours, other) =
-        (image(layers("ours"), json!({})), image_for("s390x", layers("other"), json!({})));
+    let ours = image(layers("ours"), json!({}));
+    let other = image_for("s390x", layers("other"), json!({}));
     server.put("ours", &ours);
     server.put("other", &other);
     let full_index =
@@ -215,7 +215,8 @@ async fn an_unreadable_token_response_is_not_reported_as_a_missing_login() {
 #[tokio::test]
 async fn an_unchanged_tag_is_confirmed_without_fetching_its_manifest() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (store, server) = (open(folder.path()), Server::start());
+    let store = open(folder.path());
+    let server = Server::start();
     let name = server.put("latest", &large());
     let first = pull(&store, &name).await.expect("an image").digest;
     assert_eq!(pull(&store, &name).await.expect("an image").digest, first);
@@ -250,7 +251,8 @@ async fn an_image_that_was_pulled_with_a_login_is_found_only_with_it() {
 #[tokio::test]
 async fn images_that_go_accepts_are_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (store, server) = (open(folder.path()), Server::start());
+    let store = open(folder.path());
+    let server = Server::start();
     let mut header = tar::Header::new_ustar();
     header.set_path("file").expect("a short name");
     header.set_size(4);

@@ -31,7 +31,8 @@ pub(super) fn unpack_file(file: File, folder: &Folder) -> Result<(), Error> {
     let limit = file.metadata()?.len().saturating_mul(MAX_RATIO).max(ALWAYS_ALLOWED_BYTES);
     let mut reader = BufReader::new(file);
     let start = reader.fill_buf()?;
-    let (is_zip, is_gzip) = (start.starts_with(b"PK"), start.starts_with(&[0x1f, 0x8b]));
+    let is_zip = start.starts_with(b"PK");
+    let is_gzip = start.starts_with(&[0x1f, 0x8b]);
     if is_zip {
         unpack_zip(reader, folder, limit)
     } else if is_gzip {
@@ -55,7 +56,8 @@ fn unpack_zip(reader: BufReader<File>, folder: &Folder, limit: u64) -> Result<()
     }
     for index in 0..archive.len() {
         let entry = archive.by_index(index)?;
-        let (name, size) = (PathBuf::from(entry.name().replace('\\', "/")), entry.size());
+        let name = PathBuf::from(entry.name().replace('\\', "/"));
+        let size = entry.size();
         if entry.is_symlink() {
             return Err(Error::SpecialFile(name));
         } else if entry.is_dir() {
@@ -88,10 +90,12 @@ impl<R: Read> Read for Rationed<'_, R> {
 pub(super) fn unpack_tar(stream: impl Read, folder: &Folder, limit: u64) -> Result<(), Error> {
     let remaining = std::cell::Cell::new(MAX_HEADER_BYTES);
     let mut archive = tar::Archive::new(Rationed { inner: stream, remaining: &remaining });
-    let (mut total, mut links) = (0_u64, Vec::new());
+    let mut total = 0_u64;
+    let mut links = Vec::new();
     for entry in archive.entries()? {
         let entry = entry?;
-        let (name, size) = (entry.path()?.into_owned(), entry.size());
+        let name = entry.path()?.into_owned();
+        let size = entry.size();
         total = total.saturating_add(size).saturating_add(512);
         if total > limit {
             return Err(Error::Expands(limit));

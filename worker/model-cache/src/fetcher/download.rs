@@ -96,7 +96,8 @@ pub(super) async fn download(remote: &Remote, folder: &Folder) -> Result<Listing
 /// Downloads one file. After a broken connection it continues where it was.
 async fn fetch(source: &Source, remote: &RemoteFile, folder: &Folder) -> Result<(), Error> {
     let mut file = folder.create(Path::new(&remote.name))?;
-    let (mut received, mut hasher) = (0_u64, Hasher::default());
+    let mut received = 0_u64;
+    let mut hasher = Hasher::default();
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
     loop {
         let before = received;

@@ -67,7 +67,9 @@ impl Folder {
 
     /// Writes a file, and returns its size.
     pub(super) fn copy(&self, name: &Path, mut content: impl Read) -> Result<u64, Error> {
-        let (mut file, mut buffer, mut size) = (self.create(name)?, vec![0; BUFFER_BYTES], 0);
+        let mut file = self.create(name)?;
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut size = 0;
         while let length @ 1.. = content.read(&mut buffer)? {
             self.write(&mut file, &buffer[..length])?;
             size += length as u64;

@@ -109,7 +109,8 @@ fn ends(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = BufReader::new(File::open(path)?);
     let size = file.get_ref().metadata()?.len();
     let start = file.fill_buf()?;
-    let (is_gzip, is_zlib) = (start.starts_with(&[0x1f, 0x8b]), start.starts_with(&[0x78]));
+    let is_gzip = start.starts_with(&[0x1f, 0x8b]);
+    let is_zlib = start.starts_with(&[0x78]);
     if is_gzip {
         return Ok(ends_of_stream(MultiGzDecoder::new(file)));
     } else if is_zlib {
@@ -130,7 +131,9 @@ fn ends_of_stream(stream: impl Read) -> Vec<u8> {
         let _ = stream.by_ref().take(limit).read_to_end(&mut bytes);
         bytes
     };
-    let (head, mut earlier, mut last) = (read(HEAD_BYTES), Vec::new(), read(TAIL_BYTES));
+    let head = read(HEAD_BYTES);
+    let mut earlier = Vec::new();
+    let mut last = read(TAIL_BYTES);
     while last.len() as u64 == TAIL_BYTES {
         earlier = std::mem::replace(&mut last, read(TAIL_BYTES));
     }
@@ -182,7 +185,8 @@ fn tensorflow_version(bytes: &[u8]) -> Option<String> {
 /// Returns the first length-delimited field with this number, as far as `message` has it.
 fn protobuf_field(mut message: &[u8], number: u64) -> Option<&[u8]> {
     loop {
-        let (tag, value) = (varint(&mut message)?, varint(&mut message)?);
+        let tag = varint(&mut message)?;
+        let value = varint(&mut message)?;
         match tag & 7 {
             0 => {}
             2 => {

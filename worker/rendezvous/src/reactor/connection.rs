@@ -209,7 +209,8 @@ impl Connection {
     ) -> Result<Option<Vec<u8>>, CloseReason> {
         match self.scan.advance(&bytes).map_err(CloseReason::Violation)? {
             Scanned::Complete { opcode, len } if len == bytes.len() => {
-                let (session, replies) = (&mut self.session, &mut context.replies);
+                let session = &mut self.session;
+                let replies = &mut context.replies;
                 let unused = context.store.execute_owned(session, opcode, bytes, replies);
                 if unused.is_none() {
                     context.requests += 1;

@@ -52,7 +52,9 @@ impl Store {
     }
 
     pub(super) fn compare_set(&mut self, mut caller: Caller<'_>, mut fields: Fields<'_>) {
-        let (key, expected, new) = (fields.string(), fields.string(), fields.string());
+        let key = fields.string();
+        let expected = fields.string();
+        let new = fields.string();
         let ledger = self.ledger.clone();
         let (space, keys) = self.find(caller.session, key);
         let (swapped, value) = match keys.compare_set(key, [expected, new], &ledger) {
@@ -197,7 +199,8 @@ impl Store {
     }
 
     pub(super) fn append(&mut self, mut caller: Caller<'_>, mut fields: Fields<'_>) {
-        let (key, more) = (fields.string(), fields.string());
+        let key = fields.string();
+        let more = fields.string();
         let ledger = self.ledger.clone();
         let (space, keys) = self.find(caller.session, key);
         keys.append(key, more, &ledger);

@@ -103,7 +103,8 @@ const CANCEL: &[u8] = &[12];
 #[test]
 fn a_failed_comparison_wakes_nobody() {
     let mut fixture = Fixture::new();
-    let (waiter, other) = (fixture.connect(), fixture.connect());
+    let waiter = fixture.connect();
+    let other = fixture.connect();
     fixture.execute(waiter, &wait(&[b"/k"]));
     assert_eq!(fixture.execute(other, &op(2, &[b"/k", b"expected", b"new"])), string(b"expected"));
     assert_eq!(fixture.woken(), []);
@@ -114,7 +115,8 @@ fn a_failed_comparison_wakes_nobody() {
 #[test]
 fn a_newer_wait_replaces_the_older() {
     let mut fixture = Fixture::new();
-    let (waiter, other) = (fixture.connect(), fixture.connect());
+    let waiter = fixture.connect();
+    let other = fixture.connect();
     fixture.execute(waiter, &wait(&[b"/a"]));
     fixture.execute(waiter, &wait(&[b"/b"]));
     fixture.execute(other, &set(b"/a", b""));
@@ -130,7 +132,8 @@ fn a_newer_wait_replaces_the_older() {
 #[test]
 fn a_wait_ends_when_the_last_of_its_keys_appears() {
     let mut fixture = Fixture::new();
-    let (waiter, other) = (fixture.connect(), fixture.connect());
+    let waiter = fixture.connect();
+    let other = fixture.connect();
     fixture.execute(other, &set(b"/there", b""));
     fixture.execute(waiter, &wait(&[b"/a", b"/there", b"/b", b"/a"]));
     fixture.execute(other, &set(b"/a", b""));
@@ -157,7 +160,8 @@ fn a_client_that_ends_its_own_wait_reads_that_first() {
 #[test]
 fn a_cancelled_wait_is_forgotten() {
     let mut fixture = Fixture::new();
-    let (waiter, other) = (fixture.connect(), fixture.connect());
+    let waiter = fixture.connect();
+    let other = fixture.connect();
     fixture.execute(waiter, &wait(&[b"/a", b"/b"]));
     assert_eq!(fixture.execute(waiter, CANCEL), [1]);
     fixture.execute(other, &list(11, &[b"/a", b"", b"/b", b""], 2));
@@ -320,7 +324,8 @@ fn forgotten_rounds_give_their_memory_back() {
 #[test]
 fn nothing_is_held_when_all_is_deleted_and_everyone_has_left() {
     let mut fixture = Fixture::new();
-    let (a, b) = (fixture.connect(), fixture.connect());
+    let a = fixture.connect();
+    let b = fixture.connect();
     fixture.execute(a, &list(11, &[b"/a", b"1", b"/b", b"2"], 2));
     fixture.execute(a, &push(b"/q", b"value"));
     fixture.execute(b, &wait(&[b"/x", b"/y"]));

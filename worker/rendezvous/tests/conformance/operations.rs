@@ -138,7 +138,8 @@ fn pipelined_requests_are_answered_in_order() {
 #[test]
 fn a_wait_is_answered_when_another_client_sets_the_key() {
     let fixture = TestServer::new();
-    let (mut waiter, mut other) = (fixture.client(), fixture.client());
+    let mut waiter = fixture.client();
+    let mut other = fixture.client();
     waiter.expect(&wait(&[b"/a", b"/b"]), b"");
     fixture.until("the wait", |stats| stats.waiting == 1);
     let waits = fixture.server.waits(1);
@@ -163,7 +164,8 @@ fn a_waiting_client_may_ask_other_things() {
 #[test]
 fn a_second_wait_replaces_the_first() {
     let fixture = TestServer::new();
-    let (mut waiter, mut other) = (fixture.client(), fixture.client());
+    let mut waiter = fixture.client();
+    let mut other = fixture.client();
     waiter.expect(&[wait(&[b"/1"]), wait(&[b"/2"])].concat(), b"");
     other.expect(&set(b"/1", b""), b"");
     waiter.expect_replies(b"");
@@ -174,7 +176,8 @@ fn a_second_wait_replaces_the_first() {
 #[test]
 fn a_wait_is_cancelled_and_that_is_always_answered() {
     let fixture = TestServer::new();
-    let (mut waiter, mut other) = (fixture.client(), fixture.client());
+    let mut waiter = fixture.client();
+    let mut other = fixture.client();
     waiter.expect(CANCEL_WAIT, &[1]);
     waiter.expect(&wait(&[b"/k"]), b"");
     waiter.expect(CANCEL_WAIT, &[1]);
@@ -240,8 +243,9 @@ fn queues_are_first_in_first_out_for_values_and_for_clients() {
 #[test]
 fn the_wake_of_a_client_that_is_gone_goes_to_the_next() {
     let fixture = TestServer::new();
-    let (mut first, mut second, mut pusher) =
-        (fixture.client(), fixture.client(), fixture.client());
+    let mut first = fixture.client();
+    let mut second = fixture.client();
+    let mut pusher = fixture.client();
     first.expect(&wait(&[b"/q"]), b"");
     second.expect(&wait(&[b"/q"]), b"");
     pusher.expect(&op(14, &[b"/q", b"x"]), b"");

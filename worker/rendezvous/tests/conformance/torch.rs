@@ -102,7 +102,8 @@ fn operations_are_the_same(python: &Path, version: &str) {
     let fixture = TestServer::new();
     let port = fixture.server.port().to_string();
     let ours = client(python, &["operations", &port]).output().expect("python");
-    let (expected, ours) = (stdout_of(&expected), stdout_of(&ours));
+    let expected = stdout_of(&expected);
+    let ours = stdout_of(&ours);
     assert!(expected.lines().count() > 20, "torch {version}: {expected}");
     for (expected, ours) in expected.lines().zip(ours.lines()) {
         let [expected, ours] = [expected, ours].map(|line| line.get(..300).unwrap_or(line));

@@ -62,7 +62,8 @@ impl Uplink<'_> {
         stream.set_nonblocking(true)?;
         let mut stream = UnixStream::from_std(stream)?;
         let mut unsent_latest = self.latest.clone();
-        let (mut frames, mut chunk) = (Frames::up_to(MAX_MESSAGE_BYTES), vec![0; 32 << 10]);
+        let mut frames = Frames::up_to(MAX_MESSAGE_BYTES);
+        let mut chunk = vec![0; 32 << 10];
         let mut tick = tokio::time::interval(REPORT_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -41,7 +41,8 @@ pub(super) fn mount_all(
         let failed = |error: io::Error| {
             Failure::transient(format!("cannot prepare image {}: {error}", container.image))
         };
-        let (root, overlays) = (root_of(directory, index), directory.join(OVERLAYS_DIR));
+        let root = root_of(directory, index);
+        let overlays = directory.join(OVERLAYS_DIR);
         DirBuilder::new().recursive(true).mode(0o700).create(&overlays).map_err(failed)?;
         // An image may contain device files and setuid programs.
         let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID;

@@ -45,7 +45,8 @@ pub(super) fn confine(
 /// programs such as `ssh` and `mpirun` look them up.
 fn name_ids(directory: &Path, launch: &Launch, isolation: &Isolation) -> io::Result<()> {
     let extend = |name: &str, line: String| -> io::Result<()> {
-        let (host, own) = (Path::new("/etc").join(name), directory.join(name));
+        let host = Path::new("/etc").join(name);
+        let own = directory.join(name);
         let Ok(entries) = fs::read_to_string(&host) else { return Ok(()) };
         fs::write(&own, format!("{}\n{line}\n", entries.trim_end()))?;
         fs::set_permissions(&own, Permissions::from_mode(0o644))?;
@@ -53,7 +54,8 @@ fn name_ids(directory: &Path, launch: &Launch, isolation: &Isolation) -> io::Res
     };
     let account = &isolation.confinement.account;
     if isolation.is_numeric {
-        let (name, home) = (&account.name, account.home.display());
+        let name = &account.name;
+        let home = account.home.display();
         extend("passwd", format!("{name}:x:{}:{}::{home}:/bin/sh", account.uid, account.gid))?;
     }
     let namespace = launch.spec.job.namespace.as_str();

@@ -87,7 +87,9 @@ impl Cgroups {
         let mounts = mounts::read();
         let agent_dir = |mount: &mounts::Mount| create_agent_dir(mount, options, agent);
         let mut trees = Vec::new();
-        let (mut cpu, mut memory, mut kill) = (false, false, false);
+        let mut cpu = false;
+        let mut memory = false;
+        let mut kill = false;
         if let Some(dir) = mounts.iter().find(|mount| mount.is_v2()).and_then(agent_dir) {
             (cpu, memory) = (enable_controller(&dir, "cpu"), enable_controller(&dir, "memory"));
             kill = dir.join("cgroup.kill").exists();

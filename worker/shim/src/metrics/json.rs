@@ -9,7 +9,8 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Parses an object. Numbers that are not finite become strings.
 pub(super) fn object(line: &[u8]) -> Option<Map<String, Value>> {
     let mut rest = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
-    let (mut quoted, mut in_string) = (Vec::with_capacity(line.len()), false);
+    let mut quoted = Vec::with_capacity(line.len());
+    let mut in_string = false;
     while let Some(&byte) = rest.first() {
         let word = NON_FINITE.into_iter().find(|word| !in_string && rest.starts_with(word));
         let is_escape = in_string && byte == b'\\';

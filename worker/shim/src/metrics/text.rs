@@ -52,7 +52,8 @@ impl Filters {
         };
         let matches = self.0.iter().flat_map(|filter| filter.captures_iter(line));
         let samples = matches.filter_map(|found| {
-            let (name, value) = (text(found.get(1))?, text(found.get(2))?);
+            let name = text(found.get(1))?;
+            let value = text(found.get(2))?;
             Some(Sample { name, value, origin: Origin::Exact })
         });
         samples.collect()

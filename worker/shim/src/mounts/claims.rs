@@ -33,7 +33,8 @@ pub(super) fn directory(
     launch: &Launch,
     claim: &str,
 ) -> Result<(PathBuf, Option<String>), Failure> {
-    let (root, node) = (&launch.claims, &launch.node.name);
+    let root = &launch.claims;
+    let node = &launch.node.name;
     // A missing root suggests an unmounted file system. Creating the directory would hide that.
     if !root.is_dir() {
         return Err(Failure::transient(format!(

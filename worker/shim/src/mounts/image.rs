@@ -123,7 +123,9 @@ pub(crate) fn overlay(
     let failed = |context: &str, error: &dyn std::fmt::Display| {
         Failure::transient(format!("{context}: {error}"))
     };
-    let (upper, work, empty) = (backing.join("upper"), backing.join("work"), backing.join("empty"));
+    let upper = backing.join("upper");
+    let work = backing.join("work");
+    let empty = backing.join("empty");
     for folder in [root, &upper, &work, &empty] {
         fs::create_dir_all(folder).map_err(|error| failed("cannot create a directory", &error))?;
     }
@@ -139,7 +141,8 @@ pub(crate) fn overlay(
         layers => layers.iter().map(name).collect::<Vec<_>>().join(":"),
     };
     let attempt = || {
-        let (upper, work) = (File::open(&upper)?, File::open(&work)?);
+        let upper = File::open(&upper)?;
+        let work = File::open(&work)?;
         let mut options =
             format!("lowerdir={lower},upperdir={},workdir={}", name(&upper), name(&work));
         if !rustix::process::geteuid().is_root() {

@@ -169,7 +169,8 @@ impl MountTable {
         }
         self.open.insert(directory.to_owned());
         let mode = rustix::fs::fstat(&original).map_err(errno)?.st_mode;
-        let (shown, wanted) = (directory.display(), missing.path());
+        let shown = directory.display();
+        let wanted = missing.path();
         let effect = if mode & STICKY_FOR_ALL == STICKY_FOR_ALL {
             "files that the replica creates there are deleted with it"
         } else {

@@ -150,7 +150,8 @@ impl Volumes {
     pub(super) fn need(&self, mount: &VolumeMount) -> Result<Need, Failure> {
         let same = |path: &Path| {
             let source = path.join(&mount.sub_path);
-            let (source, target) = (fs::canonicalize(source), fs::canonicalize(&mount.path));
+            let source = fs::canonicalize(source);
+            let target = fs::canonicalize(&mount.path);
             matches!((source, target), (Ok(source), Ok(target)) if source == target)
         };
         let is_plain = !self.is_read_only(mount) && !self.copy_on_write.contains_key(&mount.volume);

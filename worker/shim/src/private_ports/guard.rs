@@ -113,7 +113,8 @@ fn sign(socket: BorrowedFd<'_>, key: &str) -> io::Result<()> {
 }
 
 fn set_option<T>(socket: BorrowedFd<'_>, level: i32, name: i32, value: &T) -> io::Result<()> {
-    let (pointer, length) = (std::ptr::from_ref(value).cast(), size_of::<T>() as libc::socklen_t);
+    let pointer = std::ptr::from_ref(value).cast();
+    let length = size_of::<T>() as libc::socklen_t;
     // SAFETY: the kernel only reads the value and what it points to, which outlive the call.
     let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, pointer, length) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

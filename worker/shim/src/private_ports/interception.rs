@@ -143,7 +143,8 @@ fn serve(listener: &Arc<OwnedFd>, handle: impl Fn(Call)) {
         let mut reply = Reply { listener: Arc::clone(listener), id: notification.id, errno: None };
         match read_address(notification.pid, pointer, length) {
             Ok(Some(address)) => {
-                let (thread, descriptor) = (notification.pid, descriptor as RawFd);
+                let thread = notification.pid;
+                let descriptor = descriptor as RawFd;
                 reply.errno = Some(libc::EAGAIN);
                 handle(Call { operation, address, thread, descriptor, reply });
             }

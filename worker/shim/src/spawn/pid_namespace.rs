@@ -83,7 +83,8 @@ impl Drop for NamespaceGuard<'_> {
 /// Only for a fresh child, which has one thread. The descriptors must be open.
 unsafe fn run_init(mounts: &[RawFd], error_write: RawFd) -> ! {
     let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
-    let (proc, at) = (c"proc".as_ptr(), c"/proc".as_ptr());
+    let at = c"/proc".as_ptr();
+    let proc = c"proc".as_ptr();
     // SAFETY: the calls take numbers, static texts, and one buffer on the stack.
     unsafe {
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);

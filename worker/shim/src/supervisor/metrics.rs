@@ -88,7 +88,8 @@ impl Supervisor {
     /// Polls and reports metrics when they are due.
     pub(super) fn poll_metrics(&mut self) {
         self.record_steps();
-        let (main, now) = (self.main_index(), Instant::now());
+        let main = self.main_index();
+        let now = Instant::now();
         let is_running = self.phase == Phase::Running;
         let Some(collector) = &mut self.metrics else { return };
         if is_running && collector.is_due(now) {
@@ -96,7 +97,8 @@ impl Supervisor {
                 // A failure is retried at the next poll.
                 let _ = self.namespaces.within(main, || collector.read_files());
             } else if let Some((port, path)) = collector.endpoint() {
-                let (path, events) = (path.to_owned(), self.events.sender());
+                let path = path.to_owned();
+                let events = self.events.sender();
                 let _ = probe::spawn_thread(move || {
                     let until = Instant::now() + SCRAPE_TIMEOUT;
                     if let Ok(response) = probe::scrape("127.0.0.1", port, &path, until) {

@@ -118,7 +118,8 @@ impl Supervisor {
         let mut tools = if has_images { self.tools_for_images()? } else { Vec::new() };
         tools.extend(self.prepare_endpoint()?);
         tools.extend(driver.iter().flat_map(Driver::binds));
-        let (launch, directory) = (&self.launch, self.directory.as_path());
+        let launch = &self.launch;
+        let directory = self.directory.as_path();
         let files = files::prepare(launch, directory)?;
         let folders = files.iter().flat_map(|files| &files.mounts);
         let folders = folders.map(|(source, target)| Bind {
@@ -291,7 +292,9 @@ impl Supervisor {
         self.free_port = None;
         self.make_ports_private()?;
         let pod = &self.launch.spec.role.pod;
-        let (first, main, count) = (pod.init_containers.len(), pod.main, pod.containers.len());
+        let first = pod.init_containers.len();
+        let main = pod.main;
+        let count = pod.containers.len();
         for index in 0..count {
             let collector = self.launch.spec.role.pod.options().metrics_collector();
             let is_collector = collector == Some(self.container(first + index).spec.name.as_str());

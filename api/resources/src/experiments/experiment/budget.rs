@@ -47,7 +47,9 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
 
 /// Validates an update. `old` includes its status.
 pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
-    let (before, after, status) = (old.field("spec"), new.field("spec"), old.field("status"));
+    let before = old.field("spec");
+    let after = new.field("spec");
+    let status = old.field("status");
     let names =
         |spec: &Node<'_>| spec.entries().map(|(name, _)| name.to_owned()).collect::<Vec<_>>();
     let mut fields: Vec<String> = names(&before);
@@ -78,8 +80,8 @@ pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, findings: &mut Findin
                       LongRunning or spec.resumePolicy = FromVolume, when experiment is completed";
         findings.invalid(policy.path(), policy.value().cloned().unwrap_or(Value::Null), advice);
     }
-    let (max_trials, trials) =
-        (after.field("maxTrialCount"), status.field("trials").int().unwrap_or(0));
+    let max_trials = after.field("maxTrialCount");
+    let trials = status.field("trials").int().unwrap_or(0);
     if let Some(count) = max_trials.int().filter(|count| *count <= trials) {
         let advice = format!("must be greater than status.trials count: {trials}");
         findings.invalid(max_trials.path(), count, advice);

@@ -13,8 +13,10 @@ const KINDS: [&str; 6] =
     ["StdOut", "File", "TensorFlowEvent", "PrometheusMetric", "Push", "Custom"];
 
 pub(super) fn check(spec: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
-    let (source, collector) = (spec.field("source"), spec.field("collector"));
-    let (file, kind) = (source.field("fileSystemPath"), collector.field("kind"));
+    let source = spec.field("source");
+    let collector = spec.field("collector");
+    let file = source.field("fileSystemPath");
+    let kind = collector.field("kind");
     let path = file.field("path");
     let is_absolute = path.text().is_some_and(|path| path.starts_with('/'));
     match kind.text().unwrap_or_default() {
@@ -43,8 +45,8 @@ pub(super) fn check(spec: &Node<'_>, context: &AdmitContext, findings: &mut Find
             }
         }
         "PrometheusMetric" => {
-            let (port, path) =
-                (source.field("httpGet").field("port"), source.field("httpGet").field("path"));
+            let port = source.field("httpGet").field("port");
+            let path = source.field("httpGet").field("path");
             let number = port.int().or_else(|| port.text()?.parse().ok());
             if !number.is_some_and(|port| (1..=65535).contains(&port)) {
                 let value = port.value().cloned().unwrap_or(Value::Null);
@@ -96,7 +98,8 @@ pub(super) fn check(spec: &Node<'_>, context: &AdmitContext, findings: &mut Find
 
 /// Warns about the fields that belong to another kind of collector.
 fn warn_of_unused(spec: &Node<'_>, findings: &mut Findings) {
-    let (source, collector) = (spec.field("source"), spec.field("collector"));
+    let source = spec.field("source");
+    let collector = spec.field("collector");
     let kind = collector.field("kind").text().unwrap_or_default();
     let file = source.field("fileSystemPath");
     for (field, kinds) in [

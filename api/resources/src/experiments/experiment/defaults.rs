@@ -114,7 +114,8 @@ fn metrics(spec: &mut Map<String, Value>) {
 /// Defaults the success and failure conditions and the primary pod's labels, by job kind.
 fn conditions(template: &mut Map<String, Value>) {
     let job = &template.get("trialSpec").cloned().unwrap_or_default();
-    let (kind, version) = (job["kind"].as_str(), job["apiVersion"].as_str().unwrap_or_default());
+    let kind = job["kind"].as_str();
+    let version = job["apiVersion"].as_str().unwrap_or_default();
     let (succeeded, labels) = match kind {
         Some("Job") if version.starts_with("batch/") => ("Complete", None),
         Some("TrainJob") => {

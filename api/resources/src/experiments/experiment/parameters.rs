@@ -12,7 +12,8 @@ const DISTRIBUTIONS: [&str; 4] = ["uniform", "logUniform", "normal", "logNormal"
 
 /// Validates the parameters and returns the names of the invalid ones.
 pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String> {
-    let (parameters, nas) = (spec.field("parameters"), spec.field("nasConfig"));
+    let parameters = spec.field("parameters");
+    let nas = spec.field("nasConfig");
     match (parameters.items().next().is_some(), nas.is_set()) {
         (false, false) => {
             findings
@@ -24,7 +25,8 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String
         ),
         _ => {}
     }
-    let (mut names, mut invalid_names) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut invalid_names = BTreeSet::new();
     for parameter in parameters.items() {
         let before = findings.errors();
         let name = parameter.field("name");
@@ -56,7 +58,8 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String
 }
 
 fn check_parameter(parameter: &Node<'_>, findings: &mut Findings) {
-    let (kind, space) = (parameter.field("parameterType"), parameter.field("feasibleSpace"));
+    let kind = parameter.field("parameterType");
+    let space = parameter.field("feasibleSpace");
     match kind.nonempty() {
         None => findings.required(kind.path(), "must be double, int, discrete or categorical"),
         Some(text) if !TYPES.contains(&text) => findings.not_supported(kind.path(), text, &TYPES),
@@ -119,7 +122,9 @@ fn check_range(kind: &str, space: &Node<'_>, findings: &mut Findings) {
         }
         value
     };
-    let (min, max, step) = (number("min"), number("max"), number("step"));
+    let min = number("min");
+    let max = number("max");
+    let step = number("step");
     for name in ["min", "max"] {
         let bound = space.field(name);
         if bound.text().is_none_or(str::is_empty) && bound.value().is_none_or(Value::is_string) {

@@ -36,7 +36,8 @@ pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, findings: &mu
         let advice = "must be specified; each names a parameter for the template";
         findings.required(template.field("trialParameters").path(), advice);
     }
-    let (job, config_map) = (template.field("trialSpec"), template.field("configMap"));
+    let job = template.field("trialSpec");
+    let config_map = template.field("configMap");
     match (job.value(), config_map.is_set()) {
         (None, false) => {
             let advice =
@@ -97,10 +98,12 @@ fn trial_parameters(
         .filter_map(|parameter| parameter.field("name").text())
         .collect();
     let used = template.map(|template| template.names());
-    let (mut names, mut references) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut references = BTreeSet::new();
     let mut found = Vec::new();
     for parameter in entries.items() {
-        let (name, reference) = (parameter.field("name"), parameter.field("reference"));
+        let name = parameter.field("name");
+        let reference = parameter.field("reference");
         let (Some(name_text), Some(reference_text)) = (name.nonempty(), reference.nonempty())
         else {
             let empty = if name.nonempty().is_none() { &name } else { &reference };
@@ -132,7 +135,8 @@ fn trial_parameters(
             );
             findings.invalid(name.path(), name_text, advice);
         }
-        let (name, reference) = (name_text.to_owned(), reference_text.to_owned());
+        let name = name_text.to_owned();
+        let reference = reference_text.to_owned();
         found.push(TrialParameter { name, reference });
     }
     for name in used.iter().flatten().filter(|name| !names.contains(&&***name)) {

@@ -82,7 +82,8 @@ impl Kind for MpiJobV1 {
             let mut injection = Injection::new();
             injection.file(files::RSH, 0o555, files::remote_shell(container));
             if replica_spec.role == LAUNCHER {
-                let (after, rsh_slots) = (format!(" slots={slots}"), format!(":{slots}"));
+                let after = format!(" slots={slots}");
+                let rsh_slots = format!(":{slots}");
                 hosts.apply_to(&mut injection, &after, &rsh_slots);
                 super::add_remote_shell_defaults(&mut injection);
                 injection

@@ -245,7 +245,8 @@ fn completions(spec: &Node<'_>, is_indexed: bool, findings: &mut Findings) -> (u
         let clamped = given.clamp(1, i64::from(MAX_REPLICAS));
         Some(u32::try_from(clamped).expect("was clamped into the range"))
     };
-    let (completions, parallelism) = (number("completions"), number("parallelism"));
+    let completions = number("completions");
+    let parallelism = number("parallelism");
     let field = spec.field("completions");
     if is_indexed && completions.is_none() && !field.is_set() {
         findings.required(field.path(), "an Indexed job says how many indices it has");

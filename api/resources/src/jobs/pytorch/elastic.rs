@@ -72,10 +72,8 @@ impl Elastic<'_> {
         replica_specs: &[ReplicaSpec<'_>],
         variables: BTreeMap<String, u32>,
     ) -> Option<muster_model::Elastic> {
-        let (total, wanted) = (
-            roles::total(replica_specs),
-            replica_specs.iter().find(|replica_spec| replica_spec.role == WORKER)?.count(),
-        );
+        let total = roles::total(replica_specs);
+        let wanted = replica_specs.iter().find(|replica_spec| replica_spec.role == WORKER)?.count();
         let least = u32::try_from(self.min).ok()?.saturating_sub(total.saturating_sub(wanted));
         (self.min < self.max && (self.min..=self.max).contains(&i64::from(total)))
             .then_some(muster_model::Elastic { min: least, desired: wanted, variables })
@@ -87,8 +85,10 @@ pub(crate) const WORKERS: &str = "spec.pytorchReplicaSpecs.Worker.replicas";
 
 /// The numbers of Workers that the policy of an accepted manifest allows, if it has a range.
 fn allowed_workers(manifest: &Value) -> Option<RangeInclusive<i64>> {
-    let (policy, roles) = (&manifest["spec"]["elasticPolicy"], manifest["spec"].get(SPECS)?);
-    let (min, max) = (policy["minReplicas"].as_i64()?, policy["maxReplicas"].as_i64()?);
+    let policy = &manifest["spec"]["elasticPolicy"];
+    let roles = manifest["spec"].get(SPECS)?;
+    let min = policy["minReplicas"].as_i64()?;
+    let max = policy["maxReplicas"].as_i64()?;
     let masters = i64::from(roles[MASTER].is_object());
     (min < max).then(|| (min - masters).max(1)..=max - masters)
 }
@@ -163,7 +163,8 @@ fn range(
     replica_specs: &[ReplicaSpec<'_>],
     findings: &mut Findings,
 ) -> (i64, i64) {
-    let (low, high) = (node.field("minReplicas"), node.field("maxReplicas"));
+    let low = node.field("minReplicas");
+    let high = node.field("maxReplicas");
     // torchrun counts the Master, too.
     let total = replica_specs
         .iter()
@@ -208,7 +209,8 @@ fn warn_about_count(
 fn conf<'m>(list: &Node<'m>, findings: &mut Findings) -> Vec<(&'m str, &'m str)> {
     let mut pairs = Vec::new();
     for entry in list.items() {
-        let (key, value) = (entry.field("key"), entry.field("value"));
+        let key = entry.field("key");
+        let value = entry.field("value");
         let Some(name) = key.nonempty() else {
             if key.text().is_some() || !key.is_set() {
                 findings.required(key.path(), "name the setting");

@@ -36,7 +36,8 @@ fn env(manifest: &Value) -> String {
 
 /// Returns the variables that differ from those of another job.
 fn changed(manifest: &Value, base: &Value) -> String {
-    let (mine, other) = (env(manifest), env(base));
+    let mine = env(manifest);
+    let other = env(base);
     let only = |mine: &str, other: &str, sign: char| -> Vec<String> {
         let missing = mine.lines().filter(|line| other.lines().all(|known| known != *line));
         missing.map(|line| format!("{sign} {line}")).collect()

@@ -194,7 +194,8 @@ fn for_torchrun(sizes: &Sizes) -> [(&'static str, Template); 5] {
 }
 
 fn hostfile(job: &Job<'_>, sizes: &Sizes) -> Template {
-    let (name, slots) = (job.name, sizes.slots);
+    let name = job.name;
+    let slots = sizes.slots;
     let end = format!(".{name} slots={slots}\n");
     let line = |host: &Host| match host {
         Host::Launcher => Part::Text(format!("{name}-{LAUNCHER}-0-0{end}")),

@@ -21,7 +21,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<RawDocument>, Error> {
         match stream.next() {
             None => return Ok(documents),
             Some(Err(error)) => {
-                let (line, column) = (error.line().max(1), error.column().max(1));
+                let line = error.line().max(1);
+                let column = error.column().max(1);
                 let place = Location { line, column, ..place };
                 return Err(Error::Syntax { place, message: message(&error) });
             }

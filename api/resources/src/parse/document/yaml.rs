@@ -169,7 +169,9 @@ impl<'t> Composer<'t> {
 
     fn sequence(&mut self, span: &Span, depth: usize) -> Result<Node, Error> {
         self.check_depth(depth, span)?;
-        let (mut items, mut size, mut height) = (Vec::new(), 3, 0);
+        let mut items = Vec::new();
+        let mut size = 3;
+        let mut height = 0;
         loop {
             let (event, span) = self.next()?;
             if matches!(event, Event::SequenceEnd) {

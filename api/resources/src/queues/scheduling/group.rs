@@ -144,9 +144,11 @@ pub(crate) fn is_independent(group: &Node<'_>) -> Option<bool> {
 
 /// Warns about what a group asks for and its job does not get.
 pub(crate) fn warn_about_differences(group: &Node<'_>, gang: &GangSpec, findings: &mut Findings) {
-    let (is_array, size) = (gang.scheduling.array.is_some(), i64::from(gang.places(0)));
+    let is_array = gang.scheduling.array.is_some();
+    let size = i64::from(gang.places(0));
     let count = min_count(group);
-    let (policy, mode) = (group.field("schedulingPolicy"), group.field("disruptionMode"));
+    let policy = group.field("schedulingPolicy");
+    let mode = group.field("disruptionMode");
     if count.int().is_some_and(|count| count > size) {
         let warning = format!(
             "the job starts with its own {size} pods and does not wait for others; put the pods of a gang into one job"

@@ -70,12 +70,15 @@ impl Parameter {
         let mut parts = rest.split(':');
         let max = parts.next().unwrap_or_default();
         let (logs, steps): (Vec<&str>, Vec<&str>) = parts.partition(|part| *part == "log");
-        let (is_logarithmic, step) = (!logs.is_empty(), steps.first().copied());
+        let is_logarithmic = !logs.is_empty();
+        let step = steps.first().copied();
         let number = |text: &str| {
             let value = text.parse().ok().filter(|value: &f64| value.is_finite());
             value.ok_or_else(|| ParseError::Number { text: text.to_owned() })
         };
-        let (low, high, stride) = (number(min)?, number(max)?, step.map(number).transpose()?);
+        let low = number(min)?;
+        let high = number(max)?;
+        let stride = step.map(number).transpose()?;
         let is_whole = [min, max].into_iter().chain(step).all(|text| text.parse::<i64>().is_ok());
         if max.starts_with('.') || logs.len() > 1 || steps.len() > 1 {
             return Err(ParseError::Form);
@@ -112,8 +115,8 @@ impl Parameter {
 
     /// Puts the value in place of `{NAME}` in the command and the variables, or else appends it as an option.
     pub(super) fn pass_to(&self, container: &mut Value) {
-        let (marker, placeholder) =
-            (format!("{{{}}}", self.name), format!("${{trialParameters.{}}}", self.name));
+        let marker = format!("{{{}}}", self.name);
+        let placeholder = format!("${{trialParameters.{}}}", self.name);
         let mut is_placed = false;
         let mut place = |word: &mut Value| {
             let Value::String(word) = word else { return };

@@ -245,7 +245,9 @@ async fn relay(
 ) {
     let mut keepalive = tokio::time::interval(KEEPALIVE_INTERVAL);
     let mut received = wire::ExecReceived::default();
-    let (mut acknowledged, mut stdin_sent, mut stdin_consumed) = (0, 0, 0);
+    let mut acknowledged = 0;
+    let mut stdin_sent = 0;
+    let mut stdin_consumed = 0;
     let exit = loop {
         let reply = tokio::select! {
             output = outputs.next() => match output.and_then(Result::ok).and_then(|output| output.body) {

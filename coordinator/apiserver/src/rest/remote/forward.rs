@@ -78,7 +78,9 @@ fn open<Key: Copy + Send + 'static>(
     key: Key,
 ) -> mpsc::Sender<Input> {
     let (inputs, mut input_receiver) = mpsc::channel::<Input>(CHANNEL_CAPACITY);
-    let (context, request, events) = (context.clone(), Arc::clone(request), events.clone());
+    let context = context.clone();
+    let request = Arc::clone(request);
+    let events = events.clone();
     let tasks = context.tasks.clone();
     tasks.spawn(PORT_TASK, async move {
         let (inputs, stream) = mpsc::channel(CHANNEL_CAPACITY);
@@ -132,7 +134,8 @@ struct Tunnel {
 
 impl Tunnel {
     fn new(context: RestContext, request: ConnectRequest) -> Self {
-        let (errors, ports) = (BTreeMap::new(), BTreeMap::new());
+        let errors = BTreeMap::new();
+        let ports = BTreeMap::new();
         Self { context, request: Arc::new(request), spdy: Spdy::new(), errors, ports }
     }
 

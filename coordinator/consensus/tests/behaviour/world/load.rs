@@ -116,7 +116,8 @@ impl World {
     pub(super) fn housekeeping(&mut self) -> Result<(), Violation> {
         let every = self.plan.load.snapshot_every;
         for id in self.ids() {
-            let (keeps, trail) = (self.load_rng.hits(30), self.load_rng.below(30));
+            let keeps = self.load_rng.hits(30);
+            let trail = self.load_rng.below(30);
             let Some(member) = self.members.get_mut(&id) else { continue };
             let Some(node) = &member.node else { continue };
             let wanted =

@@ -83,7 +83,8 @@ impl Faults {
 impl Plan {
     /// A cluster without faults and without load.
     pub(crate) fn calm(seed: u64, members: u64) -> Self {
-        let (faults, load) = (Faults::none(), Load::none());
+        let faults = Faults::none();
+        let load = Load::none();
         Self { seed, members, spares: 0, faults, load, mistake: Mistake::None }
     }
 }
@@ -296,7 +297,8 @@ impl World {
         }
         let ids = self.ids();
         let ticks = 5 + self.fault_rng.below(80);
-        let (first, second) = (self.fault_rng.pick(&ids), self.fault_rng.pick(&ids));
+        let first = self.fault_rng.pick(&ids);
+        let second = self.fault_rng.pick(&ids);
         match (first, second) {
             (Some(first), Some(second)) if first != second => {
                 self.cut_links.insert((first, second), self.now + ticks * TIME_PER_TICK);
@@ -317,7 +319,8 @@ impl World {
     }
 
     fn send(&mut self, from: MemberId, message: Message) {
-        let (faults, rng) = (&self.plan.faults, &mut self.network_rng);
+        let faults = &self.plan.faults;
+        let rng = &mut self.network_rng;
         let copies = 1 + u64::from(rng.hits(faults.duplicate));
         let lost = rng.hits(faults.loss) || self.cut_links.contains_key(&(from, message.to));
         let mut delays = Vec::new();

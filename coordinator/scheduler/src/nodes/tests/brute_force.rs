@@ -20,7 +20,8 @@ struct Model {
 
 impl Model {
     fn is_oversold(&self, node: NodeId) -> bool {
-        let (mut used, mut shares) = (Resources::new(), BTreeMap::new());
+        let mut used = Resources::new();
+        let mut shares = BTreeMap::new();
         for (role, slot) in self.replicas.iter().filter(|(_, slot)| slot.node == node) {
             used.add(&role.request);
             if role.gpu_share > 0 {

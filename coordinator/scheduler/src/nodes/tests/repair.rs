@@ -13,10 +13,13 @@ fn repair(
     before: &[Option<u32>],
     max_size: u32,
 ) -> Option<Vec<u32>> {
-    let (min_size, replaceable) = (role.replicas, before.len() as u32);
+    let min_size = role.replicas;
+    let replaceable = before.len() as u32;
     let shape = nodes.shape(&[role], None);
     let replica = |(rank, node): (u32, &Option<u32>)| {
-        let (rank, role, since) = (Rank(rank), RoleIndex(0), Timestamp(0));
+        let rank = Rank(rank);
+        let role = RoleIndex(0);
+        let since = Timestamp(0);
         Some(PlacedReplica {
             rank,
             role,
@@ -97,7 +100,9 @@ fn a_repair_keeps_a_required_domain_and_stays_close_to_a_preferred_one() {
 fn optional_replicas_leave_room_for_a_lost_master() {
     let mut nodes = sized([cpu(2), cpu(4)]);
     let shape = nodes.shape(&[role("Master", 1, cpu(1)), role("Worker", 1, cpu(2))], None);
-    let (rank, role, slot) = (Rank(1), RoleIndex(1), NodeId(0).into());
+    let rank = Rank(1);
+    let role = RoleIndex(1);
+    let slot = NodeId(0).into();
     nodes.take(&shape, role, slot);
     let kept = [PlacedReplica { rank, role, slot, since: Timestamp(0), is_releasing: false }];
     let request = Repair { kept: &kept, min_size: 2, max_size: 4, replaceable: 2 };

@@ -108,7 +108,8 @@ fn an_elastic_gang_grows_only_within_its_domain() {
 fn a_domain_with_avoided_nodes_is_the_last_resort() {
     let mut views = racked(&["a/1", "a/1", "a/2", "a/2", "a/2"]);
     views[0] = tainted(views[0].clone(), "gpu", TaintEffect::PreferNoSchedule);
-    let (mut nodes, pair) = (cluster(views), [workers(2, Required("rack".into()))]);
+    let mut nodes = cluster(views);
+    let pair = [workers(2, Required("rack".into()))];
     assert_eq!(nodes.start(&pair), [2, 3]);
     assert_eq!(nodes.start(&pair), [1, 0]);
 }

@@ -12,7 +12,8 @@ use crate::messages;
 use crate::record::{Gang, Replica, Survivor, replica_id};
 
 pub(super) fn bind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accepted, Reason> {
-    let (id, slots) = (placement.job, &placement.slots);
+    let id = placement.job;
+    let slots = &placement.slots;
     let is_waiting = current_gang(draft, id, placement.attempt)?.phase == GangPhase::Waiting;
     let job = draft.expect_job(id);
     if !is_waiting || job.gang.scheduling.array.is_some() {
@@ -40,7 +41,8 @@ pub(super) fn bind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accep
         draft.set_replica(replica_id(id, rank), Some(Replica::assigned(role, *slot, fence)));
     }
     if draft.supports(Feature::Scheduling) {
-        let (admission, placed_at) = (Some(placement.admission.clone()), Some(draft.now));
+        let admission = Some(placement.admission.clone());
+        let placed_at = Some(draft.now);
         let gang = Gang { admission, placed_at, ..draft.expect_gang(id).clone() };
         draft.set_gang(id, Some(gang));
     }
@@ -51,7 +53,8 @@ pub(super) fn bind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accep
 }
 
 pub(super) fn rebind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accepted, Reason> {
-    let (id, slots) = (placement.job, &placement.slots);
+    let id = placement.job;
+    let slots = &placement.slots;
     check_under_repair(draft, id, placement.attempt)?;
     let spec = &draft.expect_job(id).gang;
     let max_size = lifecycle::kept_slots(draft, id).map_or(0, |kept| kept.len() as u32);

@@ -68,7 +68,8 @@ fn check_preemptor(
     victims: &BTreeMap<JobId, Victim>,
     nomination: &Nomination,
 ) -> Result<(), Reason> {
-    let (gang, spec) = (draft.expect_gang(job), &draft.expect_job(job).gang);
+    let gang = draft.expect_gang(job);
+    let spec = &draft.expect_job(job).gang;
     let is_array = spec.scheduling.array.is_some();
     let is_waiting = match gang.phase {
         GangPhase::Waiting => draft.base.blocker(job).is_none(),

@@ -88,7 +88,8 @@ pub(in crate::decide) fn check_room(
         {
             return Err(stale(format!("node {} cannot be used any more: {obstacle}", node.name)));
         }
-        let (mut reused, mut own) = (Resources::new(), Resources::new());
+        let mut reused = Resources::new();
+        let mut own = Resources::new();
         let mut shared = draft.base.shared_gpus(id);
         let shared_before = shared.devices();
         for (job, replica) in reusable.replicas_on(draft, id) {

@@ -45,7 +45,8 @@ fn selects_interface(variable: &str, value: &str, names: &BTreeSet<&str>) -> boo
         return value.split(',').all(|name| names.contains(name));
     }
     let list = value.trim_start_matches('^');
-    let (is_exclusion, is_exact) = (value.starts_with('^'), list.starts_with('='));
+    let is_exclusion = value.starts_with('^');
+    let is_exact = list.starts_with('=');
     names.iter().any(|name| {
         let matches = |entry: &str| if is_exact { *name == entry } else { name.starts_with(entry) };
         list.trim_start_matches('=').split(',').any(matches) != is_exclusion

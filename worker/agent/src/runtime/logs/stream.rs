@@ -161,7 +161,8 @@ impl LogStream {
             return Ok(Some(Vec::new()));
         };
         current.offset += complete_len as u64;
-        let (since, container) = (self.since, self.container.as_deref());
+        let since = self.since;
+        let container = self.container.as_deref();
         let entries = bytes[..complete_len - 1]
             .split(|byte| *byte == b'\n')
             .filter_map(log_line::parse)

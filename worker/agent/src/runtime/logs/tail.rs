@@ -106,10 +106,8 @@ mod tests {
     #[test]
     fn the_last_lines_are_found_across_files_and_blocks() {
         let long = "x".repeat(40_000);
-        let (a, b) = (
-            format!("t s F 1\nt s F {long}2\nt s F 3\n"),
-            format!("t s F 4\nt s P {long}5\nt s F end of 5\nt s F 6\nt s P 7"),
-        );
+        let a = format!("t s F 1\nt s F {long}2\nt s F 3\n");
+        let b = format!("t s F 4\nt s P {long}5\nt s F end of 5\nt s F 6\nt s P 7");
         let files = [file(a.as_bytes()), file(format!("{b}\n").as_bytes())];
         let whole_log = format!("{a}{b}\n");
         let from = |text: &str| whole_log[whole_log.find(text).unwrap()..].to_owned();

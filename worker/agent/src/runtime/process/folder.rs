@@ -47,7 +47,9 @@ pub(super) async fn materialize(
         }
         shared.report_progress(key, "fetching the folder that the job runs in".to_owned());
         let logs = shared.data.logs_of(&spec.job_uid);
-        let (task_spec, images, target) = (spec.clone(), Arc::clone(&shared.images), copy.clone());
+        let task_spec = spec.clone();
+        let images = Arc::clone(&shared.images);
+        let target = copy.clone();
         let handed_over = account.map(|_| copies.clone());
         // The lock moves along because this work continues if the replica is stopped.
         let result = tokio::task::spawn_blocking(move || {

@@ -63,7 +63,9 @@ pub(super) fn plan(
     chosen: ReplicaAccount,
     helpers: Option<PathBuf>,
 ) -> Result<(), Failure> {
-    let (data, spec, account) = (&shared.data, &launch.spec, &chosen.account);
+    let data = &shared.data;
+    let spec = &launch.spec;
+    let account = &chosen.account;
     let mut paths = vec![
         data.replica(&directory::name(spec)),
         data.logs_of(&spec.job_uid),
@@ -81,7 +83,8 @@ pub(super) fn plan(
     }
     if account.home == data.home_of(account.uid) {
         create_home(account).map_err(|error| {
-            let (home, node) = (account.home.display(), &launch.node.name);
+            let home = account.home.display();
+            let node = &launch.node.name;
             Failure::transient(format!("cannot create {home} on node {node}: {error}"))
         })?;
         paths.push(account.home.clone());

@@ -41,7 +41,8 @@ pub(super) async fn provide(
     let account = chosen.as_ref().map(|chosen| chosen.account.clone());
     let task_shared = Arc::clone(shared);
     let providing = tokio::task::spawn_blocking(move || {
-        let (shared, _guard) = (task_shared, guard);
+        let shared = task_shared;
+        let _guard = guard;
         let data = &shared.data;
         let rights = account.map(|account| isolation::file_rights(data, &spec.job_uid, account));
         let node = Node {

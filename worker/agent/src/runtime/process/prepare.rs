@@ -102,7 +102,8 @@ async fn environment(
         Ok::<(), Infallible>(())
     });
     let task_shared = Arc::clone(shared);
-    let (image, annotations) = (image.to_owned(), pod.annotations.clone());
+    let image = image.to_owned();
+    let annotations = pod.annotations.clone();
     let directory = spec.submit_dir.clone();
     let users: Vec<_> = containers(pod).filter(|container| container.image == image).collect();
     let pull = users.iter().find_map(|container| container.pull);
@@ -125,7 +126,9 @@ async fn environment(
         let mut progress = |text: String| task_shared.report_progress(key, text);
         let logins = Logins(&logins);
         let gang = (!is_alone).then(|| Gang { id: &gang, fetch_from: fetch_from.as_deref() });
-        let (image, annotations, directory) = (&image, &annotations, directory.as_deref());
+        let image = &image;
+        let annotations = &annotations;
+        let directory = directory.as_deref();
         let request = ImageRequest {
             image,
             annotations,
@@ -211,7 +214,8 @@ fn plans(
     layers: &Path,
     rights: Option<&Confinement>,
 ) -> Result<Vec<ContainerPlan>, Failure> {
-    let (pod, submit_dir) = (&spec.role.pod, spec.submit_dir.as_deref());
+    let pod = &spec.role.pod;
+    let submit_dir = spec.submit_dir.as_deref();
     let init_count = pod.init_containers.len();
     let plan = |(index, container): (usize, &ContainerSpec)| {
         // Init containers run before the others and may use the same devices.

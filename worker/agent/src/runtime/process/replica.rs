@@ -218,7 +218,8 @@ impl Replica {
         if !self.shared.config.isolates_users {
             return account::check_unisolated(spec, &self.shared.config.node.name).map(|()| None);
         }
-        let (shared, task_spec) = (Arc::clone(&self.shared), Box::new(spec.clone()));
+        let shared = Arc::clone(&self.shared);
+        let task_spec = Box::new(spec.clone());
         let choosing = tokio::task::spawn_blocking(move || {
             account::choose(&task_spec, &shared.config.node.name, &shared.data)
         });

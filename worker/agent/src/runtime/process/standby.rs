@@ -166,7 +166,8 @@ fn inspect(
     let address =
         |standby: &Standby| (standby.server.folder.clone(), standby.server.socket.clone());
     let (folder, name) = {
-        let (id, program) = (launch.spec.id.job, Program::of(&launch, &shared.data));
+        let id = launch.spec.id.job;
+        let program = Program::of(&launch, &shared.data);
         let mut standbys = shared.fork_servers.standbys.lock();
         standbys.inherit(id, &program, |job| present.contains(job));
         match standbys.by_job.entry(id) {
@@ -189,7 +190,8 @@ fn inspect(
 
 /// Whether the job runs the node's Python, and has made no choice about warm starts.
 pub(super) fn can_use_standby(launch: &Launch) -> bool {
-    let (pod, plan) = (&launch.spec.role.pod, &launch.containers[main_index(launch)]);
+    let pod = &launch.spec.role.pod;
+    let plan = &launch.containers[main_index(launch)];
     // A service has other replicas, and a standby for each would double its memory.
     !pod.is_service()
         && !pod.annotations.contains_key(WARM)

@@ -158,7 +158,8 @@ impl StandbyPool {
 
     /// Stops the standbys that can open one of a new replica's GPUs, unless it could use them.
     pub(super) fn stop_on_gpus_of(&mut self, launch: &Launch, data: &DataDirectory) {
-        let (cards, program) = (launch.minors(&launch.gpus()), Program::of(launch, data));
+        let cards = launch.minors(&launch.gpus());
+        let program = Program::of(launch, data);
         self.by_job.retain(|job, standby| {
             *job == launch.spec.id.job
                 || standby.program == program

@@ -76,7 +76,8 @@ async fn kill_all(groups: &Groups, marker: &str) -> bool {
     let deadline = Instant::now() + CLEANUP_TIMEOUT;
     let mut quiet = 0;
     loop {
-        let (groups, marker) = (groups.clone(), marker.to_owned());
+        let groups = groups.clone();
+        let marker = marker.to_owned();
         let round = tokio::task::spawn_blocking(move || {
             if !groups.is_empty() {
                 groups.kill();

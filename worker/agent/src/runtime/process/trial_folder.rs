@@ -26,7 +26,8 @@ pub(super) async fn create(
         return Ok(spec);
     }
     let guard = shared.image_locks.get(&spec.job_uid.0, &BTreeMap::new()).lock.lock_owned().await;
-    let (shared, account) = (Arc::clone(shared), account.cloned());
+    let shared = Arc::clone(shared);
+    let account = account.cloned();
     // The lock moves along because this work continues if the replica is stopped.
     let creating = tokio::task::spawn_blocking(move || {
         let _guard = guard;

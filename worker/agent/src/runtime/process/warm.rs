@@ -153,7 +153,8 @@ pub(super) fn account_groups(launch: &Launch) -> Vec<u32> {
 /// Returns how a server that is started for a replica is confined. It can open the replica's GPUs.
 pub(super) fn server_confinement(launch: &Launch, data: &DataDirectory) -> Option<Confinement> {
     let mut confinement = launch.isolation.as_ref()?.confinement.clone();
-    let (replicas, logs) = (data.replicas(), data.logs());
+    let replicas = data.replicas();
+    let logs = data.logs();
     confinement.paths.retain(|path| !path.starts_with(&replicas) && !path.starts_with(&logs));
     confinement.paths.push(servers_folder(launch, data));
     Some(confinement)

@@ -419,7 +419,8 @@ fn some_variables_are_for_the_main_container_only() {
 #[test]
 fn entries_of_objects_become_variables_and_later_ones_can_use_them() {
     let object = |kind, name: &str| SourceRef { kind, name: name.into() };
-    let (secret, map) = (object(SourceKind::Secret, "s"), object(SourceKind::ConfigMap, "m"));
+    let secret = object(SourceKind::Secret, "s");
+    let map = object(SourceKind::ConfigMap, "m");
     let key = |name: &str, source: &SourceRef, key: &str| EnvVar {
         name: name.into(),
         source: EnvSource::Key { source: source.clone(), key: key.into(), optional: true },

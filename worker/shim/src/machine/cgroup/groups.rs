@@ -327,7 +327,8 @@ fn kill_frozen(dir: &Path, file: &str, freeze: &str, thaw: &str) {
 #[cfg(test)]
 pub(super) fn effective(groups: &Groups, index: usize) -> (Option<u64>, Option<u64>) {
     use super::read_number;
-    let (mut bytes, mut quota) = (None, None);
+    let mut bytes = None;
+    let mut quota = None;
     for tree in &groups.trees {
         let dir = container_dir(&tree.dir, index);
         bytes = bytes

@@ -47,7 +47,9 @@ fn parse(mounts: &str, own: &str) -> Vec<Mount> {
     let own_path = |controllers: &[String]| {
         let line = own.lines().find_map(|line| {
             let mut fields = line.splitn(3, ':');
-            let (_, names, path) = (fields.next()?, fields.next()?, fields.next()?);
+            let _ = fields.next()?;
+            let names = fields.next()?;
+            let path = fields.next()?;
             let matches = match controllers.first() {
                 None => names.is_empty(),
                 Some(first) => names.split(',').any(|name| name == first),

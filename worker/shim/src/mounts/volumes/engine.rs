@@ -22,7 +22,8 @@ impl Volumes {
         pod: &PodSpec,
         container: &ContainerSpec,
     ) -> Result<(Vec<Bind>, TmpfsMounts), Failure> {
-        let (mut binds, mut memory) = (Vec::new(), Vec::new());
+        let mut binds = Vec::new();
+        let mut memory = Vec::new();
         for mount in &container.mounts {
             match self.root(mount)? {
                 // All containers share the host's `/dev/shm`.
@@ -37,7 +38,8 @@ impl Volumes {
                 }
                 _ => {}
             }
-            let (mut source, mut read_only) = (self.path(mount)?, self.is_read_only(mount));
+            let mut source = self.path(mount)?;
+            let mut read_only = self.is_read_only(mount);
             if let Some(scratch) = self.scratch_for_changes(mount) {
                 match private::copy(source.as_ref(), &scratch) {
                     Ok(copy) => source = copy.display().to_string(),

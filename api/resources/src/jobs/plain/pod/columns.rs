@@ -39,7 +39,8 @@ fn status(pod: &Value) -> String {
     let mut status = pod["status"]["reason"].as_str().unwrap_or(phase).to_owned();
     // Iterate in reverse, so that the first container wins.
     for container in statuses(pod).rev() {
-        let (waiting, ended) = (&container["state"]["waiting"], &container["state"]["terminated"]);
+        let waiting = &container["state"]["waiting"];
+        let ended = &container["state"]["terminated"];
         let reason = waiting["reason"].as_str().or(ended["reason"].as_str());
         if let Some(reason) = reason.filter(|reason| !reason.is_empty()) {
             reason.clone_into(&mut status);
