@@ -15,10 +15,11 @@ impl Peer {
     /// Looks for a peer. It takes part only in measurements, and only if `version` finds it.
     #[must_use]
     pub fn find(name: &str, version: impl FnOnce() -> Option<String>) -> Self {
-        let peer = match is_measurement() {
-            false => Self::Absent(format!("{name} takes part in measurements only (cargo bench)")),
-            true => version()
-                .map_or_else(|| Self::Absent(format!("{name} is not installed")), Self::Present),
+        let peer = if is_measurement() {
+            version()
+                .map_or_else(|| Self::Absent(format!("{name} is not installed")), Self::Present)
+        } else {
+            Self::Absent(format!("{name} takes part in measurements only (cargo bench)"))
         };
         match &peer {
             Self::Present(version) => println!("beside: {version}"),

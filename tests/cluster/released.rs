@@ -278,9 +278,10 @@ fn logs_and_programs_work_when_only_the_agent_or_only_the_coordinator_is_upgrade
     let Some(earlier) = released_binary() else { return };
     for is_agent_upgraded in [true, false] {
         let mut members = Members::start_with_binary(1, Some(&earlier));
-        let (instance, role) = match is_agent_upgraded {
-            true => (&mut members.agent, Role::Agent),
-            false => (&mut members.instances[0], Role::Coordinator),
+        let (instance, role) = if is_agent_upgraded {
+            (&mut members.agent, Role::Agent)
+        } else {
+            (&mut members.instances[0], Role::Coordinator)
         };
         instance.stop(role);
         instance.binary = None;

@@ -81,9 +81,10 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
     if at_a_time.is_some() {
         roles[0].replicas = rng.between(2, 5) as u32;
     }
-    let success = match workers > 0 && rng.hits(3000) {
-        true => SuccessRule::Any(RoleIndex(1)),
-        false => SuccessRule::All(RoleIndex(0)),
+    let success = if workers > 0 && rng.hits(3000) {
+        SuccessRule::Any(RoleIndex(1))
+    } else {
+        SuccessRule::All(RoleIndex(0))
     };
     let elastic = (workers > 0 && rng.hits(3000)).then(|| {
         roles[1].replicas += rng.between(1, 8) as u32;

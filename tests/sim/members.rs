@@ -110,9 +110,10 @@ impl World {
     fn wake(&mut self, id: u64) {
         let now = self.now;
         // Sometimes delay it, so that several inputs accumulate.
-        let pause = match self.pace_rng.hits(2000) {
-            true => self.pace_rng.span(Span::micros(10), Span::millis(5)),
-            false => Span::default(),
+        let pause = if self.pace_rng.hits(2000) {
+            self.pace_rng.span(Span::micros(10), Span::millis(5))
+        } else {
+            Span::default()
         };
         let Some(member) = self.members.get_mut(&id).filter(|member| member.core.is_some()) else {
             return;
@@ -211,9 +212,10 @@ impl World {
             }
             (Payload::LeaderQuery { round, address }, from) => {
                 let answers = !is_up || member.busy_until <= now;
-                let answer = match is_up {
-                    true => member.services.sees_leader(),
-                    false => muster_agent_core::LeaderStatus::NoLeader,
+                let answer = if is_up {
+                    member.services.sees_leader()
+                } else {
+                    muster_agent_core::LeaderStatus::NoLeader
                 };
                 if answers {
                     let body = Payload::LeaderAnswer { round, address, answer };

@@ -160,9 +160,10 @@ impl Plan {
             serves: seed % 4 == 2,
             one_gang: None,
             lease: rng.span(Span::millis(1500), Span::seconds(8)),
-            longest_cut: match Rng::new(seed, "cuts").hits(3000) {
-                true => Span::seconds(60),
-                false => Span::seconds(15),
+            longest_cut: if Rng::new(seed, "cuts").hits(3000) {
+                Span::seconds(60)
+            } else {
+                Span::seconds(15)
             },
             resumes_partitioned: Rng::new(seed, "going on").hits(4000),
             cut_off: {

@@ -146,9 +146,10 @@ impl Processes {
         };
         self.shims.insert(key, shim);
         let after = self.rng.span(Span::millis(5), self.programs.preparation);
-        let step = match self.rng.hits(self.programs.unprepared) {
-            true => Step::NotPrepared { permanent: self.rng.hits(2000) },
-            false => Step::Prepared,
+        let step = if self.rng.hits(self.programs.unprepared) {
+            Step::NotPrepared { permanent: self.rng.hits(2000) }
+        } else {
+            Step::Prepared
         };
         Timer { after, key, instance, step }
     }
@@ -160,9 +161,10 @@ impl Processes {
             return None;
         }
         shim.stage = Stage::Starting;
-        let after = match self.rng.hits(1000) {
-            true => self.rng.span(Span::millis(500), Span::seconds(5)),
-            false => self.rng.span(Span::millis(1), Span::millis(100)),
+        let after = if self.rng.hits(1000) {
+            self.rng.span(Span::millis(500), Span::seconds(5))
+        } else {
+            self.rng.span(Span::millis(1), Span::millis(100))
         };
         Some(Timer { after, key, instance: shim.instance, step: Step::Started })
     }
@@ -261,10 +263,7 @@ impl Processes {
         if shim.deadline.is_none_or(|deadline| deadline > now) {
             return None;
         }
-        let status = match shim.runs() {
-            true => ExitStatus::Signal(9),
-            false => ExitStatus::NeverStarted,
-        };
+        let status = if shim.runs() { ExitStatus::Signal(9) } else { ExitStatus::NeverStarted };
         shim.stage = Stage::Exited(Exit { status, after_stop: true, message: None });
         shim.seen()
     }

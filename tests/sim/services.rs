@@ -210,9 +210,10 @@ impl Services {
 impl Services {
     /// Returns the answer for an agent that asks whether there is a leader.
     pub(crate) fn sees_leader(&self) -> muster_agent_core::LeaderStatus {
-        match self.leads || self.leader.is_some() {
-            true => muster_agent_core::LeaderStatus::Leader,
-            false => muster_agent_core::LeaderStatus::NoLeader,
+        if self.leads || self.leader.is_some() {
+            muster_agent_core::LeaderStatus::Leader
+        } else {
+            muster_agent_core::LeaderStatus::NoLeader
         }
     }
 

@@ -155,9 +155,10 @@ impl Tab<'_> {
     fn evaluate(&self, script: &str) -> Result<Value, Value> {
         let params = json!({"expression": script, "awaitPromise": true, "returnByValue": true});
         let mut answer = self.send("Runtime.evaluate", params);
-        match answer["error"].is_null() && answer["result"]["exceptionDetails"].is_null() {
-            true => Ok(answer["result"]["result"]["value"].take()),
-            false => Err(answer),
+        if answer["error"].is_null() && answer["result"]["exceptionDetails"].is_null() {
+            Ok(answer["result"]["result"]["value"].take())
+        } else {
+            Err(answer)
         }
     }
 

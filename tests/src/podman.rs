@@ -118,8 +118,9 @@ fn import(folder: &Path) -> Result<(), String> {
         .arg(PODMAN_IMAGE)
         .output();
     let imported = imported.map_err(|error| error.to_string())?;
-    match imported.status.success() {
-        true => Ok(()),
-        false => Err(format!("podman cannot import an image: {}", text(imported.stderr).trim())),
+    if imported.status.success() {
+        Ok(())
+    } else {
+        Err(format!("podman cannot import an image: {}", text(imported.stderr).trim()))
     }
 }

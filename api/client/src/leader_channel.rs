@@ -190,9 +190,10 @@ fn channel(
             _ => invalid_address(),
         });
     }
-    let (connect_timeout, keep_alive) = match can_fail_over {
-        true => (FAILOVER_CONNECT_TIMEOUT, FAILOVER_KEEP_ALIVE_INTERVAL),
-        false => (CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL),
+    let (connect_timeout, keep_alive) = if can_fail_over {
+        (FAILOVER_CONNECT_TIMEOUT, FAILOVER_KEEP_ALIVE_INTERVAL)
+    } else {
+        (CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL)
     };
     let dialler = credentials.dialler();
     let endpoint = dialler

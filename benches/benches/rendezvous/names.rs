@@ -37,9 +37,10 @@ impl Names {
         write("nsswitch.conf", switch.into())?;
         let names = Self { directory, _silent: silent };
         let tried = names.seen_by(&Command::new("true")).output()?;
-        match tried.status.success() {
-            true => Ok(names),
-            false => Err(io::Error::other(String::from_utf8_lossy(&tried.stderr).into_owned())),
+        if tried.status.success() {
+            Ok(names)
+        } else {
+            Err(io::Error::other(String::from_utf8_lossy(&tried.stderr).into_owned()))
         }
     }
 

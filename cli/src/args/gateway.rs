@@ -37,10 +37,9 @@ fn base_url(text: &str) -> Result<String, &'static str> {
             && url.path() == "/"
             && !text.contains(['?', '#', '@'])
     });
-    match is_valid {
-        true => Ok(text.to_owned()),
-        false => {
-            Err("write a scheme and a host without a path, such as https://models.example.com")
-        }
+    if is_valid {
+        Ok(text.to_owned())
+    } else {
+        Err("write a scheme and a host without a path, such as https://models.example.com")
     }
 }

@@ -36,12 +36,13 @@ pub(super) fn run(global: &Global) -> Result<ExitCode, Failure> {
         }
         None => {
             drop(spinner);
-            print_message(match daemon::has_agent(&data) {
-                true => format!(
+            print_message(if daemon::has_agent(&data) {
+                format!(
                     "an agent runs on {}, without a coordinator: stop it where it was started, with Ctrl-C or systemctl",
                     data.display()
-                ),
-                false => format!("nothing is running on {}", data.display()),
+                )
+            } else {
+                format!("nothing is running on {}", data.display())
             });
         }
     }

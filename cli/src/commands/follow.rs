@@ -305,11 +305,10 @@ impl Follower {
         self.interrupted = true;
         let target = Target { kind: self.job.kind.clone(), name: self.job.name.clone() };
         let name = &self.job.name;
-        let hint = match self.deletes_job {
-            true => "it is then deleted".to_owned(),
-            false => {
-                format!("`muster resume {name}` resumes it, `muster delete {name}` deletes it")
-            }
+        let hint = if self.deletes_job {
+            "it is then deleted".to_owned()
+        } else {
+            format!("`muster resume {name}` resumes it, `muster delete {name}` deletes it")
         };
         self.status_bar.lock().await.print_message(&format!(
             "\nsuspending {name}; {hint}. Press Ctrl-C again to exit without waiting."

@@ -32,9 +32,10 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
         NotebookCommand::Create(args) => notebooks.create(args).await?,
         NotebookCommand::Open(args) => {
             // The page of a stopped notebook offers to start it.
-            match notebooks::is_stopped(&notebooks.get(&args.notebook.name).await?) {
-                true => open::open(global, &notebooks.client, args).await?,
-                false => notebooks.open_when_ready(args).await?,
+            if notebooks::is_stopped(&notebooks.get(&args.notebook.name).await?) {
+                open::open(global, &notebooks.client, args).await?
+            } else {
+                notebooks.open_when_ready(args).await?
             }
         }
         NotebookCommand::Start(args) => {

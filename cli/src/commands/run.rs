@@ -394,9 +394,10 @@ async fn attach(
     }
     let jobs = jobs_of(reply.applied);
     for job in &jobs {
-        match suspended.contains(job) {
-            true => print_message(format!("resuming {}", job.name)),
-            false => print_message(format!("{} is already running; following it", job.name)),
+        if suspended.contains(job) {
+            print_message(format!("resuming {}", job.name))
+        } else {
+            print_message(format!("{} is already running; following it", job.name))
         }
     }
     Ok(Some(jobs))

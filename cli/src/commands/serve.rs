@@ -62,10 +62,8 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
         Ok(gateway) if url.starts_with("https:") => route_url(&gateway, &global.namespace, name),
         _ => url,
     };
-    let command = match args.detach {
-        true => None,
-        false => Some(curl::command(&client, global, &url, name).await?),
-    };
+    let command =
+        if args.detach { None } else { Some(curl::command(&client, global, &url, name).await?) };
     match format {
         Format::Json | Format::Yaml => print_value(
             &json!({"name": name, "namespace": global.namespace, "url": url, "curl": command}),
@@ -135,9 +133,10 @@ pub(super) async fn follow(
         let unmet = conditions.find(|condition| condition.status != ConditionStatus::True).cloned();
         let Some(unmet) = unmet.filter(|_| !detach) else { return Ok(status) };
         if unmet.status == ConditionStatus::False {
-            let rest = match status.conditions.is_true(ConditionType::Ready) {
-                true => "its previous version keeps serving".to_owned(),
-                false => format!("Muster keeps trying; `muster delete isvc {name}` ends that"),
+            let rest = if status.conditions.is_true(ConditionType::Ready) {
+                "its previous version keeps serving".to_owned()
+            } else {
+                format!("Muster keeps trying; `muster delete isvc {name}` ends that")
             };
             let text = format!("{name}: {}\n{rest}", unmet.message);
             return Err(

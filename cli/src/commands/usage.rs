@@ -146,9 +146,10 @@ fn records(mut records: Vec<api::LedgerRecord>) -> Report {
     let time = |millis: u64| json!(format!("{:.3}", timestamp(millis)));
     let rows = records.into_iter().map(|record| {
         let job = record.job.unwrap_or_default();
-        let gpus = match record.milli_gpus.is_multiple_of(1000) {
-            true => json!(record.milli_gpus / 1000),
-            false => json!(record.milli_gpus as f64 / 1000.0),
+        let gpus = if record.milli_gpus.is_multiple_of(1000) {
+            json!(record.milli_gpus / 1000)
+        } else {
+            json!(record.milli_gpus as f64 / 1000.0)
         };
         vec![
             json!(job.name),

@@ -30,12 +30,10 @@ impl Controller for Namespaces {
         let delete =
             contents().filter(|item| !is_deleting(view.state, item)).take(MAX_DELETIONS_PER_STEP);
         let delete: Vec<Owned> = delete.collect();
-        let step = match release || !delete.is_empty() {
-            true => Step { delete, release, ..Step::default() },
-            false => report_finalizers(
-                view,
-                contents().filter_map(|item| name_if_held(view.state, &item)),
-            ),
+        let step = if release || !delete.is_empty() {
+            Step { delete, release, ..Step::default() }
+        } else {
+            report_finalizers(view, contents().filter_map(|item| name_if_held(view.state, &item)))
         };
         Outcome { step, ..Outcome::default() }
     }

@@ -104,9 +104,10 @@ impl<'t> Window<'t> {
     fn next(&self, status: &RecurringStatus, now: i64) -> Option<i64> {
         let after = parse_time(&status.last_scheduled).unwrap_or(self.from);
         let next = self.schedule.next(after)?;
-        let next = match self.only_latest && next < now {
-            true => self.schedule.latest(next, self.until.map_or(now, |until| now.min(until))),
-            false => next,
+        let next = if self.only_latest && next < now {
+            self.schedule.latest(next, self.until.map_or(now, |until| now.min(until)))
+        } else {
+            next
         };
         Some(next).filter(|next| self.until.is_none_or(|until| *next <= until))
     }

@@ -49,9 +49,10 @@ pub(crate) fn pass(state: &State, now: Timestamp) -> Pass {
             }
         }
     }
-    let command = match targets.is_empty() {
-        true => jobs_to_archive(state).map(Body::ArchiveJobs),
-        false => Some(Body::Expire(Expire { targets, unchanged_since: state.applied() })),
+    let command = if targets.is_empty() {
+        jobs_to_archive(state).map(Body::ArchiveJobs)
+    } else {
+        Some(Body::Expire(Expire { targets, unchanged_since: state.applied() }))
     };
     Pass { command, next_expiry }
 }

@@ -171,9 +171,10 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
     prepare(call, &route, &format!("{rest}{query}"))?;
     let Some(mut response) = send(gateway, address, call).await? else {
         let route = route_of(gateway, address)?;
-        return match wants_page {
-            true => Ok(page::not_ready(address.name, &prefix, &route)),
-            false => Err(Refusal::Unavailable(page::status_of(&route).to_owned())),
+        return if wants_page {
+            Ok(page::not_ready(address.name, &prefix, &route))
+        } else {
+            Err(Refusal::Unavailable(page::status_of(&route).to_owned()))
         };
     };
     let policy = HeaderValue::from_static("frame-ancestors 'self'");

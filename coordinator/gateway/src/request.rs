@@ -128,11 +128,11 @@ fn call_of(request: Request<Incoming>) -> Call {
     let is_grpc = parts.version == Version::HTTP_2 && grpc::is_grpc(&headers);
     let purpose = Purpose::of(&parts.method, target.path(), is_grpc);
     // gRPC streams and uploads to notebooks have no limit. A declared length is checked in advance.
-    let body =
-        match is_grpc || is_notebook_path(target.path()) || body.size_hint().exact().is_some() {
-            true => Body::streaming(body),
-            false => Body::streaming(Limited::new(body, MAX_BODY_BYTES)),
-        };
+    let body = if is_grpc || is_notebook_path(target.path()) || body.size_hint().exact().is_some() {
+        Body::streaming(body)
+    } else {
+        Body::streaming(Limited::new(body, MAX_BODY_BYTES))
+    };
     let lineage = Lineage::default();
     Call { method: parts.method, target, headers, body, is_grpc, purpose, lineage, was_lost: false }
 }

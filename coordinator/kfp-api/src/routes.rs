@@ -30,9 +30,10 @@ pub async fn serve(
 ) -> HttpResponse {
     let path = request.uri().path().to_owned();
     let response = with_middleware(request, |request| async move {
-        let caller = match peer.is_tls {
-            true => authenticate(context, peer, &request)?,
-            false => local_owner(peer, request.headers())?,
+        let caller = if peer.is_tls {
+            authenticate(context, peer, &request)?
+        } else {
+            local_owner(peer, request.headers())?
         };
         audit::caller(&caller);
         respond(context, ReceivedRequest::read(caller, request, MAX_UPLOAD_BYTES).await?).await

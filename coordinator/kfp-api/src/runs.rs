@@ -134,9 +134,10 @@ pub(super) async fn common_spec(request: &Request<'_>, body: &Value, experiment:
         (version.spec.pipeline_spec, version.spec.platform_spec)
     } else if given.is_object() {
         let nested = field(given, "pipeline_spec");
-        match nested.is_object() {
-            true => (nested.clone(), field(given, "platform_spec").clone()),
-            false => (given.clone(), Value::Null),
+        if nested.is_object() {
+            (nested.clone(), field(given, "platform_spec").clone())
+        } else {
+            (given.clone(), Value::Null)
         }
     } else {
         let message = "a run needs a pipeline_spec or a pipeline_version_reference";

@@ -307,11 +307,10 @@ pub(super) async fn create_version(request: &Request<'_>, id: &str) -> Result {
         return Err(ApiStatus::bad_request(message));
     }
     let nested = field(given, "pipeline_spec");
-    let package = match nested.is_object() {
-        true => {
-            Package { pipeline: nested.clone(), platform: field(given, "platform_spec").clone() }
-        }
-        false => Package { pipeline: given.clone(), platform: Value::Null },
+    let package = if nested.is_object() {
+        Package { pipeline: nested.clone(), platform: field(given, "platform_spec").clone() }
+    } else {
+        Package { pipeline: given.clone(), platform: Value::Null }
     };
     let id = add_version(request, &pipeline, &RequestedInfo::from_body(&body)?, package).await?;
     version(request, &pipeline.uid, &id).await

@@ -261,10 +261,7 @@ impl<'l> Group<'l> {
             let keys = rows.filter_map(|row| Some(Reverse((key(row)?, row))));
             scans += 1;
             heap.clear();
-            match scans > SCANS_BEFORE_SORTING {
-                true => heap.extend(keys),
-                false => heap.extend(keys.max()),
-            }
+            if scans > SCANS_BEFORE_SORTING { heap.extend(keys) } else { heap.extend(keys.max()) }
         }
         let first = settle(&mut heap, key).map(|(key, _)| key);
         self.lanes[lane as usize] = GroupLane { heap, scans, skipped_from };

@@ -282,9 +282,10 @@ impl<'c> Round<'c> {
         if self.is_satisfied(job) {
             return order.pass(turn);
         }
-        let outcome = match self.awaits_room(turn.job) {
-            true => Outcome::AwaitsRoom,
-            false => self.try_job(job, waiter, turn),
+        let outcome = if self.awaits_room(turn.job) {
+            Outcome::AwaitsRoom
+        } else {
+            self.try_job(job, waiter, turn)
         };
         match outcome {
             Outcome::Started => {
@@ -348,9 +349,10 @@ impl<'c> Round<'c> {
     /// An array counts as one job toward its user's limit, however many of its indexes start.
     fn claim_to_charge(&self, job: &Job, waiter: &Waiter, choice: usize) -> Claim {
         let claim = &waiter.claims[choice];
-        match self.served.get(&job.view.id).is_some_and(|served| served.starts > 0) {
-            true => self.quotas.part(claim, &job.request([RoleIndex(0)].into_iter())),
-            false => claim.clone(),
+        if self.served.get(&job.view.id).is_some_and(|served| served.starts > 0) {
+            self.quotas.part(claim, &job.request([RoleIndex(0)].into_iter()))
+        } else {
+            claim.clone()
         }
     }
 

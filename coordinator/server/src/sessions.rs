@@ -343,13 +343,14 @@ async fn wait_until_revoked(
     certificate: Option<(String, i64)>,
 ) -> Status {
     let Some((subject, since)) = certificate else { return std::future::pending().await };
-    match context.authorities.revoked(&subject, since).await {
-        true => with_code(
+    if context.authorities.revoked(&subject, since).await {
+        with_code(
             Code::Unauthenticated,
             ErrorCode::UNAUTHENTICATED,
             format!("the certificate of {subject} was revoked"),
-        ),
-        false => status_of(&DriverError::Stopping),
+        )
+    } else {
+        status_of(&DriverError::Stopping)
     }
 }
 
@@ -560,9 +561,10 @@ async fn taint_full_disk(context: &SessionContext, node: NodeId, is_full: bool) 
     let Some((name, _)) = known.filter(|(_, is_tainted)| *is_tainted != is_full) else { return };
     let key = DISK_PRESSURE.to_owned();
     let effect = TaintEffect::NoSchedule;
-    let change = match is_full {
-        true => TaintChange::Set(Taint { key, value: String::new(), effect }),
-        false => TaintChange::Remove { key, effect: Some(effect) },
+    let change = if is_full {
+        TaintChange::Set(Taint { key, value: String::new(), effect })
+    } else {
+        TaintChange::Remove { key, effect: Some(effect) }
     };
     let taint = TaintNode { name, changes: vec![change], overwrite: true };
     if let Err(error) = context.driver.submit(None, Body::TaintNode(taint)).await {

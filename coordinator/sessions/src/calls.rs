@@ -170,12 +170,11 @@ impl AgentCalls {
             pending.insert(id, PendingCall { session, is_download, caller, _close });
         }
         let registration = Registration { calls: Arc::clone(self), id };
-        let response = match is_interactive {
-            true => {
-                timeout(CONNECT_TIMEOUT, response).await.map_err(|_| CallError::NotConnected)?
-            }
+        let response = if is_interactive {
+            timeout(CONNECT_TIMEOUT, response).await.map_err(|_| CallError::NotConnected)?
+        } else {
             // An old agent responds with the first line of a log, which may take any time.
-            false => response.await,
+            response.await
         };
         let outputs = response.map_err(|_| CallError::Disconnected)?;
         if !is_download {

@@ -262,9 +262,10 @@ impl<'a> Draft<'a> {
         let resource = "namespaces".into();
         let name = namespace.to_owned();
         let key = ObjectKey { resource, namespace: String::new(), name };
-        match self.object(&key).is_some_and(|namespace| namespace.deleting.is_some()) {
-            true => Err(Reason::NamespaceTerminating { namespace: namespace.to_owned() }),
-            false => Ok(()),
+        if self.object(&key).is_some_and(|namespace| namespace.deleting.is_some()) {
+            Err(Reason::NamespaceTerminating { namespace: namespace.to_owned() })
+        } else {
+            Ok(())
         }
     }
 

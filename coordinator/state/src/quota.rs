@@ -49,9 +49,10 @@ impl Usage {
     /// The requested amount of a resource. Fractions of GPUs are added up and then rounded up.
     #[must_use]
     pub fn requested(&self, resource: &ResourceName) -> u64 {
-        match *resource == ResourceName::nvidia_gpu() {
-            true => self.gpu_millis().div_ceil(WHOLE_GPU.into()),
-            false => self.requests.get(resource),
+        if *resource == ResourceName::nvidia_gpu() {
+            self.gpu_millis().div_ceil(WHOLE_GPU.into())
+        } else {
+            self.requests.get(resource)
         }
     }
 

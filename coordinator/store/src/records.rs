@@ -322,9 +322,12 @@ impl RebuildTarget {
         applied: &Applied,
     ) -> Result<RecordStore, Error> {
         let Self { dir, cluster } = self;
-        let io = |error: std::io::Error| match is_full(&error) {
-            true => Error::DiskFull(dir.clone()),
-            false => failed("replace", &dir, error.to_string()),
+        let io = |error: std::io::Error| {
+            if is_full(&error) {
+                Error::DiskFull(dir.clone())
+            } else {
+                failed("replace", &dir, error.to_string())
+            }
         };
         if dir.exists() {
             fs::remove_dir_all(&dir).map_err(io)?;

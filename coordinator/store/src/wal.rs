@@ -411,9 +411,12 @@ impl Wal {
 /// Creates the first segment of a new log.
 fn create_first(dir: &Path, cluster: ClusterId, segment_bytes: u64) -> Result<(), Error> {
     let pool = SegmentPool::start(dir, segment_bytes)?;
-    let spare = pool.take(0).map_err(|error| match is_full(&error) {
-        true => disk_full(dir, segment_bytes),
-        false => Error::io("create a segment in", dir)(error),
+    let spare = pool.take(0).map_err(|error| {
+        if is_full(&error) {
+            disk_full(dir, segment_bytes)
+        } else {
+            Error::io("create a segment in", dir)(error)
+        }
     })?;
     let number = 1;
     let salt = segment::salt();

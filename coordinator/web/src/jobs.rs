@@ -111,9 +111,10 @@ pub(super) fn command_line(container: &ContainerSpec) -> String {
     let is_plain =
         |character: char| character.is_alphanumeric() || "-_./=:,@%+".contains(character);
     let words = container.command.iter().chain(&container.args).map(|word| {
-        match !word.is_empty() && word.chars().all(is_plain) {
-            true => word.clone(),
-            false => format!("'{}'", word.replace('\'', r"'\''")),
+        if !word.is_empty() && word.chars().all(is_plain) {
+            word.clone()
+        } else {
+            format!("'{}'", word.replace('\'', r"'\''"))
         }
     });
     words.collect::<Vec<_>>().join(" ")

@@ -125,9 +125,10 @@ async fn file(request: &http::request::Parts) -> Result<HttpResponse> {
         _ => "text/plain; charset=utf-8",
     };
     let response = response::bytes(200, content_type, text.as_bytes().to_vec());
-    match compression::is_accepted(&request.headers) {
-        true => compression::gzip(response, MIN_COMPRESSED_BYTES).await,
-        false => Ok(response),
+    if compression::is_accepted(&request.headers) {
+        compression::gzip(response, MIN_COMPRESSED_BYTES).await
+    } else {
+        Ok(response)
     }
 }
 

@@ -194,9 +194,10 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
     let subject = Subject::from_query(query)?;
     subject.require(caller, "get")?;
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
-    let stored = match subject.resource.is_job() {
-        true => &subject.job(&state)?.manifest,
-        false => &subject.object(&state)?.json,
+    let stored = if subject.resource.is_job() {
+        &subject.job(&state)?.manifest
+    } else {
+        &subject.object(&state)?.json
     };
     let mut old: Value = serde_json::from_str(stored).unwrap_or_default();
     if subject.kind() == "Trial" {

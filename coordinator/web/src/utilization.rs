@@ -161,9 +161,10 @@ impl Meter {
         // A restarted rank counts its CPU time from zero again.
         let has_baseline =
             self.is_current(now) && before.at_ms < usage.at_ms && before.cpu_ms <= usage.cpu_ms;
-        let cores = match has_baseline {
-            true => (usage.cpu_ms - before.cpu_ms) as f32 / (usage.at_ms - before.at_ms) as f32,
-            false => f32::NAN,
+        let cores = if has_baseline {
+            (usage.cpu_ms - before.cpu_ms) as f32 / (usage.at_ms - before.at_ms) as f32
+        } else {
+            f32::NAN
         };
         let mebibytes = |bytes: u64| (bytes >> 20) as f32;
         let percents = || usage.gpus.iter().filter_map(|gpu| gpu.percent).map(|one| one as f32);

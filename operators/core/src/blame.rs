@@ -56,9 +56,10 @@ impl Inquiry<'_> {
         }
         // Native sidecars are killed with SIGTERM when the pod fails, so they are not the cause.
         let exit = exits().min_by_key(|exit| (exit.status == SIGTERM, exit.at))?;
-        let status = match exit.is_init {
-            true => exit.status.clone().of_init_container(&exit.container),
-            false => exit.status.clone(),
+        let status = if exit.is_init {
+            exit.status.clone().of_init_container(&exit.container)
+        } else {
+            exit.status.clone()
         };
         Some(self.blame(rank, status, exit.message.clone()))
     }

@@ -127,9 +127,12 @@ impl Job {
         let reference = &self.manifest["spec"]["runtimeRef"];
         let name =
             reference["name"].as_str().filter(|name| muster_model::is_dns1123_subdomain(name))?;
-        (self.kind() == TRAIN_JOB).then(|| match reference["kind"] == "TrainingRuntime" {
-            true => self.path_of(TRAINER_API, "trainingruntimes", name),
-            false => format!("{}/{name}", api_path(TRAINER_API, None, "clustertrainingruntimes")),
+        (self.kind() == TRAIN_JOB).then(|| {
+            if reference["kind"] == "TrainingRuntime" {
+                self.path_of(TRAINER_API, "trainingruntimes", name)
+            } else {
+                format!("{}/{name}", api_path(TRAINER_API, None, "clustertrainingruntimes"))
+            }
         })
     }
 

@@ -136,9 +136,10 @@ impl<'a> Lease<'a> {
         }
         spec["renewTime"] = json!(time);
         spec["leaseDurationSeconds"] = json!(self.duration.as_secs());
-        match is_new {
-            true => self.api.create(&self.collection, &lease).await?,
-            false => self.api.replace(&self.path(), &lease).await?,
+        if is_new {
+            self.api.create(&self.collection, &lease).await?
+        } else {
+            self.api.replace(&self.path(), &lease).await?
         };
         self.renewed = start;
         Ok(true)

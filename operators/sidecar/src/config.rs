@@ -77,9 +77,10 @@ impl Config {
     }
 
     pub(crate) fn bind(&self, port: u16) -> Result<Reservation, Error> {
-        let reservation = match self.loopback {
-            true => Reservation::bind_loopback(Ipv4Addr::LOCALHOST, Some(port))?,
-            false => Reservation::bind(Some(port))?,
+        let reservation = if self.loopback {
+            Reservation::bind_loopback(Ipv4Addr::LOCALHOST, Some(port))?
+        } else {
+            Reservation::bind(Some(port))?
         };
         if port != 0 && reservation.port() != port {
             return Err(Error::PortInUse(port));

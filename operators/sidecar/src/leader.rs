@@ -107,10 +107,11 @@ impl Leader {
             coordinator.apply_status(rank, status)?;
         }
         coordinator.fire_timers()?;
-        Ok(match self.record.store(coordinator.kept()) {
-            true => coordinator.order(),
+        Ok(if self.record.store(coordinator.kept()) {
+            coordinator.order()
+        } else {
             // Processes that a launcher restarts meanwhile must all resume from the same checkpoint.
-            false => self.order.clone().holding_new_processes(),
+            self.order.clone().holding_new_processes()
         })
     }
 }

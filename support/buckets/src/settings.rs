@@ -82,9 +82,10 @@ pub(crate) fn client(
         builder = builder.with_token(token);
     }
     if let Some(endpoint) = endpoint {
-        builder = builder.with_endpoint(match is_virtual {
-            true => endpoint.trim_end_matches('/').replacen("://", &format!("://{name}."), 1),
-            false => endpoint,
+        builder = builder.with_endpoint(if is_virtual {
+            endpoint.trim_end_matches('/').replacen("://", &format!("://{name}."), 1)
+        } else {
+            endpoint
         });
     }
     let bucket = Arc::new(Bucket {

@@ -289,9 +289,10 @@ impl Walked {
 /// Resolves the target of a link in `directory` to a path relative to the folder, or returns `None`
 /// if it is outside. `roots` are the folder's absolute paths.
 fn resolve_link(to: &Path, directory: &Path, roots: &[&Path]) -> Option<PathBuf> {
-    let start = match to.is_absolute() {
-        true => roots.iter().find_map(|root| to.strip_prefix(root).ok())?.to_owned(),
-        false => directory.join(to),
+    let start = if to.is_absolute() {
+        roots.iter().find_map(|root| to.strip_prefix(root).ok())?.to_owned()
+    } else {
+        directory.join(to)
     };
     let mut resolved = PathBuf::new();
     for part in start.components() {

@@ -84,11 +84,10 @@ impl Transfer {
             if path.exists() {
                 return true;
             }
-            let changed = match is_fetching {
-                true => timeout(FETCH_STALL_TIMEOUT, arrivals.changed()).await,
-                false => {
-                    timeout_at(self.started_at + FETCH_START_TIMEOUT, arrivals.changed()).await
-                }
+            let changed = if is_fetching {
+                timeout(FETCH_STALL_TIMEOUT, arrivals.changed()).await
+            } else {
+                timeout_at(self.started_at + FETCH_START_TIMEOUT, arrivals.changed()).await
             };
             if !matches!(changed, Ok(Ok(()))) {
                 return false;

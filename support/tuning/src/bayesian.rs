@@ -121,9 +121,12 @@ impl Propose for Model<'_> {
         let Some((best_loss, best)) = observed.min_by(|(a, _), (b, _)| a.total_cmp(b)) else {
             return random_point;
         };
-        let acquisition = |point: &[f64]| match self.risk.excess(point) > 0.0 {
-            true => (f64::INFINITY, vec![0.0; point.len()]),
-            false => negative_log_improvement(&process, *best_loss, point),
+        let acquisition = |point: &[f64]| {
+            if self.risk.excess(point) > 0.0 {
+                (f64::INFINITY, vec![0.0; point.len()])
+            } else {
+                negative_log_improvement(&process, *best_loss, point)
+            }
         };
         let samples = (0..ACQUISITION_SAMPLES).map(|_| self.space.draw(rng));
         let mut samples: Vec<(f64, Point)> =

@@ -70,9 +70,8 @@ impl Kernel {
     }
 
     fn squares<'a>(&'a self, a: &'a [f64], b: &'a [f64]) -> impl Iterator<Item = f64> + 'a {
-        a.iter().zip(b).zip(&self.is_choice).map(|((a, b), is_choice)| match is_choice {
-            true => f64::from(u8::from(a != b)),
-            false => (a - b) * (a - b),
+        a.iter().zip(b).zip(&self.is_choice).map(|((a, b), is_choice)| {
+            if is_choice { f64::from(u8::from(a != b)) } else { (a - b) * (a - b) }
         })
     }
 
@@ -164,9 +163,12 @@ pub(crate) fn normalize(mut losses: Vec<f64>) -> Vec<f64> {
 
 impl GaussianProcess {
     pub(crate) fn new(kernel: Kernel, points: Vec<Point>, values: &[f64]) -> Option<Self> {
-        let matrix = Matrix::new(points.len(), |row, column| match column < row {
-            true => kernel.covariance(&points[row], &points[column])[0],
-            false => kernel.amplitude + kernel.noise,
+        let matrix = Matrix::new(points.len(), |row, column| {
+            if column < row {
+                kernel.covariance(&points[row], &points[column])[0]
+            } else {
+                kernel.amplitude + kernel.noise
+            }
         });
         let inverse = matrix.cholesky()?.cholesky_inverse();
         let weights = inverse.times(values);

@@ -128,9 +128,10 @@ impl Halving {
         {
             return nearest.to_string();
         }
-        match self.is_integer {
-            true => (amount + 1e-9).floor().max(1.0).to_string(),
-            false => amount.to_string(),
+        if self.is_integer {
+            (amount + 1e-9).floor().max(1.0).to_string()
+        } else {
+            amount.to_string()
         }
     }
 

@@ -171,9 +171,10 @@ impl Values {
     pub(crate) fn draw(&self, rng: &mut SeededRng) -> f64 {
         match self {
             Self::Choices(choices) => rng.below(choices.len()) as f64,
-            Self::Numbers(numbers) => numbers.snap(match numbers.is_normal {
-                true => rng.normal_in_unit(0.5, 0.5 / HALF_RANGE_DEVIATIONS),
-                false => rng.unit(),
+            Self::Numbers(numbers) => numbers.snap(if numbers.is_normal {
+                rng.normal_in_unit(0.5, 0.5 / HALF_RANGE_DEVIATIONS)
+            } else {
+                rng.unit()
             }),
         }
     }
@@ -182,12 +183,11 @@ impl Values {
     pub(crate) fn quantile(&self, probability: f64) -> f64 {
         match self {
             Self::Choices(choices) => (probability * choices.len() as f64).floor(),
-            Self::Numbers(numbers) => numbers.snap(match numbers.is_normal {
-                true => {
-                    0.5 + normal::quantile(probability, HALF_RANGE_DEVIATIONS) * 0.5
-                        / HALF_RANGE_DEVIATIONS
-                }
-                false => probability,
+            Self::Numbers(numbers) => numbers.snap(if numbers.is_normal {
+                0.5 + normal::quantile(probability, HALF_RANGE_DEVIATIONS) * 0.5
+                    / HALF_RANGE_DEVIATIONS
+            } else {
+                probability
             }),
         }
     }
@@ -338,9 +338,12 @@ impl Numbers {
     pub(crate) fn edges(&self, at: f64) -> Option<[f64; 2]> {
         let half = 0.5 * self.grid.as_ref()?.step;
         let value = self.value(at);
-        let edge = |value: f64| match self.is_logarithmic && value <= 0.0 {
-            true => 0.0,
-            false => self.coordinate(value).clamp(0.0, 1.0),
+        let edge = |value: f64| {
+            if self.is_logarithmic && value <= 0.0 {
+                0.0
+            } else {
+                self.coordinate(value).clamp(0.0, 1.0)
+            }
         };
         Some([edge(value - half), edge(value + half)])
     }

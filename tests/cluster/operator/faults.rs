@@ -220,9 +220,8 @@ fn minute_of_errors(lab: &Lab) {
     ]
     .into_iter()
     .cycle();
-    lab.proxy.inject(move |request| match request.is_watch {
-        true => for_watches.next().flatten(),
-        false => for_others.next().flatten(),
+    lab.proxy.inject(move |request| {
+        if request.is_watch { for_watches.next().flatten() } else { for_others.next().flatten() }
     });
     lab.submit("stormy");
     let started = Instant::now();

@@ -76,9 +76,10 @@ impl Step {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let devices: Vec<Device> = match args.cpu {
-        true => vec![Device::Cpu],
-        false => (0..Cuda::device_count() as usize).map(Device::Cuda).collect(),
+    let devices: Vec<Device> = if args.cpu {
+        vec![Device::Cpu]
+    } else {
+        (0..Cuda::device_count() as usize).map(Device::Cuda).collect()
     };
     let steps: Vec<Step> = devices.iter().map(|device| Step::new(*device, args.size)).collect();
     let Some(first) = steps.first() else {

@@ -273,8 +273,9 @@ pub(crate) fn not_started_because(reason: &str) -> Failure {
         "exec format error",
         "unresolvable cdi devices",
     ];
-    match permanent_errors.iter().any(|word| lower.contains(word)) {
-        true => Failure::permanent(reason),
-        false => Failure::transient(reason),
+    if permanent_errors.iter().any(|word| lower.contains(word)) {
+        Failure::permanent(reason)
+    } else {
+        Failure::transient(reason)
     }
 }

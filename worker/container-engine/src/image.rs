@@ -173,9 +173,10 @@ fn pull_failure(name: &str, error: &ApiError) -> PullError {
         "not known",
         "invalid reference",
     ];
-    match permanent_errors.iter().any(|word| lower.contains(word)) {
-        true => Failure::permanent(text).into(),
-        false => Failure::transient(text).into(),
+    if permanent_errors.iter().any(|word| lower.contains(word)) {
+        Failure::permanent(text).into()
+    } else {
+        Failure::transient(text).into()
     }
 }
 

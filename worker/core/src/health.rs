@@ -104,9 +104,10 @@ impl Health {
     }
 
     fn planned(&self) -> impl Iterator<Item = (ProbeKind, Millis)> + '_ {
-        let kinds: &[ProbeKind] = match self.startup.passes {
-            true => &[ProbeKind::Readiness, ProbeKind::Liveness],
-            false => &[ProbeKind::Startup],
+        let kinds: &[ProbeKind] = if self.startup.passes {
+            &[ProbeKind::Readiness, ProbeKind::Liveness]
+        } else {
+            &[ProbeKind::Startup]
         };
         kinds.iter().filter_map(|kind| {
             let probe = self.probes.get(*kind)?;

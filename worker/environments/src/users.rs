@@ -50,9 +50,10 @@ impl Users {
     /// Maps an error to [`Error::Gone`] if the environment is missing, as when the whole store
     /// was removed.
     fn or_gone(&self, error: Error) -> Error {
-        match self.environment.exists() {
-            true => error,
-            false => Error::Gone { path: self.environment.clone() },
+        if self.environment.exists() {
+            error
+        } else {
+            Error::Gone { path: self.environment.clone() }
         }
     }
 }

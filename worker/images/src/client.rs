@@ -360,9 +360,10 @@ impl Endpoint {
             }
             status => {
                 let problem = Error::Unreachable { registry, problem: status.to_string() };
-                match status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT {
-                    true => Err(Failure::Transient { problem, after: wait, made_progress: false }),
-                    false => Err(Failure::Permanent(problem)),
+                if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT {
+                    Err(Failure::Transient { problem, after: wait, made_progress: false })
+                } else {
+                    Err(Failure::Permanent(problem))
                 }
             }
         }

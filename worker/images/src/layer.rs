@@ -117,9 +117,10 @@ fn unpack_layer(
     let folder = &slot.folder;
     let files = create_files_dir(folder)?;
     let mut stream = VerifyingReader::new(stream, layer, progress);
-    let unpacked = match slot.uses_workers {
-        true => worker::unpack(&mut stream, &files),
-        false => unpack(&mut stream, &files),
+    let unpacked = if slot.uses_workers {
+        worker::unpack(&mut stream, &files)
+    } else {
+        unpack(&mut stream, &files)
     };
     if let Err(UnpackError::Write(path, error)) = unpacked {
         return Err(Error::io("unpack", &files.join(path))(error));

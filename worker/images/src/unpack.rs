@@ -213,15 +213,12 @@ impl Unpacker {
         }
         // The cached directory may have been reached through the entry that is being removed.
         self.cached_folder = None;
-        match is_directory {
-            true => {
-                fs::remove_dir_all(self.path_of(destination))?;
-                self.unpacked.implied.retain(|path| !path.starts_with(&destination.path));
-                self.directories.retain(|(path, ..)| !path.starts_with(&destination.path));
-            }
-            false => {
-                rustix::fs::unlinkat(&*destination.folder, &*destination.name, AtFlags::empty())?
-            }
+        if is_directory {
+            fs::remove_dir_all(self.path_of(destination))?;
+            self.unpacked.implied.retain(|path| !path.starts_with(&destination.path));
+            self.directories.retain(|(path, ..)| !path.starts_with(&destination.path));
+        } else {
+            rustix::fs::unlinkat(&*destination.folder, &*destination.name, AtFlags::empty())?
         }
         Ok(is_whiteout(&found) && kind.is_dir())
     }

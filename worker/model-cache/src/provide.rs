@@ -91,9 +91,10 @@ pub fn provide(spec: &mut LaunchSpec, node: &Node<'_>) -> Result<Provided, Error
             provider.provide(spec, index, &model)?;
         }
     }
-    match spec.role.pod.containers.iter().any(server::is_unconfigured) {
-        true => Err(Error::NoModel),
-        false => Ok(provider.provided),
+    if spec.role.pod.containers.iter().any(server::is_unconfigured) {
+        Err(Error::NoModel)
+    } else {
+        Ok(provider.provided)
     }
 }
 

@@ -52,9 +52,8 @@ pub fn take(root: &Path) -> io::Result<()> {
 /// # Errors
 /// When an entry cannot be changed.
 pub fn publish(root: &Path) -> io::Result<()> {
-    let mode = |mode: u32, is_directory: bool| match is_directory || mode & 0o100 != 0 {
-        true => 0o755,
-        false => 0o644,
+    let mode = |mode: u32, is_directory: bool| {
+        if is_directory || mode & 0o100 != 0 { 0o755 } else { 0o644 }
     };
     change_tree(root, &Change { uid: Some(Uid::ROOT), gid: Gid::ROOT, mode, is_top_down: true })
 }

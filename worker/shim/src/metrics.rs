@@ -135,9 +135,10 @@ impl Metrics {
     /// Returns the line that best explains a trial without a result: the last one if the program has failed, and
     /// otherwise the last one that mentions the objective.
     pub(crate) fn telling_line(&self, has_failed: bool) -> Option<String> {
-        let line = match has_failed {
-            true => &self.last_line,
-            false => self.missing_objective().map(|_| &self.near_miss)?,
+        let line = if has_failed {
+            &self.last_line
+        } else {
+            self.missing_objective().map(|_| &self.near_miss)?
         };
         let line = String::from_utf8_lossy(line).replace(char::is_control, " ");
         Some(line.trim().to_owned()).filter(|line| !line.is_empty())

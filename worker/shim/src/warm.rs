@@ -238,9 +238,10 @@ fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> 
             };
             let shim = record::read::<ShimProcess>(&plan.replica, SHIM_FILE).ok().flatten();
             // A signal from the shim is meant for the whole process group.
-            match shim.is_some_and(|shim| shim.pid == info.ssi_pid.cast_signed()) {
-                true => processes::signal_program(pid, signal),
-                false => _ = kill_process(pid, signal),
+            if shim.is_some_and(|shim| shim.pid == info.ssi_pid.cast_signed()) {
+                processes::signal_program(pid, signal)
+            } else {
+                _ = kill_process(pid, signal);
             }
         }
     }

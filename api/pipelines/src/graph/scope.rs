@@ -53,9 +53,10 @@ impl Scope<'_> {
         Context {
             outer: Some(self),
             upstream_retry: retries.fold(self.context.upstream_retry, u32::max),
-            retry_policy: match has_own_policy {
-                true => &task.retry_policy,
-                false => self.context.retry_policy,
+            retry_policy: if has_own_policy {
+                &task.retry_policy
+            } else {
+                self.context.retry_policy
             },
             is_exit_task: is_exit_task || self.context.is_exit_task,
         }
@@ -70,9 +71,10 @@ impl Scope<'_> {
         }
         let plain_name = name.strip_prefix(CHANNEL_PREFIX)?;
         let component = &self.task.component_ref.name;
-        match GROUP_PREFIXES.iter().any(|prefix| component.starts_with(prefix)) {
-            true => self.context.outer?.parameter(name),
-            false => parameters.get(plain_name),
+        if GROUP_PREFIXES.iter().any(|prefix| component.starts_with(prefix)) {
+            self.context.outer?.parameter(name)
+        } else {
+            parameters.get(plain_name)
         }
     }
 }

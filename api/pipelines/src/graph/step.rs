@@ -237,12 +237,11 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, Ta
     let metadata = placeholders.value(&Value::Object(importer.metadata.clone()))?;
     let mut outputs = Outputs::default();
     for name in contract.component.output_definitions.artifacts.keys() {
-        let id = match importer.reimport {
-            true => StepId::new(&contract.id.0, name, Attempt::default()),
-            false => {
-                let identity = format!("{}\n{uri}\n{metadata}", importer.type_schema);
-                StepId::new("", &identity, Attempt::default())
-            }
+        let id = if importer.reimport {
+            StepId::new(&contract.id.0, name, Attempt::default())
+        } else {
+            let identity = format!("{}\n{uri}\n{metadata}", importer.type_schema);
+            StepId::new("", &identity, Attempt::default())
         };
         let artifact = Artifact {
             id: id.0,

@@ -70,9 +70,8 @@ pub(crate) fn read<'m>(
     rules: &RoleRules,
     findings: &mut Findings,
 ) -> Vec<ReplicaSpec<'m>> {
-    let names_role = |written: &str, role: &str| match rules.any_case {
-        true => written.eq_ignore_ascii_case(role),
-        false => written == role,
+    let names_role = |written: &str, role: &str| {
+        if rules.any_case { written.eq_ignore_ascii_case(role) } else { written == role }
     };
     for name in keys(map) {
         if !rules.types.iter().any(|role| names_role(name, role)) {

@@ -162,9 +162,10 @@ fn replica_status(job: &JobView<'_>, kind_info: &KindInfo, counts: &RoleCounts) 
     let mut status = Map::new();
     // Once a job has succeeded, upstream counts what still runs as succeeded.
     let done = job.conditions.holds(ConditionType::Succeeded);
-    let (active, succeeded) = match done {
-        true => (0, counts.succeeded.saturating_add(counts.active)),
-        false => (counts.active, counts.succeeded),
+    let (active, succeeded) = if done {
+        (0, counts.succeeded.saturating_add(counts.active))
+    } else {
+        (counts.active, counts.succeeded)
     };
     for (key, count) in [("active", active), ("succeeded", succeeded), ("failed", counts.failed)] {
         if count > 0 {

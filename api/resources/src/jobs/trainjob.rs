@@ -100,9 +100,10 @@ impl Kind for TrainJob {
         let sizes = Sizes::of(&trainer, &replica_specs, &blueprint, nodes, findings);
         warn_about_missing_processes(&trainer, &blueprint.policy, &replica_specs, findings);
         let injection = |replica_spec: &ReplicaSpec<'_>| {
-            let mut injection = match replica_spec.role == main_name(&blueprint) {
-                true => environment::for_trainer(job, &blueprint.policy, &sizes),
-                false => environment::for_other_step(replica_spec.role, &blueprint.policy, &sizes),
+            let mut injection = if replica_spec.role == main_name(&blueprint) {
+                environment::for_trainer(job, &blueprint.policy, &sizes)
+            } else {
+                environment::for_other_step(replica_spec.role, &blueprint.policy, &sizes)
             };
             // The pods are those of Indexed Jobs.
             injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));

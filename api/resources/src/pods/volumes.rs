@@ -185,10 +185,8 @@ fn check_volume_name(name: &Node<'_>, known: &BTreeSet<&str>, findings: &mut Fin
     if known.contains(text) {
         return;
     }
-    let suggestion = match findings.lists_no_more_errors() {
-        true => None,
-        false => nearest(text, known.iter().copied()),
-    };
+    let suggestion =
+        if findings.lists_no_more_errors() { None } else { nearest(text, known.iter().copied()) };
     let advice = match suggestion {
         Some(suggestion) => {
             format!("the pod has no volume of that name; did you mean {suggestion}?")

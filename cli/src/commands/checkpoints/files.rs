@@ -130,9 +130,10 @@ fn read_manifests(folder: &Path, checkpoint: &Checkpoint) -> Result<Vec<File>, S
         let digest_prefix = u64::from_str_radix(&Digest::of(&text).digits()[..16], 16);
         sum = sum.wrapping_add(digest_prefix.expect("a digest is shown in hexadecimal"));
     }
-    match checkpoint.shards > 0 && format!("{sum:016x}") == checkpoint.digest {
-        true => Ok(files),
-        false => Err("its manifests are not those that were acknowledged".into()),
+    if checkpoint.shards > 0 && format!("{sum:016x}") == checkpoint.digest {
+        Ok(files)
+    } else {
+        Err("its manifests are not those that were acknowledged".into())
     }
 }
 

@@ -31,9 +31,10 @@ pub(super) fn render(results: &Results) -> Result<String, Box<dyn Error + Send +
         results.parameters.iter().map(|parameter| drawing::slice(results, parameter)).collect();
     add("Slices: the result by the value of each parameter", "slices", &slices?.concat());
     let title = "Importance: the share of the differences that each parameter accounts for";
-    match results.importance().is_empty() {
-        true => add(title, "", "The trials do not show this yet."),
-        false => add(title, "", &drawing::importance(results)?),
+    if results.importance().is_empty() {
+        add(title, "", "The trials do not show this yet.")
+    } else {
+        add(title, "", &drawing::importance(results)?)
     }
     Ok(page)
 }

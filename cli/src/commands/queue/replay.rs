@@ -84,9 +84,10 @@ fn read_jobs(path: &Path) -> Result<Vec<TraceJob>, Failure> {
     let is_stdin = path == Path::new("-");
     let name = if is_stdin { "standard input".into() } else { path.display().to_string() };
     let fail = |error: std::io::Error| refusal(format!("{name}: {error}"));
-    let source: Box<dyn Read> = match is_stdin {
-        true => Box::new(std::io::stdin()),
-        false => Box::new(std::fs::File::open(path).map_err(fail)?),
+    let source: Box<dyn Read> = if is_stdin {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(path).map_err(fail)?)
     };
     let mut bytes = Vec::new();
     source.take(MAX_TRACE_BYTES + 1).read_to_end(&mut bytes).map_err(fail)?;
@@ -172,9 +173,10 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
             }
         }
     }
-    match errors.is_empty() {
-        true => Ok(config_of(&manifests)),
-        false => Err(Failure::refused(ErrorCode::INVALID_MANIFEST, errors.join("\n"))),
+    if errors.is_empty() {
+        Ok(config_of(&manifests))
+    } else {
+        Err(Failure::refused(ErrorCode::INVALID_MANIFEST, errors.join("\n")))
     }
 }
 

@@ -101,9 +101,10 @@ impl TrainingSpec {
         }
         // A number would be multiplied into the world size, even for a launcher that starts no
         // further processes.
-        let processes = match self.is_launcher && self.gpus > 0 {
-            true => "gpu".to_owned(),
-            false => self.processes.to_string(),
+        let processes = if self.is_launcher && self.gpus > 0 {
+            "gpu".to_owned()
+        } else {
+            self.processes.to_string()
         };
         let restart = match self.limits.restarts {
             // An error in the program ends the job. A rank that was killed, or lost with its node,

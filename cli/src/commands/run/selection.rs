@@ -128,9 +128,10 @@ mod tests {
         };
         let mut problems = Vec::new();
         let sizes = Selection::read(&flags, &nodes, &mut problems).sizes(&nodes);
-        match problems.is_empty() {
-            true => Ok(sizes.iter().map(|node| node.gpus).collect()),
-            false => Err(problems.join("\n")),
+        if problems.is_empty() {
+            Ok(sizes.iter().map(|node| node.gpus).collect())
+        } else {
+            Err(problems.join("\n"))
         }
     }
 

@@ -53,9 +53,10 @@ impl<'a> Service<'a> {
         if args.max_replicas.is_some_and(|max| max < args.min_replicas.max(1)) {
             problems.push("--max-replicas must be at least 1 and --min-replicas".to_owned());
         }
-        match problems.is_empty() {
-            true => Ok(Self { name, args, secret: secrets.pop(), variables }),
-            false => Err(Failure::usage(problems.join("\n"))),
+        if problems.is_empty() {
+            Ok(Self { name, args, secret: secrets.pop(), variables })
+        } else {
+            Err(Failure::usage(problems.join("\n")))
         }
     }
 

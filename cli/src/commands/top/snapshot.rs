@@ -69,11 +69,10 @@ impl ResourceUsage {
                 None => format!("{}Gi", gib(self.memory)),
             },
             if has_gpus { gpus.join(" ") } else { "-".to_owned() },
-            match has_gpus {
-                true => {
-                    format!("{}/{}Gi", gib(sum(|gpu| gpu.memory)), gib(sum(|gpu| gpu.memory_total)))
-                }
-                false => "-".to_owned(),
+            if has_gpus {
+                format!("{}/{}Gi", gib(sum(|gpu| gpu.memory)), gib(sum(|gpu| gpu.memory_total)))
+            } else {
+                "-".to_owned()
             },
         ]
     }
@@ -203,9 +202,10 @@ impl Job {
     }
 
     fn name(&self, with_namespace: bool) -> String {
-        match with_namespace {
-            true => format!("{}/{}", self.job.namespace, self.job.name),
-            false => self.job.name.clone(),
+        if with_namespace {
+            format!("{}/{}", self.job.namespace, self.job.name)
+        } else {
+            self.job.name.clone()
         }
     }
 

@@ -68,9 +68,10 @@ where
         let path = request.uri().path();
         // The web page's calls share this listener as plain HTTP.
         let is_http = path.starts_with("/web/");
-        let entry = match is_http {
-            true => Entry::http(log, request.method(), path, source),
-            false => Entry::grpc(log, path, source),
+        let entry = if is_http {
+            Entry::http(log, request.method(), path, source)
+        } else {
+            Entry::grpc(log, path, source)
         };
         let (entry, admitted) = entry.extend(|| admit(&self.guard, &mut request));
         let response = admitted.map(|span| self.inner.call(request).instrument(span));

@@ -96,9 +96,10 @@ pub fn check_program(
     server_address: SocketAddr,
 ) -> Result<(), UntrustedOrigin> {
     let holder = socket_holder(own_socket(client_address, server_address)?.inode)?;
-    match is_confined(holder.ok_or(UntrustedOrigin::ProcessHidden)?) {
-        true => Err(UntrustedOrigin::ProcessConfined),
-        false => Ok(()),
+    if is_confined(holder.ok_or(UntrustedOrigin::ProcessHidden)?) {
+        Err(UntrustedOrigin::ProcessConfined)
+    } else {
+        Ok(())
     }
 }
 

@@ -227,9 +227,10 @@ pub(super) async fn write(
     };
     let name = &written.name;
     // A dry run has no applied index to wait for.
-    let current = match options.dry_run {
-        true => find_entry(context, request, name).await?,
-        false => find_entry_at(context, request, name, result.state.applied()).await?,
+    let current = if options.dry_run {
+        find_entry(context, request, name).await?
+    } else {
+        find_entry_at(context, request, name, result.state.applied()).await?
     };
     let current = current.map(|entry| entry.object);
     let object = if options.dry_run {
@@ -310,9 +311,10 @@ pub(super) async fn delete(
     let info = request.target.info();
     let name = &*request.target.name;
     let deletion = deletion(request, name)?;
-    let before = match RETURNS_DELETED_OBJECT.contains(&info.plural) {
-        true => find_entry(context, request, name).await?,
-        false => None,
+    let before = if RETURNS_DELETED_OBJECT.contains(&info.plural) {
+        find_entry(context, request, name).await?
+    } else {
+        None
     };
     let deleted = match context.writer.delete(None, &deletion).await {
         Ok(uid) => uid,

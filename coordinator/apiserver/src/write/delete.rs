@@ -63,9 +63,10 @@ impl Writer {
         let Deletion { resource, namespace, name, .. } = deletion;
         audit::attempted(*resource, namespace, name);
         let uid = self.commit_deletion(request, deletion).await?;
-        match deletion.dry_run {
-            true => audit::dry_run(),
-            false => audit::applied(*resource, namespace, name, Effect::Deleted),
+        if deletion.dry_run {
+            audit::dry_run()
+        } else {
+            audit::applied(*resource, namespace, name, Effect::Deleted)
         }
         Ok(uid)
     }

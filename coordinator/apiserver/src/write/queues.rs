@@ -71,9 +71,12 @@ pub(super) fn review(
                 let is_added = old.gang.run_policy.suspend && !old.external;
                 let added =
                     if is_added { waiting.add(&update.gang, namespace, &user) } else { Ok(()) };
-                added.map(|()| match update.gang.scheduling == old.gang.scheduling {
-                    true => Vec::new(),
-                    false => job_warnings(&config, &update.gang, namespace, &user),
+                added.map(|()| {
+                    if update.gang.scheduling == old.gang.scheduling {
+                        Vec::new()
+                    } else {
+                        job_warnings(&config, &update.gang, namespace, &user)
+                    }
                 })
             }
             _ => continue,

@@ -59,11 +59,10 @@ pub(super) fn attach(template: &mut Value, run: &Run, step: &Step) -> Result<(),
     if step.uses_workspace && is_in_claim {
         mount_from_claim(pod, ARTIFACT_CLAIM, &workspace, WORKSPACE);
     } else if step.uses_workspace {
-        let volume = match is_local {
-            true => created_host_path(&workspace),
-            false => {
-                json!({"persistentVolumeClaim": {"claimName": format!("workspace-{}", run.id)}})
-            }
+        let volume = if is_local {
+            created_host_path(&workspace)
+        } else {
+            json!({"persistentVolumeClaim": {"claimName": format!("workspace-{}", run.id)}})
         };
         mount(pod, WORKSPACE_VOLUME, WORKSPACE, volume);
     }
@@ -103,9 +102,10 @@ fn mount_inputs(pod: &mut Value, inputs: &BTreeSet<&String>) -> Vec<String> {
     let mut names = Vec::new();
     for (index, path) in paths.into_iter().enumerate() {
         let name = format!("{INPUT_VOLUME_PREFIX}{index}");
-        match path.starts_with(CLAIM_ROOT) {
-            true => mount_from_claim(pod, &name, path, path),
-            false => mount(pod, &name, path, json!({"hostPath": {"path": path}})),
+        if path.starts_with(CLAIM_ROOT) {
+            mount_from_claim(pod, &name, path, path)
+        } else {
+            mount(pod, &name, path, json!({"hostPath": {"path": path}}))
         }
         names.push(name);
     }

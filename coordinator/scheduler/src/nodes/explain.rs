@@ -147,9 +147,10 @@ impl Trial<'_> {
                 room.count(need, Headroom::default()) > 0
                     && room.count_beside_headroom(need, CPU, self.headroom.cpu) == 0
             });
-            let (resource, per_gpu) = match lacks_cpu || self.headroom.memory == 0 {
-                true => (CPU, self.headroom.cpu),
-                false => (MEMORY, self.headroom.memory),
+            let (resource, per_gpu) = if lacks_cpu || self.headroom.memory == 0 {
+                (CPU, self.headroom.cpu)
+            } else {
+                (MEMORY, self.headroom.memory)
             };
             let resource = self.nodes.interner.name(resource).clone();
             let role = self.shape.roles()[role].name.to_string();

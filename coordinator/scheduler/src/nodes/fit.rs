@@ -67,9 +67,10 @@ impl Trial<'_> {
         self.changed.clear();
         let maximum = minimum.saturating_add(optional);
         let candidates = self.candidates(last, None, maximum);
-        let room = match self.shape.roles()[last].spread {
-            true => candidates.len() as u64,
-            false => total(&candidates),
+        let room = if self.shape.roles()[last].spread {
+            candidates.len() as u64
+        } else {
+            total(&candidates)
         };
         let mut low = minimum;
         let mut high = room.min(maximum.into()) as u32;

@@ -71,9 +71,8 @@ impl Trial<'_> {
         for role in roles {
             let start = first_ranks[role];
             let end = first_ranks.get(role + 1).copied().unwrap_or(ranks);
-            let count = |size: u32| match role == last {
-                true => (size as usize).saturating_sub(start),
-                false => end - start,
+            let count = |size: u32| {
+                if role == last { (size as usize).saturating_sub(start) } else { end - start }
             };
             let gap = Gap {
                 role,

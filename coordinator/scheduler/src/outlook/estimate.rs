@@ -42,10 +42,10 @@ pub(super) fn starts<'c>(
         };
         for job in line.iter().take(MAX_STARTS) {
             let id = job.view.id;
-            let start = match simulation.round.is_satisfied(job) || simulation.round.awaits_room(id)
-            {
-                true => Some(now),
-                false => simulation.start(job),
+            let start = if simulation.round.is_satisfied(job) || simulation.round.awaits_room(id) {
+                Some(now)
+            } else {
+                simulation.start(job)
             };
             starts.extend(simulation.round.reserved_start(id).or(start).map(|start| (id, start)));
         }

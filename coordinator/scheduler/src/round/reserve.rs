@@ -97,9 +97,10 @@ impl<'c> Round<'c> {
         if self.quota_holder(candidate, until).is_some() {
             return None;
         }
-        match slots.iter().any(|slot| self.is_reserved(slot.node, until)) {
-            true => self.nodes.fit(candidate.shape(), 0, until),
-            false => Some(slots),
+        if slots.iter().any(|slot| self.is_reserved(slot.node, until)) {
+            self.nodes.fit(candidate.shape(), 0, until)
+        } else {
+            Some(slots)
         }
     }
 

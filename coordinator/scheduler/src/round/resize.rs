@@ -186,9 +186,10 @@ impl<'c> Round<'c> {
         while low < high {
             let count = low + (high - low).div_ceil(2);
             let part = self.quotas.part(claim, &Request::default().with(role, count));
-            match self.quotas.fit(&part).fits() {
-                true => low = count,
-                false => high = count - 1,
+            if self.quotas.fit(&part).fits() {
+                low = count;
+            } else {
+                high = count - 1;
             }
         }
         low

@@ -185,11 +185,13 @@ impl<'c> Round<'c> {
     pub(crate) fn ends(&mut self) -> Vec<(Timestamp, HoldingId)> {
         self.list_grants();
         let residents = self.records.holdings.by_node.values().chain(self.granted.values());
-        let ends =
-            residents.flatten().map(|Resident { holding, .. }| match self.is_leaving(holding) {
-                true => (self.now, holding.id),
-                false => (holding.end.max(self.now), holding.id),
-            });
+        let ends = residents.flatten().map(|Resident { holding, .. }| {
+            if self.is_leaving(holding) {
+                (self.now, holding.id)
+            } else {
+                (holding.end.max(self.now), holding.id)
+            }
+        });
         let mut ends: Vec<_> = ends.filter(|(end, _)| *end < FOREVER).collect();
         ends.sort_unstable();
         ends.dedup();

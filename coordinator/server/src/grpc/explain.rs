@@ -43,12 +43,15 @@ fn describe(
         reply.wait = wait_text(state, &pending.cause, reader);
         let ahead = pending.ahead.iter().filter_map(|id| state.job(*id));
         reply.ahead = ahead
-            .map(|job| match reader.may_list(job) {
-                true => wire::JobAhead {
-                    job: Some(job_ref(&job.key, &job.uid)),
-                    user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
-                },
-                false => wire::JobAhead::default(),
+            .map(|job| {
+                if reader.may_list(job) {
+                    wire::JobAhead {
+                        job: Some(job_ref(&job.key, &job.uid)),
+                        user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+                    }
+                } else {
+                    wire::JobAhead::default()
+                }
             })
             .collect();
         // The summary is written for all readers of the namespace. This caller may see more.
@@ -69,9 +72,10 @@ fn idle_notebooks(state: &State, reader: Reader<'_>) -> Vec<wire::IdleNotebook> 
     let mut idle: Vec<_> = muster_controllers::idle_notebooks(state).collect();
     idle.sort_by_key(|notebook| std::cmp::Reverse(notebook.idle_for));
     let describe = |notebook: muster_controllers::IdleNotebook<'_>| wire::IdleNotebook {
-        name: match reader.may_list(notebook.job) {
-            true => format!("{}/{}", notebook.key.namespace, notebook.key.name),
-            false => String::new(),
+        name: if reader.may_list(notebook.job) {
+            format!("{}/{}", notebook.key.namespace, notebook.key.name)
+        } else {
+            String::new()
         },
         idle_ms: notebook.idle_for.0,
     };

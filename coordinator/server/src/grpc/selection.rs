@@ -92,11 +92,10 @@ impl<'r> Selection<'r> {
     /// Returns the jobs whose pods, events and Workloads are listed. An archived job is one of them only if the request names it.
     pub(super) fn parents(&self, state: &State) -> BTreeSet<JobId> {
         let wire::ListRequest { namespace, job, .. } = self.request;
-        let mut jobs = match job.is_empty() {
-            true => state.tables().jobs.iter().map(|(id, _)| *id).collect(),
-            false => {
-                jobs_behind_name(state, Some(&**namespace).filter(|name| !name.is_empty()), job)
-            }
+        let mut jobs = if job.is_empty() {
+            state.tables().jobs.iter().map(|(id, _)| *id).collect()
+        } else {
+            jobs_behind_name(state, Some(&**namespace).filter(|name| !name.is_empty()), job)
         };
         jobs.retain(|id| state.job(*id).is_some_and(|job| self.is_in_scope(&job.key)));
         jobs

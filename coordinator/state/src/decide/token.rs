@@ -19,9 +19,10 @@ pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Acce
         tokens.iter().filter(|(_, token)| is_expired(token)).map(|(id, _)| id.clone()).collect();
     if let Some(token) = draft.token(&create.id).filter(|token| !is_expired(token)) {
         // An identical token means that the client is retrying after a lost reply.
-        return match token.hash == create.hash {
-            true => Ok(Accepted::Done),
-            false => Err(Reason::TokenExists { token: create.id.clone() }),
+        return if token.hash == create.hash {
+            Ok(Accepted::Done)
+        } else {
+            Err(Reason::TokenExists { token: create.id.clone() })
         };
     }
     if tokens.len() - expired.len() >= MAX_TOKENS {

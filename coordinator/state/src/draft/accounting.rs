@@ -91,9 +91,10 @@ fn moves(draft: &Draft<'_>) -> Vec<Move> {
         let new = Holding::of(draft.replica(*id));
         (old != new).then_some(Move { id: *id, old, new })
     };
-    match was_on {
-        true => draft.replicas.changed.keys().filter_map(move_of).collect(),
-        false => draft.replicas.base.iter().filter_map(|(id, _)| move_of(id)).collect(),
+    if was_on {
+        draft.replicas.changed.keys().filter_map(move_of).collect()
+    } else {
+        draft.replicas.base.iter().filter_map(|(id, _)| move_of(id)).collect()
     }
 }
 

@@ -41,9 +41,12 @@ pub(crate) fn update(draft: &mut Draft<'_>, job: JobId) {
     let old = draft.expect_status(job);
     let started =
         old.started.or((is_running && old.phase != JobPhase::Suspended).then_some(draft.now));
-    let run_time = old.run_time.map(|run_time| match is_running {
-        true => RunTime { since: run_time.since.or(Some(draft.now)), ..run_time },
-        false => RunTime { earlier: total(draft, run_time), since: None, ..run_time },
+    let run_time = old.run_time.map(|run_time| {
+        if is_running {
+            RunTime { since: run_time.since.or(Some(draft.now)), ..run_time }
+        } else {
+            RunTime { earlier: total(draft, run_time), since: None, ..run_time }
+        }
     });
     if (started, run_time) != (old.started, old.run_time) {
         let status = JobStatus { started, run_time, ..old.clone() };

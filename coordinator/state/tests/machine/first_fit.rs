@@ -42,9 +42,10 @@ pub(crate) fn action(state: &State, job: JobId) -> Option<Action> {
             let fixed: u32 = view.roles.iter().rev().skip(1).map(|role| role.replicas).sum();
             let has_fixed = slots.iter().take(fixed as usize).all(Option::is_some);
             let slots: Vec<Slot> = slots.into_iter().flatten().collect();
-            Some(match has_fixed && slots.len() as u32 >= min_size {
-                true => Action::Rebind(placement(&view, slots)),
-                false => Action::Requeue { job, attempt: view.attempt },
+            Some(if has_fixed && slots.len() as u32 >= min_size {
+                Action::Rebind(placement(&view, slots))
+            } else {
+                Action::Requeue { job, attempt: view.attempt }
             })
         }
         Demand::Satisfied | Demand::Blocked(_) | Demand::Growth => None,

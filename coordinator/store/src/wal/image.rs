@@ -54,9 +54,10 @@ impl Image {
             }
             Record::Compact(to) => self.compact(to),
             Record::Checkpoint(base, state) if self.is_initialized || !self.headless => {
-                match (base, state) == (self.base, self.hard_state) {
-                    true => Ok(()),
-                    false => Err("a checkpoint contradicts the records before it"),
+                if (base, state) == (self.base, self.hard_state) {
+                    Ok(())
+                } else {
+                    Err("a checkpoint contradicts the records before it")
                 }
             }
             Record::Checkpoint(base, state) => {

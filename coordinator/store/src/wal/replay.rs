@@ -128,9 +128,10 @@ impl Reader {
         if self.is_first_frame {
             self.next_batch = segment.head.first_batch;
         }
-        match segment.head.first_batch == self.next_batch {
-            true => Ok(()),
-            false => Err(damaged(segment, 0, "the segment does not follow the previous one")),
+        if segment.head.first_batch == self.next_batch {
+            Ok(())
+        } else {
+            Err(damaged(segment, 0, "the segment does not follow the previous one"))
         }
     }
 

@@ -217,13 +217,14 @@ impl ImagePuller {
             None if request.pull == Some(PullPolicy::Never) => return Ok(None),
             cached => cached,
         };
-        let patience = match retry_fully {
-            true => RetryPolicy::default(),
-            false => RetryPolicy {
+        let patience = if retry_fully {
+            RetryPolicy::default()
+        } else {
+            RetryPolicy {
                 max_attempts: 2,
                 idle_timeout: Duration::from_secs(5),
                 ..RetryPolicy::default()
-            },
+            }
         };
         let sharing = request.gang.zip(self.credentials.as_ref());
         let sharing = sharing.map(|(gang, credentials)| Sharing {

@@ -83,10 +83,7 @@ fn take_over(data: &Path) -> io::Result<()> {
     for entry in fs::read_dir(data)? {
         let path = entry?.path();
         // Root unpacks images differently, so they are pulled again.
-        match path.ends_with("images") {
-            true => fs::remove_dir_all(&path)?,
-            false => ownership::take(&path)?,
-        }
+        if path.ends_with("images") { fs::remove_dir_all(&path)? } else { ownership::take(&path)? }
     }
     // This comes last, so that an interrupted takeover is repeated.
     lchown(data, Some(0), Some(0))

@@ -109,10 +109,8 @@ async fn a_replica_runs_as_its_account_if_the_node_isolates_users(lab: Lab) {
     let mut node = lab.open().await;
     // With a volume, a confined shim runs in a user namespace.
     let spec = replica(&lab.job, script("main", "id -u"));
-    let spec = match lab.options.isolates_users {
-        true => containerize(spec, &lab.path(""), "test"),
-        false => spec,
-    };
+    let spec =
+        if lab.options.isolates_users { containerize(spec, &lab.path(""), "test") } else { spec };
     assert!(node.run(&spec).await.is_success());
     let is_own = node.output(&spec).await == format!("{NAMESPACE_ID}\n");
     assert_eq!(is_own, lab.options.isolates_users);

@@ -42,9 +42,10 @@ fn python(name: &str, text: &str) -> ContainerSpec {
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(folder).expect("a folder").flatten() {
-        match entry.file_type().expect("a file").is_dir() {
-            true => paths.extend(files(&entry.path())),
-            false => paths.push(entry.path()),
+        if entry.file_type().expect("a file").is_dir() {
+            paths.extend(files(&entry.path()))
+        } else {
+            paths.push(entry.path())
         }
     }
     paths.sort();

@@ -34,9 +34,10 @@ async fn a_replica_is_ready_for_others_while_its_probe_says_so() {
     let spec = replica(&lab.job, main);
     node.start(&spec).await;
     for (ready, change) in [(true, "make"), (false, "take away")] {
-        match ready {
-            true => fs::write(&gate, "").unwrap(),
-            false => fs::remove_file(&gate).unwrap(),
+        if ready {
+            fs::write(&gate, "").unwrap()
+        } else {
+            fs::remove_file(&gate).unwrap()
         }
         let is_expected =
             |event: &EventKind| (*event == EventKind::Update(Update::Serving(ready))).then_some(());

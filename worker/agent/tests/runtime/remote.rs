@@ -77,9 +77,10 @@ impl Options {
         let Some(root) = &self.environments else { return Arc::new(TestImages) };
         let options = EnvironmentOptions { root: root.clone(), map: None };
         let images = MappedImages::open(&options, Gpu::None).expect("the folder is usable");
-        let runtime = match self.engine.is_some() || self.images {
-            true => RuntimeChoice::Container,
-            false => RuntimeChoice::Process,
+        let runtime = if self.engine.is_some() || self.images {
+            RuntimeChoice::Container
+        } else {
+            RuntimeChoice::Process
         };
         let logins = self.data.with_file_name("logins").to_string_lossy().into_owned();
         let variables = [("DOCKER_CONFIG".to_owned(), logins)];

@@ -16,11 +16,12 @@ pub fn mounts(
     container: &ContainerSpec,
     environment: &[(String, String)],
 ) -> Result<Vec<VolumeMount>, Error> {
-    let resolve = |mount: &VolumeMount| match mount.expands {
-        false => Ok(mount.clone()),
-        true => {
+    let resolve = |mount: &VolumeMount| {
+        if mount.expands {
             let sub_path = sub_path(container, mount, environment)?;
             Ok(VolumeMount { sub_path, expands: false, ..mount.clone() })
+        } else {
+            Ok(mount.clone())
         }
     };
     container.mounts.iter().map(resolve).collect()

@@ -86,10 +86,13 @@ impl Downloader {
             let mut payload = vec![0; length];
             output.read_exact(&mut payload).await?;
             let result = match tag {
-                DATA => match on_chunk(payload.into()).await {
-                    true => continue,
-                    false => Ok(()),
-                },
+                DATA => {
+                    if on_chunk(payload.into()).await {
+                        continue;
+                    } else {
+                        Ok(())
+                    }
+                }
                 _ => match serde_json::from_slice(&payload)? {
                     Report::RetryReason(reason) => {
                         self.progress.send_modify(|progress| progress.retry_reason = reason);

@@ -24,9 +24,10 @@ pub(super) fn view(source: &OwnedFd, scratch: &Path) -> io::Result<OwnedFd> {
         _ => overlay(&path, scratch),
     };
     let by_copy = || copy(&path, &scratch.with_extension("copy"));
-    let view = match is_shared_by_another_account(&path) {
-        true => by_copy().or_else(|error| by_overlay().map_err(|_| error)),
-        false => by_overlay().or_else(|_| by_copy()),
+    let view = if is_shared_by_another_account(&path) {
+        by_copy().or_else(|error| by_overlay().map_err(|_| error))
+    } else {
+        by_overlay().or_else(|_| by_copy())
     };
     Ok(open_path(&view?)?)
 }

@@ -74,10 +74,7 @@ impl Volumes {
                             at.display()
                         ))
                     })?;
-                    match memory {
-                        true => Root::Memory { at, limit: *size_limit },
-                        false => Root::Disk(at),
-                    }
+                    if memory { Root::Memory { at, limit: *size_limit } } else { Root::Disk(at) }
                 }
                 VolumeSource::HostPath { path, kind } => {
                     check_host(&volume.name, Path::new(path), *kind)?;

@@ -196,9 +196,10 @@ fn warn_about_count(
     if (min..=max).contains(&total) {
         return;
     }
-    let subject = match replica_specs.iter().any(|replica_spec| replica_spec.role == MASTER) {
-        true => "the Master and the Workers are",
-        false => "the Workers are",
+    let subject = if replica_specs.iter().any(|replica_spec| replica_spec.role == MASTER) {
+        "the Master and the Workers are"
+    } else {
+        "the Workers are"
     };
     findings.note(
         worker.node.field("replicas").path(),

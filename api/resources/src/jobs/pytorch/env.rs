@@ -35,10 +35,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         && plan.launch.processes() == 1
         && plan.elastic.is_none_or(|elastic| elastic.max == 1);
     // A launcher binds the port itself; any other program finds the gang's store there.
-    let port = match is_launcher || is_alone {
-        true => Variable::FreePort,
-        false => Variable::StorePort,
-    };
+    let port = if is_launcher || is_alone { Variable::FreePort } else { Variable::StorePort };
     let rank = match plan.launch {
         Launch::Agent { .. } => Variable::ProcessRank,
         Launch::Script { .. } | Launch::Launcher { .. } => Variable::Rank,

@@ -252,9 +252,10 @@ pub(super) fn warn_about_missing_processes(
         && world_factor > 1
     {
         let world = u64::from(total) * u64::from(world_factor);
-        let advice = match findings.is_on_kubernetes() {
-            true => "use torchrun to start".to_owned(),
-            false => format!("set the annotation {LAUNCHER}: agent to let Muster start"),
+        let advice = if findings.is_on_kubernetes() {
+            "use torchrun to start".to_owned()
+        } else {
+            format!("set the annotation {LAUNCHER}: agent to let Muster start")
         };
         findings.note(
             job.spec.field("nprocPerNode").path(),

@@ -35,9 +35,10 @@ impl Cluster {
             return None;
         }
         let mut parts = vec![text("{\"cluster\":{")];
-        match self.dynamic {
-            true => self.sparse(role, &mut parts),
-            false => self.whole(&mut parts),
+        if self.dynamic {
+            self.sparse(role, &mut parts)
+        } else {
+            self.whole(&mut parts)
         }
         let name = RoleName(role.to_owned()).lower();
         parts.push(text(&format!("}},\"task\":{{\"type\":\"{name}\",\"index\":")));

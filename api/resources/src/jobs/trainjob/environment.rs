@@ -135,9 +135,10 @@ pub(super) fn for_trainer(job: &Job<'_>, policy: &Policy, sizes: &Sizes) -> Inje
         Policy::Plain | Policy::Flux => {}
         Policy::Torch { targets, .. } => {
             for (name, value) in for_torchrun(sizes) {
-                match targets.is_empty() {
-                    true => injection.set_in_main(name, value),
-                    false => injection.set(name, value),
+                if targets.is_empty() {
+                    injection.set_in_main(name, value)
+                } else {
+                    injection.set(name, value)
                 };
             }
             // As for a PyTorchJob.

@@ -248,10 +248,7 @@ impl World {
         }
         if died {
             let ticks = 1 + self.fault_rng.below(60);
-            match self.death_rng.hits(500) {
-                true => self.kill(id, ticks),
-                false => self.power_cut(id, ticks),
-            }
+            if self.death_rng.hits(500) { self.kill(id, ticks) } else { self.power_cut(id, ticks) }
         }
         Ok(())
     }

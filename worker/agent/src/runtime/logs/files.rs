@@ -83,9 +83,10 @@ pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> 
         }
         // The most recently rotated file is the oldest one that is kept.
         let wanted = number.max(newest).max(1);
-        let (path, is_current) = match wanted > newest {
-            true => (log.to_owned(), true),
-            false => (rotated_path(log, wanted), false),
+        let (path, is_current) = if wanted > newest {
+            (log.to_owned(), true)
+        } else {
+            (rotated_path(log, wanted), false)
         };
         // A confined job can put a link there.
         match untrusted::open(&path) {

@@ -83,17 +83,16 @@ impl LogStream {
             None => (None, 0),
             Some(lines) => {
                 let log_files = files::open_all(&log).map_err(read)?;
-                match log_files.is_empty() {
-                    true => (None, 0),
-                    false => {
-                        let (index, offset) =
-                            tail::find_start(&log_files, lines, query.container.as_deref())
-                                .map_err(read)?;
-                        let file = log_files[index].clone();
-                        let next = file.number + 1;
-                        let current = Cursor { file, offset, full: false };
-                        (Some(current), next)
-                    }
+                if log_files.is_empty() {
+                    (None, 0)
+                } else {
+                    let (index, offset) =
+                        tail::find_start(&log_files, lines, query.container.as_deref())
+                            .map_err(read)?;
+                    let file = log_files[index].clone();
+                    let next = file.number + 1;
+                    let current = Cursor { file, offset, full: false };
+                    (Some(current), next)
                 }
             }
         };

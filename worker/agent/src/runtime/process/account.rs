@@ -30,12 +30,13 @@ pub(super) struct ReplicaAccount {
 
 /// Checks that a job may run on a node that does not isolate users.
 pub(super) fn check_unisolated(spec: &LaunchSpec, node: &str) -> Result<(), Failure> {
-    match spec.account.as_ref().is_some_and(|account| account.requires_isolation) {
-        false => Ok(()),
-        true => Err(Failure::transient(format!(
+    if spec.account.as_ref().is_some_and(|account| account.requires_isolation) {
+        Err(Failure::transient(format!(
             "node {node} does not isolate users, which the job's namespace requires; start its agent as root, without \
              --run-as"
-        ))),
+        )))
+    } else {
+        Ok(())
     }
 }
 

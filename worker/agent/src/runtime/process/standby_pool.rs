@@ -110,12 +110,11 @@ impl StandbyPool {
 
         let usable = self.by_job.iter_mut().filter(|(owner, standby)| {
             // The roles of one job may differ in their arguments, but not in their account or Python.
-            let is_match = match **owner == job {
-                true => {
-                    standby.program.folder == program.folder
-                        && standby.program.search_path == program.search_path
-                }
-                false => standby.program == *program,
+            let is_match = if **owner == job {
+                standby.program.folder == program.folder
+                    && standby.program.search_path == program.search_path
+            } else {
+                standby.program == *program
             };
             is_match && standby.is_ready()
         });
