@@ -390,7 +390,11 @@ impl Agent {
         }
         let mut effects = self.catch_up(now);
         let Some(replicas) = &mut self.replicas else { return effects };
-        let shim = self.processes.shims.get(&(id, fence)).filter(|_| seen == Observation::Running);
+        let shim = if seen == Observation::Running {
+            self.processes.shims.get(&(id, fence))
+        } else {
+            None
+        };
         let readiness = shim.and_then(|shim| shim.readiness());
         let mut actions = replicas.apply_observation(id, fence, seen);
         actions.extend(readiness.and_then(|update| replicas.apply_update(id, fence, update)));

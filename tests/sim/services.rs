@@ -362,7 +362,9 @@ impl Services {
                 let mut actions = vec![ServiceAction::Tell(id, session.agent, ToAgent::Welcome)];
                 actions.extend(self.send(id, true, orders));
                 actions.push(ServiceAction::input(Input::Query(Query::Members)));
-                if let Some(session) = self.sessions.get(&id).filter(|_| !is_ready) {
+                if let Some(session) = self.sessions.get(&id)
+                    && !is_ready
+                {
                     let body = Body::RegisterNode(session.hello.clone());
                     actions.push(ServiceAction::input(Input::Command(
                         None,

@@ -258,7 +258,7 @@ pub fn apply_configuration(
 /// server-side apply: those that still match its last-applied annotation.
 fn client_side_applied_fields(live: &Value, manager: &Manager<'_>) -> FieldSet {
     let last = live["metadata"]["annotations"][LAST_APPLIED_ANNOTATION].as_str();
-    let last = last.filter(|_| manager.name == "kubectl");
+    let last = if manager.name == "kubectl" { last } else { None };
     let Some(last) = last.and_then(|text| serde_json::from_str::<Value>(text).ok()) else {
         return FieldSet::default();
     };

@@ -66,7 +66,8 @@ impl Pipeline {
         let named = self.spec.components.iter();
         let named = named.map(|(name, component)| (format!("components.{name}"), component));
         for (path, component) in [("root".to_owned(), &self.root)].into_iter().chain(named) {
-            if let Some(label) = component.executor_label.as_deref().filter(|_| !component.is_dag())
+            if let Some(label) = component.executor_label.as_deref()
+                && !component.is_dag()
             {
                 let executor = self.spec.deployment_spec.executors.get(label);
                 if executor.is_none_or(|executor| {

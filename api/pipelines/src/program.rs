@@ -65,7 +65,9 @@ pub(crate) fn resolve(
             "" => accelerator.count.to_string(),
             count => placeholders.text(count)?,
         };
-        if let Some(name) = name.filter(|_| count != "0") {
+        if let Some(name) = name
+            && count != "0"
+        {
             let name = placeholders.text(name)?;
             // Any other name is one of Google Cloud's, such as NVIDIA_TESLA_K80.
             let name = if name.contains('/') { name } else { "nvidia.com/gpu".to_owned() };

@@ -156,7 +156,8 @@ impl Resource {
         }
         let is_replaced =
             self.job().is_some_and(|kind| update::replaces_spec(stored, status, new, kind));
-        if let Some(error) = crate::jobs::pytorch::check_scale(stored, new).filter(|_| !is_replaced)
+        if let Some(error) = crate::jobs::pytorch::check_scale(stored, new)
+            && !is_replaced
         {
             return Err(Rejection::Invalid {
                 object: metadata::describe(stored),

@@ -47,9 +47,12 @@ impl GangSpec {
     #[must_use]
     pub fn resized(&self, size: u32) -> Self {
         let mut gang = self.clone();
-        let Some(elastic) = self.elastic.as_ref().filter(|_| size != self.size()) else {
+        let Some(elastic) = self.elastic.as_ref() else {
             return gang;
         };
+        if size == self.size() {
+            return gang;
+        }
         if let Some(last) = gang.roles.last_mut() {
             last.replicas = size - self.fixed_replicas();
         }

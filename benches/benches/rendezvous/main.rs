@@ -110,7 +110,9 @@ fn main() {
         let [mut our_rates, mut their_rates] = [(); 2].map(|()| Rates::default());
         for _ in 0..rounds(5) {
             measure(workload, &start(ours()), &mut our_rates);
-            if let Some((command, _)) = torch().filter(|_| peer.is_some()) {
+            if let Some((command, _)) = torch()
+                && peer.is_some()
+            {
                 measure(workload, &start(command), &mut their_rates);
             }
         }

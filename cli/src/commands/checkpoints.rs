@@ -210,7 +210,7 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
     let TrainingStatus { folder, mut checkpoints, upload, .. } =
         fetch_selected(global, selection).await?;
     // Verify the upload if there is one, because no single node may have all shards.
-    let upload = upload.filter(|_| selection.folder.is_none());
+    let upload = if selection.folder.is_none() { upload } else { None };
     for checkpoint in checkpoints.extract_if(.., |checkpoint| {
         upload.is_some() && checkpoint.durability < Durability::Uploaded
     }) {

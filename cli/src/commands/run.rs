@@ -199,7 +199,9 @@ async fn submit_and_follow(
         }
         () = first_interrupt => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
-    if let Some(job) = jobs.first().filter(|_| stderr_is_terminal()) {
+    if let Some(job) = jobs.first()
+        && stderr_is_terminal()
+    {
         let namespace = node_files::namespace_option(job);
         print_message(format!("in a browser: muster web {namespace}{}", job.name));
     }

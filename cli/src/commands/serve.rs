@@ -131,7 +131,10 @@ pub(super) async fn follow(
             .into_iter()
             .filter_map(|kind| status.conditions.get(kind));
         let unmet = conditions.find(|condition| condition.status != ConditionStatus::True).cloned();
-        let Some(unmet) = unmet.filter(|_| !detach) else { return Ok(status) };
+        let Some(unmet) = unmet else { return Ok(status) };
+        if detach {
+            return Ok(status);
+        }
         if unmet.status == ConditionStatus::False {
             let rest = if status.conditions.is_true(ConditionType::Ready) {
                 "its previous version keeps serving".to_owned()

@@ -96,9 +96,12 @@ fn invalid(error: serde_json::Error) -> Failure {
 
 /// Fetches the training status of an object, if it is a job whose program reports its steps.
 pub(super) async fn of(client: &Client, object: &api::Object) -> Result<Option<Value>, Failure> {
-    let Some(job) = object.r#ref.clone().filter(|_| object.summary.is_some()) else {
+    let Some(job) = object.r#ref.clone() else {
         return Ok(None);
     };
+    if object.summary.is_none() {
+        return Ok(None);
+    }
     let request = api::TrainingRequest { kind: job.kind, namespace: job.namespace, name: job.name };
     match client.training(request).await {
         Err(error) if error.is_unimplemented() => Ok(None),

@@ -107,7 +107,7 @@ fn terminal_condition(object: &Value) -> Option<(String, String)> {
     const TERMINAL_CONDITIONS: [&str; 5] =
         ["Succeeded", "Failed", "Killed", "EarlyStopped", "MetricsUnavailable"];
     let is_katib_object = object["apiVersion"] == "kubeflow.org/v1beta1";
-    let conditions = object["status"]["conditions"].as_array().filter(|_| is_katib_object);
+    let conditions = if is_katib_object { object["status"]["conditions"].as_array() } else { None };
     let mut conditions = conditions.into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let end = conditions.find(|condition| {

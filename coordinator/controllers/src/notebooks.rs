@@ -43,7 +43,9 @@ impl Controller for Notebooks {
         if let Some(node) = home_node.as_deref().filter(|node| must_return_to(view, &pod, node)) {
             pod.template["spec"]["nodeSelector"][HOSTNAME_LABEL] = node.into();
         }
-        if let Some(claim) = pod.implicit_claim.as_deref().filter(|_| !is_stopped) {
+        if let Some(claim) = pod.implicit_claim.as_deref()
+            && !is_stopped
+        {
             outcome.step.put.extend(create_claim(view, claim));
         }
         pod.upstreams.extend(loopback_gateway(view, &pod));
@@ -71,7 +73,9 @@ impl Controller for Notebooks {
             outcome.wake = Some(view.now.plus(RETRY_INTERVAL));
         }
         let route = route(manifest, &status, job, is_stopped);
-        if let Some(job) = job.filter(|_| status.phase == Phase::Ready) {
+        if let Some(job) = job
+            && status.phase == Phase::Ready
+        {
             let base_path = route.rewrite.clone().unwrap_or_else(|| {
                 muster_model::routes::notebook::path(&view.key.namespace, &view.key.name)
             });

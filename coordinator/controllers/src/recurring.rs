@@ -70,7 +70,7 @@ impl Controller for Recurring {
                 put.clear();
             }
         }
-        let text = serde_json::to_string(&status).ok().filter(|_| status != before);
+        let text = if status != before { serde_json::to_string(&status).ok() } else { None };
         let wake = next.filter(|at| *at > now).and_then(|at| u64::try_from(at).ok());
         Outcome {
             step: Step { put, delete, status: text, ..Step::default() },

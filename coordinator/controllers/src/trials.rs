@@ -101,7 +101,9 @@ fn job_of(view: &View<'_>) -> Option<JobId> {
 
 /// Returns the step that creates the job, or that reports why it cannot be created.
 fn start_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus) -> Step {
-    if let Some(reason) = view.refused.filter(|_| view.object.phase != phase::REFUSED) {
+    if let Some(reason) = view.refused
+        && view.object.phase != phase::REFUSED
+    {
         return status.refused(&reason.to_string(), view.now);
     }
     match build_job(view, spec) {

@@ -263,8 +263,8 @@ impl<A> LeaderServices<A> {
     /// Returns when the next task is due, if no event arrives first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Millis> {
-        let confirm = self.confirm_at.filter(|_| self.confirming.is_none());
-        let plan = self.plan_at.filter(|_| !self.planning);
+        let confirm = if self.confirming.is_none() { self.confirm_at } else { None };
+        let plan = if !self.planning { self.plan_at } else { None };
         [self.check_at, confirm, plan, self.wake_at]
             .into_iter()
             .flatten()

@@ -212,7 +212,10 @@ impl<R, W> Member<R, W> {
     #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
         let idle = self.in_flight.is_none() && self.leads();
-        let due = self.state.next_due().filter(|_| idle)?;
+        let due = self.state.next_due()?;
+        if !idle {
+            return None;
+        }
         Some(self.time.clock_time_at(self.disk_full_until.map_or(due, |until| due.max(until))))
     }
 

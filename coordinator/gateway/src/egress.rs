@@ -244,7 +244,9 @@ pub(crate) async fn post(
         let owner = state.tables().objects.get(object).and_then(|object| object.owner.as_ref());
         (is_gateway, owner.is_some_and(|owner| owner.0 == OPERATOR_USER))
     };
-    if let Some(found) = address::in_path(&target).filter(|_| is_gateway) {
+    if let Some(found) = address::in_path(&target)
+        && is_gateway
+    {
         if found.address.namespace != namespace {
             return Err(failed(format!("only services of namespace {namespace} can be called")));
         }

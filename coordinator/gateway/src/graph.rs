@@ -177,7 +177,10 @@ fn matches(step: &GraphStep, body: &[u8]) -> bool {
 }
 
 fn exists(path: &str, body: &[u8]) -> bool {
-    let Some(json) = as_json(body).filter(|_| check_condition(path).is_ok()) else { return false };
+    let Some(json) = as_json(body) else { return false };
+    if check_condition(path).is_err() {
+        return false;
+    }
     // gjson panics on some malformed paths.
     catch_unwind(|| gjson::get(json, path).exists()).unwrap_or(false)
 }

@@ -37,7 +37,9 @@ impl Gateway {
     async fn call_once(self: &Arc<Self>, address: Address<'_>, call: &mut Call) -> Outcome {
         let mut found = self.find(address)?;
         let explainer = found.route().and_then(|route| route.explainer.as_deref());
-        if let Some(name) = explainer.filter(|_| call.target.path().ends_with(":explain")) {
+        if let Some(name) = explainer
+            && call.target.path().ends_with(":explain")
+        {
             found = self.find(Address { namespace: address.namespace, name })?;
         }
         let route = found.route().ok_or(Refusal::Retired)?;

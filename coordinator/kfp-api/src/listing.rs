@@ -96,7 +96,9 @@ pub(super) fn page(
     let has_more = rows.len() > size;
     rows.truncate(size);
     let mut response = json!({"total_size": total});
-    if let Some(last) = rows.last().filter(|_| has_more) {
+    if let Some(last) = rows.last()
+        && has_more
+    {
         let token = PageToken { sort, filter, value: last[sort_field].clone(), id: id(last) };
         let token = serde_json::to_vec(&token).unwrap_or_default();
         response["next_page_token"] = URL_SAFE_NO_PAD.encode(token).into();

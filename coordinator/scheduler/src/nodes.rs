@@ -293,7 +293,10 @@ impl Nodes {
     /// Whether some replica of the gang could run on a node if nothing else did.
     pub fn can_use(&mut self, shape: &Shape, node: NodeId) -> bool {
         let Some(row) = self.row_of.get(&node).map(|row| &self.rows[*row]) else { return false };
-        let Some(view) = row.view.as_ref().filter(|_| row.is_open) else { return false };
+        let Some(view) = row.view.as_ref() else { return false };
+        if !row.is_open {
+            return false;
+        }
         shape.roles().iter().enumerate().any(|(index, role)| {
             row.empty.count(shape.need(index), self.headroom) > 0
                 && role.rules.obstacle(view.facts()).is_none()

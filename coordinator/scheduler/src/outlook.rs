@@ -126,8 +126,8 @@ impl<'c> Examiner<'c> {
             self.examined_nodes > MAX_EXAMINED_NODES && !self.misfits.contains_key(&shape.id());
         let behind = first_blocked.map(|job| Wait::BehindOlder { job });
         let is_far_back = index >= MAX_EXAMINED_POSITION || is_costly && fit.fits();
-        if let Some(behind) =
-            behind.clone().filter(|_| waiter.position.is_strict_fifo || is_far_back)
+        if let Some(behind) = behind.clone()
+            && (waiter.position.is_strict_fifo || is_far_back)
         {
             return behind;
         }

@@ -214,7 +214,7 @@ impl Quotas {
     #[must_use]
     pub fn terms(&self, job: &JobView) -> Terms {
         let config = &self.config;
-        let admission = job.admission.as_ref().filter(|_| !job.placed.is_empty());
+        let admission = if !job.placed.is_empty() { job.admission.as_ref() } else { None };
         let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
         let local = local.map(|(_, local)| local);
         // A job that started before its queue existed counts toward the queue that it would get now.
@@ -418,7 +418,7 @@ impl Quotas {
 
     fn user_excess(&self, claim: &Claim, counts_usage: bool) -> Option<QueueWait> {
         self.user_limits(claim.terms.queue).find_map(|(scope, limits)| {
-            let users = self.users.get(&scope).filter(|_| counts_usage);
+            let users = if counts_usage { self.users.get(&scope) } else { None };
             let held = users.and_then(|users| users.get(&claim.terms.user));
             let Held { milli_gpus: used, jobs } = held.copied().unwrap_or_default();
             let queue = || scope.map(|id| self.queue_name(id).clone());
@@ -453,9 +453,12 @@ impl Quotas {
     #[must_use]
     pub fn precedence(&self, claim: &Claim) -> Precedence {
         let mut levels = [0; PRECEDENCE_LEVELS];
-        let Some(queue) = claim.terms.queue.filter(|_| self.would_borrow(claim)) else {
+        let Some(queue) = claim.terms.queue else {
             return Precedence(levels);
         };
+        if !self.would_borrow(claim) {
+            return Precedence(levels);
+        }
         let depth = self.forest.path(queue).count() - 1;
         let is_fair = self.forest.shares_fairly(queue);
         for (member, level) in self.forest.path(queue).zip((0..depth).rev()) {

@@ -99,7 +99,7 @@ impl Artifacts {
             // Read the state after listing the folders, so that a run missing from it has really
             // been deleted.
             let Ok(state) = driver.snapshot().await else { continue };
-            let limit = self.limit.filter(|_| scans % SCANS_PER_SIZE_CHECK == 0);
+            let limit = if scans % SCANS_PER_SIZE_CHECK == 0 { self.limit } else { None };
             scans += 1;
             let work = move || clean(&state, outputs, limit);
             tokio::task::spawn_blocking(work).await.map_err(|_| DriverError::Stopping)?;
@@ -216,7 +216,8 @@ fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByStep)
     let mut reused = LastUseByStep::new();
     for (_, run) in state.objects_of(RUNS) {
         let status = RunStatus::read(run.status.as_deref());
-        let ended = timestamp(&status.completion_time).filter(|_| state::is_final(&status.state));
+        let ended =
+            if state::is_final(&status.state) { timestamp(&status.completion_time) } else { None };
         runs.insert(run.uid.clone(), ended);
         for result in status.cached.values() {
             let used = reused.entry(result.step.clone()).or_insert(ended);

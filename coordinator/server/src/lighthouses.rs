@@ -86,7 +86,10 @@ impl Lighthouses {
     /// Connects a replica to its lighthouse, starting it if needed. The lighthouse is derived from
     /// the job, never from the shim's input.
     fn attach(&self, state: &State, host: GroupHost, caller: &Caller) -> Option<ShimConnection> {
-        let replica = state.replica(host.id).filter(|_| state.can_step(host))?;
+        let replica = state.replica(host.id)?;
+        if !state.can_step(host) {
+            return None;
+        }
         if let Caller::Agent { node, .. } = caller
             && state.node_id(node) != Some(replica.node)
         {

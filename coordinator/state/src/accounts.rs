@@ -75,9 +75,12 @@ impl State {
     }
 
     fn identity(&self, job: &Job) -> Identity {
-        let Some(user) = job.owner.clone().filter(|_| job.runs_as_owner) else {
+        let Some(user) = job.owner.clone() else {
             return Identity::Namespace;
         };
+        if !job.runs_as_owner {
+            return Identity::Namespace;
+        }
         match self.tables().objects.get(&mapping_key(&user)).and_then(Object::spec) {
             Some(Mapping { account, uid }) => Identity::User { user, account, uid },
             None => Identity::Unmapped { user },

@@ -45,7 +45,10 @@ impl ArchivedJob {
     /// Packs a job. Returns `None` unless [`State::may_archive`] holds.
     pub(crate) fn pack(state: &State, id: JobId) -> Option<Self> {
         let tables = state.tables();
-        let job = tables.jobs.row(&id).filter(|_| state.may_archive(id))?;
+        let job = tables.jobs.row(&id)?;
+        if !state.may_archive(id) {
+            return None;
+        }
         let status = tables.statuses.row(&id)?;
         let gang = tables.gangs.row(&id)?;
         let mut rows = vec![

@@ -141,7 +141,7 @@ impl State {
     pub fn started_indexes(&self, job: JobId) -> u32 {
         let has_records = self.replica(ReplicaId { job, rank: Rank(0) }).is_some();
         // Without records, the tally may be that of a gang that the job was before an update.
-        let gang = self.gang(job).filter(|_| has_records);
+        let gang = if has_records { self.gang(job) } else { None };
         gang.map_or(0, |gang| gang.tally.iter().map(RoleTally::total).sum())
     }
 

@@ -89,7 +89,8 @@ fn refresh(draft: &mut Draft<'_>, id: JobId, known: &BTreeMap<Dependency, Depend
     let job = draft.expect_job(id);
     let states = job.gang.scheduling.dependencies.iter().map(|dependency| {
         let known = known.get(dependency).copied().unwrap_or(DependencyState::Missing);
-        let other = resolve(draft, job, dependency).filter(|_| !dependency.is_met_by(known));
+        let other =
+            if !dependency.is_met_by(known) { resolve(draft, job, dependency) } else { None };
         other.map_or(known, |other| state_of(draft, other))
     });
     let status = JobStatus { dependencies: states.collect(), ..draft.expect_status(id).clone() };

@@ -345,7 +345,9 @@ impl<'a> Draft<'a> {
             self.object_events.set(id, Some(updated));
             return;
         }
-        if let Some(oldest) = oldest.filter(|_| is_full) {
+        if let Some(oldest) = oldest
+            && is_full
+        {
             self.object_events.set(oldest, None);
         }
         let id = self.meta.next_event;

@@ -176,7 +176,10 @@ impl Indexes {
         job: Option<&Job>,
         change: fn(&mut SharedGpus, Option<u16>, u16),
     ) {
-        let Some(job) = job.filter(|_| replica.shared_gpu.is_some()) else { return };
+        let Some(job) = job else { return };
+        if replica.shared_gpu.is_none() {
+            return;
+        }
         let mut gpus = self.shared_gpus.remove(&replica.node).unwrap_or_default();
         change(&mut gpus, replica.shared_gpu, job.gang.role(replica.role).gpu_share());
         if !gpus.is_empty() {

@@ -56,7 +56,8 @@ fn first_limit(job: &Job, status: &JobStatus, of_queue: Option<Millis>) -> Optio
 
 /// Returns the limit that ends a job. The limit of an array's queue applies to each index instead.
 pub(crate) fn ending_limit(job: &Job, status: &JobStatus, gang: &Gang) -> Option<TimeLimit> {
-    let admission = gang.admission.as_ref().filter(|_| job.gang.scheduling.array.is_none());
+    let admission =
+        if job.gang.scheduling.array.is_none() { gang.admission.as_ref() } else { None };
     first_limit(job, status, admission.and_then(|admission| admission.time_limit))
 }
 

@@ -70,7 +70,7 @@ impl State {
             GangPhase::Running if serves => ServiceHealth::Ready,
             _ => ServiceHealth::Starting,
         };
-        let failure = status.failures.last().filter(|_| status.program_streak > 0);
+        let failure = if status.program_streak > 0 { status.failures.last() } else { None };
         Some(ServiceReplica { job, spec, health, failure })
     }
 

@@ -11,7 +11,9 @@ pub struct SharedGpus(BTreeMap<u16, u64>);
 impl SharedGpus {
     /// Adds the share of a replica, if it has one.
     pub(crate) fn add(&mut self, number: Option<u16>, share: u16) {
-        if let Some(number) = number.filter(|_| share > 0) {
+        if let Some(number) = number
+            && share > 0
+        {
             *self.0.entry(number).or_default() += u64::from(share);
         }
     }

@@ -133,7 +133,7 @@ async fn unpack_single_file(mut archive: Chunks) -> io::Result<Content> {
         return Err(io::Error::other("it is neither a file nor a folder"));
     }
     let header = tar::Header::from_byte_slice(&start[..TAR_BLOCK]);
-    let size = header.entry_size().ok().filter(|_| header.entry_type().is_file());
+    let size = if header.entry_type().is_file() { header.entry_size().ok() } else { None };
     let start = Bytes::from(start).slice(size.map_or(0, |_| TAR_BLOCK)..);
     let chunks = stream::iter([Ok(start)]).chain(archive).boxed();
     let Some(size) = size else { return Ok(Content::Archive(chunks)) };

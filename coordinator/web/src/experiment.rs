@@ -239,7 +239,7 @@ fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> 
     let ListedTrial { number, trial, times } = *listed;
     let object = stored_trial(view, experiment, &trial.name)?;
     let has_failed = trial.state == "Failed";
-    let job = job_of(view, object).filter(|_| has_failed);
+    let job = if has_failed { job_of(view, object) } else { None };
     Some(json!({
         "kind": "Trial",
         "namespace": experiment.namespace,

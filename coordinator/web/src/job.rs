@@ -42,7 +42,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let job = subject.job(view.state)?;
     let gang = view.state.gang(job.id).ok_or_else(|| subject.missing())?;
     let may_list = |kind| is_allowed(view.caller, "list", kind, Some(&subject.namespace));
-    let events = view.state.events_of(job.id).filter(|_| may_list("Event"));
+    let events = if may_list("Event") { view.state.events_of(job.id) } else { None };
     let event_rows = events.map(|event| {
         json!({
             "at": event.last,

@@ -71,7 +71,7 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     let status = state.status(id)?;
     let gang = state.gang(id)?;
     let summary = job_summary(state, leader, id)?;
-    let pending = leader.waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
+    let pending = if gang.phase == GangPhase::Waiting { leader.waits.get(id) } else { None };
     let pending = pending.as_ref();
     let reader = Reader::Caller(caller);
     let cause = pending.map(|pending| wait_text(state, &pending.cause, reader));

@@ -151,8 +151,11 @@ pub(super) async fn start(
     let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
     let object = subject.object(&state)?;
     let may_read = is_allowed(caller, "list", "PipelineVersion", Some(&subject.namespace));
-    let version = chosen_version(&versions(&state, &subject.key()), query)
-        .filter(|_| may_read && subject.kind() == "Pipeline");
+    let version = if may_read && subject.kind() == "Pipeline" {
+        chosen_version(&versions(&state, &subject.key()), query)
+    } else {
+        None
+    };
     let missing = || not_found("This version of the pipeline was deleted.");
     let version = version.ok_or_else(missing)?;
     let VersionSpec { pipeline_spec, platform_spec, .. } = version.spec().ok_or_else(missing)?;
@@ -190,7 +193,7 @@ pub(super) async fn start(
 /// Returns the runs that a schedule has started and that the user may list, the newest first.
 fn runs_of<'v>(view: View<'v>, schedule: &Subject, uid: &Uid) -> Vec<(&'v ObjectKey, &'v Object)> {
     let may_list = is_allowed(view.caller, "list", "PipelineRun", Some(&schedule.namespace));
-    let owned = view.state.owned_index(uid).filter(|_| may_list);
+    let owned = if may_list { view.state.owned_index(uid) } else { None };
     let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == RUNS && key.namespace == schedule.namespace.as_str());
@@ -250,7 +253,7 @@ pub(super) fn schedule_page(view: View<'_>, subject: &Subject) -> Result {
     let mut spec = object.spec::<RecurringSpec>().ok_or_else(|| subject.missing())?.run;
     let uploaded = run::uploaded_pipeline(view, &spec);
     if spec.pipeline_spec.is_null()
-        && let Some(reference) = spec.pipeline_version.as_ref().filter(|_| uploaded.is_some())
+        && let Some(reference) = spec.pipeline_version.as_ref() && uploaded.is_some()
         && let Some(version) = pipeline_version(view.state, reference)
         // The reference may name a version of another namespace.
         && view.find("PipelineVersion", &version.id.0).is_some()

@@ -245,7 +245,7 @@ fn job_of<'v>(view: View<'v>, task: &TaskProgress) -> Option<&'v Job> {
 
 /// Returns when a task's job started and ended. A reused result has taken no time in this run.
 fn times(view: View<'_>, task: &TaskProgress) -> Value {
-    let job = job_of(view, task).filter(|_| task.state != TaskState::Cached);
+    let job = if task.state != TaskState::Cached { job_of(view, task) } else { None };
     let status = job.and_then(|job| view.state.status(job.id));
     status
         .map_or(Value::Null, |status| json!({"started": status.started, "ended": status.completed}))

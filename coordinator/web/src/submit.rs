@@ -174,7 +174,7 @@ fn preview(caller: &Caller, summary: &WriteSummary) -> Value {
             Action::Bind(placement) | Action::Extend(placement) => Some(placement.job) == job,
             _ => false,
         });
-        let wait = job.and_then(|job| outlook.get(&job)).filter(|_| !starts);
+        let wait = if !starts { job.and_then(|job| outlook.get(&job)) } else { None };
         json!({
             "kind": object.resource.info().kind,
             "namespace": object.namespace,

@@ -99,7 +99,9 @@ impl Placement {
         };
         let is_open =
             nonempty(&pod["spec"]["schedulerName"]).is_none_or(|name| name == DEFAULT_SCHEDULER);
-        if let Some(scheduler) = scheduler.filter(|_| is_open) {
+        if let Some(scheduler) = scheduler
+            && is_open
+        {
             pod["spec"]["schedulerName"] = json!(scheduler);
         }
     }

@@ -163,7 +163,9 @@ impl Plan {
                     None => env.push(variable),
                 }
             }
-            if let Some(port) = self.port(role).filter(|_| is_main) {
+            if let Some(port) = self.port(role)
+                && is_main
+            {
                 let ports = list(&mut container["ports"]);
                 if ports.iter().all(|known| known["name"] != port.name) {
                     ports.push(json!({"name": port.name, "containerPort": port.port}));
@@ -210,10 +212,12 @@ impl Plan {
     }
 
     fn add_sidecar(&self, pod: &mut Value, replica: &Replica<'_>) {
-        let Some(image) = self.settings.sidecar_image.as_deref().filter(|_| self.has_sidecar)
-        else {
+        let Some(image) = self.settings.sidecar_image.as_deref() else {
             return;
         };
+        if !self.has_sidecar {
+            return;
+        }
         let variables = &self.gang.role(replica.role).env;
         let expects_store =
             variables.iter().any(|variable| variable.name == "TORCHELASTIC_USE_AGENT_STORE");

@@ -420,8 +420,8 @@ impl<'a> Reconciler<'a> {
                 return Some(self.inquiry().loss(rank, &format!("was lost with its node {node}")));
             }
             let inquiry = self.inquiry();
-            if let Some(blame) =
-                inquiry.disruption(rank, pod).filter(|_| inquiry.own_failure(rank, pod).is_none())
+            if let Some(blame) = inquiry.disruption(rank, pod)
+                && inquiry.own_failure(rank, pod).is_none()
             {
                 return Some(blame);
             }

@@ -117,7 +117,7 @@ fn config(spec: &Value, main: &Value, replica: &Replica<'_>) -> Value {
     let world_size = variables(main)
         .rfind(|variable| variable["name"] == "WORLD_SIZE")
         .and_then(|variable| variable["value"].as_str()?.parse::<u32>().ok());
-    let store_port = replica.store_port.filter(|_| replica.rank == Rank(0));
+    let store_port = if replica.rank == Rank(0) { replica.store_port } else { None };
     json!({
         "directory": DIRECTORY,
         "generation": replica.generation,

@@ -103,7 +103,9 @@ fn subresources(resource: Resource, schema: &Value) -> Value {
     let mut subresources = json!({"status": {}});
     let fields = schema["properties"]["spec"]["properties"].as_object().into_iter().flatten();
     let specs = fields.map(|(name, _)| name).find(|name| name.ends_with("ReplicaSpecs"));
-    if let Some(specs) = specs.filter(|_| resource.info().subresource("scale").is_some()) {
+    if let Some(specs) = specs
+        && resource.info().subresource("scale").is_some()
+    {
         subresources["scale"] = json!({
             "specReplicasPath": format!(".spec.{specs}.Worker.replicas"),
             "statusReplicasPath": ".status.replicaStatuses.Worker.active",

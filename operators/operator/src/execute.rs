@@ -199,9 +199,12 @@ impl Execution<'_> {
 
     async fn create_dependents(&mut self, selection: Dependents) -> Result<(), ApiError> {
         let wanted = Some((selection, self.generation()));
-        let Some(plan) = self.plan.filter(|_| self.memo.prepared != wanted) else {
+        let Some(plan) = self.plan else {
             return Ok(());
         };
+        if self.memo.prepared == wanted {
+            return Ok(());
+        }
         let result =
             dependents::create(self.controller, &self.job, &plan.dependents(selection)).await;
         result.map_err(|error| self.note(error))?;

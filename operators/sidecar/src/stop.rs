@@ -71,7 +71,10 @@ impl Stop {
         training: &Training,
         order: Option<&Order>,
     ) -> Option<Instant> {
-        let Some(order) = order.filter(|_| has_processes(training)) else { return Some(since) };
+        let Some(order) = order else { return Some(since) };
+        if !has_processes(training) {
+            return Some(since);
+        }
         let Some(announced) = self.announced else { return Some(since + ANNOUNCEMENT_TIMEOUT) };
         if training.trainers.is_saving() {
             None

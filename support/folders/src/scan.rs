@@ -221,9 +221,12 @@ impl Walked {
                 }
             };
             let Ok(path) = entry.path().strip_prefix(root).map(Path::to_owned) else { continue };
-            let Some(kind) = entry.file_type().filter(|_| !path.as_os_str().is_empty()) else {
+            let Some(kind) = entry.file_type() else {
                 continue;
             };
+            if path.as_os_str().is_empty() {
+                continue;
+            }
             if reserved.iter().any(|top| path.starts_with(top)) || !seen.insert(path.clone()) {
                 continue;
             }

@@ -8,7 +8,10 @@ use crate::models::{Storage, file_server, outcome, secret};
 
 #[test]
 fn a_model_reaches_only_the_service_that_may_read_it() {
-    let Some(node) = Node::start().filter(|_| has_programs(&["curl"])) else { return };
+    let Some(node) = Node::start() else { return };
+    if !has_programs(&["curl"]) {
+        return;
+    }
     let storage = Storage::start(node.instance.data(), None);
     node.create("ada", &secret("web", &json!({"headers": "X-Key: open-sesame"})));
     let uri = format!("{}/private/weights", storage.url);

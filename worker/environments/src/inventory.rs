@@ -179,9 +179,12 @@ impl EnvironmentStore {
     pub fn clear_leftovers(&self, dry_run: bool) -> Result<Vec<PathBuf>, Error> {
         let mut cleared = Vec::new();
         for path in self.folders()? {
-            let Some(key) = key_of(&path).filter(|_| !Marker::exists(&path)) else {
+            let Some(key) = key_of(&path) else {
                 continue;
             };
+            if Marker::exists(&path) {
+                continue;
+            }
             let state = EnvironmentState::of(self.root(), &key)?;
             let lock = state.build_lock();
             if dry_run {

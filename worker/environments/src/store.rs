@@ -123,7 +123,8 @@ impl EnvironmentStore {
         let store_context =
             StoreContext { machine: &self.machine, pip: &pip, root: &self.root, cancel };
         let choice = self.python(spec.python.as_ref(), &store_context, &mut reporter)?;
-        if let Some(PythonConstraint::Exactly(wanted)) = spec.python.filter(|_| spec.needs_python)
+        if let Some(PythonConstraint::Exactly(wanted)) = spec.python
+            && spec.needs_python
             && wanted != choice.interpreter.minor()
         {
             let found = choice.interpreter.version;

@@ -396,7 +396,8 @@ impl Endpoint {
 /// Returns the first message in the body of an error response.
 async fn refusal_reason(mut response: Response) -> Option<String> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.ok()?.filter(|_| body.len() < MAX_REFUSAL_BYTES)
+    while let Some(chunk) = response.chunk().await.ok()?
+        && body.len() < MAX_REFUSAL_BYTES
     {
         body.extend_from_slice(&chunk);
     }

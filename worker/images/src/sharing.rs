@@ -91,7 +91,9 @@ impl SharedPull {
     /// Returns a manifest or configuration from the recent files or from the neighbour.
     pub(crate) async fn fetch_metadata(&self, path: &str) -> Option<Vec<u8>> {
         let cached = fs::read(self.recent.join(metadata_file_name(&self.pull, path))).ok();
-        if let Some(cached) = cached.filter(|_| !self.is_distrusted.load(Ordering::Relaxed)) {
+        if let Some(cached) = cached
+            && !self.is_distrusted.load(Ordering::Relaxed)
+        {
             return Some(cached);
         }
         let mut chunks = self.request_from_neighbour(path, 0).await?;

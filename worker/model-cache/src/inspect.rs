@@ -169,7 +169,7 @@ fn has_program(file: &Path) -> bool {
 
 fn names(root: &Path, files: &[PathBuf]) -> String {
     let name = |file: &PathBuf| {
-        let inside = file.strip_prefix(root).ok().filter(|_| file != root);
+        let inside = if file != root { file.strip_prefix(root).ok() } else { None };
         inside.map_or(file.file_name().unwrap_or_default(), Path::as_os_str).display().to_string()
     };
     let shown = files.iter().take(MAX_NAMES_SHOWN).map(name).collect::<Vec<_>>().join(", ");

@@ -167,7 +167,9 @@ impl<'a> Provider<'a> {
         let mounts = pod.containers.iter_mut().flat_map(|container| &mut container.mounts);
         for mount in mounts.filter(|mount| mount.volume == volume) {
             sub_path.clone_into(&mut mount.sub_path);
-            if let Some(name) = located.path.file_name().filter(|_| located.is_file) {
+            if let Some(name) = located.path.file_name()
+                && located.is_file
+            {
                 mount.path = Path::new(&mount.path).join(name).display().to_string();
             }
         }
@@ -264,7 +266,7 @@ impl<'a> Provider<'a> {
         if let Some(lease) = store.lease(key) {
             return Ok((key, lease));
         }
-        let peer = self.node.peer.as_deref().filter(|_| listing.bytes >= MIN_SHARED_BYTES);
+        let peer = if listing.bytes >= MIN_SHARED_BYTES { self.node.peer.as_deref() } else { None };
         let is_received = peer.is_some_and(|peer| {
             let activity = format!("{activity} from another node");
             let received = self.write(&staging, account.clone(), activity, |child, to| {

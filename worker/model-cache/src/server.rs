@@ -183,7 +183,7 @@ impl Request {
         container.args.push(format!("--model_dir={}", literal(&model.path)));
         // For MLflow it is the version of Python.
         let saved_with =
-            model.libraries.version.as_ref().filter(|_| model.format != Format::Mlflow);
+            if model.format != Format::Mlflow { model.libraries.version.as_ref() } else { None };
         container.args.extend(saved_with.map(|version| format!("--saved_with={version}")));
         let has_path = container.env.iter().any(|variable| variable.name == "PYTHONPATH");
         let path = format!("{}{}", if has_path { "$(PYTHONPATH):" } else { "" }, literal(package));

@@ -62,7 +62,10 @@ pub(super) fn prepare(launch: &Launch, directory: &Path) -> Result<Option<Folder
 
 /// Returns a notice for the job's owner if the manifest mentions files that could not be mounted.
 pub(super) fn missing_notice(folders: &Folders, launch: &Launch, reason: &str) -> Option<String> {
-    let (_, target) = folders.mounts.first().filter(|_| folders.need == Need::Required)?;
+    let (_, target) = folders.mounts.first()?;
+    if folders.need != Need::Required {
+        return None;
+    }
     Some(format!(
         "the manifest names {}, which cannot be mounted on node {}: {reason}; use the variables that name the files \
          (such as OMPI_MCA_orte_default_hostfile), run the agent as root, or allow user namespaces on the node",

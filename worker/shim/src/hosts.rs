@@ -82,8 +82,10 @@ pub(super) fn missing_notice(
             launch.node.name
         ));
     }
-    let name =
-        launch::mentioned_replica(&launch.spec).filter(|_| launch.spec.index_in_role == 0)?;
+    let name = launch::mentioned_replica(&launch.spec)?;
+    if launch.spec.index_in_role != 0 {
+        return None;
+    }
     Some(format!(
         "the manifest names {name}, which does not resolve on node {}: {reason}; use the addresses in the \
          environment (such as MASTER_ADDR), run the agent as root, or allow user namespaces on the node",

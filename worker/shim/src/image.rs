@@ -84,25 +84,27 @@ pub(super) fn security_context_notice(launch: &Launch) -> Option<String> {
     let mut containers = pod.init_containers.iter().chain(&pod.containers).zip(&launch.containers);
     if let Some(isolation) = &launch.isolation {
         let account = &isolation.confinement.account;
-        let (container, _) = containers
-            .find(|(container, _)| {
-                let security = &container.security;
-                let mut groups = security.group.iter().chain(&security.groups);
-                security.user.is_some_and(|user| user != account.uid)
-                    || groups.any(|group| !account.groups.contains(group))
-            })
-            .filter(|_| launch.spec.index_in_role == 0)?;
+        let (container, _) = containers.find(|(container, _)| {
+            let security = &container.security;
+            let mut groups = security.group.iter().chain(&security.groups);
+            security.user.is_some_and(|user| user != account.uid)
+                || groups.any(|group| !account.groups.contains(group))
+        })?;
+        if launch.spec.index_in_role != 0 {
+            return None;
+        }
         return Some(format!(
             "container {} runs as {} with that account's groups, not as its securityContext says: node {} isolates \
              users (see `muster account allow`)",
             container.name, account.name, launch.node.name
         ));
     }
-    let (container, _) = containers
-        .find(|(container, plan)| {
-            !container.security.is_empty() && plan.image.is_none() && plan.engine.is_none()
-        })
-        .filter(|_| launch.spec.index_in_role == 0)?;
+    let (container, _) = containers.find(|(container, plan)| {
+        !container.security.is_empty() && plan.image.is_none() && plan.engine.is_none()
+    })?;
+    if launch.spec.index_in_role != 0 {
+        return None;
+    }
     Some(format!(
         "container {} runs as the agent's user: securityContext applies to containers that run from their image \
          (annotation muster.dev/runtime: container)",

@@ -80,7 +80,10 @@ fn handle(ports: &Arc<Ports>, call: Call) {
         Operation::Bind => (port != 0 && ports.replaces_binds).then_some(port),
         Operation::Connect => ports.find(port).filter(|_| is_local(call.address)),
     };
-    let Some(target) = target.filter(|_| call.is_tcp()) else { return call.proceed() };
+    let Some(target) = target else { return call.proceed() };
+    if !call.is_tcp() {
+        return call.proceed();
+    }
     let socket = match call.socket() {
         Ok(socket) => socket,
         Err(error) => return call.finish(Err(error)),

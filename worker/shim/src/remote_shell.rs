@@ -83,9 +83,12 @@ fn libraries(maps: &str, program: &Path) -> io::Result<Vec<(String, PathBuf)>> {
 fn name(path: &Path) -> io::Result<String> {
     let text = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let file_name = text(path);
-    let Some(folder) = path.parent().filter(|_| file_name.ends_with(".so")) else {
+    let Some(folder) = path.parent() else {
         return Ok(file_name);
     };
+    if !file_name.ends_with(".so") {
+        return Ok(file_name);
+    }
     for entry in fs::read_dir(folder)? {
         let link = entry?.path();
         if fs::read_link(&link).is_ok_and(|to| to.file_name() == path.file_name()) {

@@ -406,7 +406,9 @@ impl Draft {
             ),
         ];
         for (name, value) in defaults {
-            if let Some(value) = value.filter(|_| option(server, name).is_none()) {
+            if let Some(value) = value
+                && option(server, name).is_none()
+            {
                 container::append_args(server, [name.to_owned(), value]);
             }
         }

@@ -260,7 +260,9 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
         if (index == model_index || base.is_some()) && container["image"].is_null() {
             merge(container, &json!({"image": "runtime"}));
         }
-        if let Some(base) = base.filter(|_| container["ports"].is_null()) {
+        if let Some(base) = base
+            && container["ports"].is_null()
+        {
             merge(container, &json!({"ports": base["ports"]}));
         }
     }

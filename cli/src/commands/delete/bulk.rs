@@ -74,7 +74,8 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
     }
     let request = |selection: Selection| {
         let Selection { kind, names } = selection;
-        let resource = Resource::named(&kind).first().copied().filter(|_| names.is_empty());
+        let resource =
+            if names.is_empty() { Resource::named(&kind).first().copied() } else { None };
         let Some(resource) = resource else {
             return Err(Failure::usage(format!(
                 "--all and the filters take types, such as `jobs` or `experiments,pipelineruns`, not {:?}",

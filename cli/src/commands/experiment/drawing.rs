@@ -93,7 +93,8 @@ impl Axis {
             return format_number(if self.is_logarithmic { 10_f64.powf(at) } else { at });
         }
         let index = at.round();
-        let text = self.categories.get(index as usize).filter(|_| (at - index).abs() < 0.01);
+        let text =
+            if (at - index).abs() < 0.01 { self.categories.get(index as usize) } else { None };
         text.cloned().unwrap_or_default()
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn compile(
             run(&environment.bin.join("python"))?
         }
     };
-    let compiled = std::fs::read(&output).ok().filter(|_| status.success());
+    let compiled = if status.success() { std::fs::read(&output).ok() } else { None };
     compiled.ok_or_else(|| failed("it could not be compiled".into()))
 }
 

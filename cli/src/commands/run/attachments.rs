@@ -95,7 +95,8 @@ impl Attachments {
             pod["volumes"] = volumes.into();
             pod["containers"][0]["volumeMounts"] = mounts.into();
         }
-        let own_secret = Some(&self.own_secret).filter(|_| !self.secret_variables.is_empty());
+        let own_secret =
+            if !self.secret_variables.is_empty() { Some(&self.own_secret) } else { None };
         let secrets = self.secrets.iter().chain(own_secret);
         let sources: Vec<Value> =
             secrets.map(|name| json!({"secretRef": {"name": name}})).collect();

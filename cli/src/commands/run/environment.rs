@@ -234,7 +234,7 @@ fn host(prefix: &Path, label: &str) -> ResolvedEnvironment {
         annotations.push((VIRTUAL_ENVIRONMENT, text.clone()));
     }
     let environment = Environment { image: PYTORCH_IMAGE.to_owned(), annotations };
-    let prefix = Some(prefix.to_owned()).filter(|_| !SYSTEM_PREFIXES.contains(&&*text));
+    let prefix = if !SYSTEM_PREFIXES.contains(&&*text) { Some(prefix.to_owned()) } else { None };
     ResolvedEnvironment {
         environment,
         description: format!("{label}, {text}"),

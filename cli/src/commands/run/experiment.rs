@@ -64,7 +64,8 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
     let mut ended = Vec::new();
     for document in parse_documents(&manifest.bytes).unwrap_or_default() {
         let new = document.value;
-        let name = new["metadata"]["name"].as_str().filter(|_| new["kind"] == "Experiment");
+        let name =
+            if new["kind"] == "Experiment" { new["metadata"]["name"].as_str() } else { None };
         let Some(name) = name else { continue };
         let namespace = new["metadata"]["namespace"].as_str().unwrap_or(&global.namespace);
         // If the name is invalid, the submission says so.
@@ -217,8 +218,8 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         }
         let Some(object) = event.object else { continue };
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-        if let Some(failure) =
-            object["status"]["firstFailure"].as_str().filter(|_| !has_shown_failure)
+        if let Some(failure) = object["status"]["firstFailure"].as_str()
+            && !has_shown_failure
         {
             has_shown_failure = true;
             spinner.println(&format!("first trial without a result: {failure}"));

@@ -127,7 +127,10 @@ impl Gpus {
 fn dependencies(text: &str) -> Option<String> {
     let mut jobs = Vec::new();
     for condition in text.split(',') {
-        let (kind, ids) = condition.split_once(':').filter(|_| !condition.contains(['?', '+']))?;
+        let (kind, ids) = condition.split_once(':')?;
+        if condition.contains(['?', '+']) {
+            return None;
+        }
         let job = match kind {
             "afterok" => "JOB",
             "afternotok" => "failure:JOB",

@@ -152,7 +152,9 @@ impl Scheduling {
         if let Some(queue) = &self.queue {
             metadata["labels"][QUEUE_LABEL] = queue.as_str().into();
         }
-        if let Some(class) = self.priority.as_ref().filter(|_| self.is_workload_class) {
+        if let Some(class) = self.priority.as_ref()
+            && self.is_workload_class
+        {
             metadata["labels"][PRIORITY_CLASS_LABEL] = class.as_str().into();
         }
         if self.preemptible {
@@ -166,7 +168,9 @@ impl Scheduling {
 
     /// Adds the settings that belong to the pod template.
     pub(super) fn add_to_template(&self, template: &mut Value) {
-        if let Some(class) = self.priority.as_ref().filter(|_| !self.is_workload_class) {
+        if let Some(class) = self.priority.as_ref()
+            && !self.is_workload_class
+        {
             template["spec"]["priorityClassName"] = class.as_str().into();
         }
         let topology = self.topology.as_ref().map(|request| match request {

@@ -116,13 +116,17 @@ pub(super) fn training(
         ));
     }
     let is_launcher = muster_kinds::is_launcher(&program.command);
-    if let Some(number) = flags.nproc_per_node.as_ref().filter(|_| is_launcher) {
+    if let Some(number) = flags.nproc_per_node.as_ref()
+        && is_launcher
+    {
         let program = &program.command[0];
         problems.push(format!(
             "--nproc-per-node {number}: {program} starts the processes itself; pass their number to it instead"
         ));
     }
-    if let Some(number) = flags.nproc_per_node.as_ref().filter(|_| flags.pty) {
+    if let Some(number) = flags.nproc_per_node.as_ref()
+        && flags.pty
+    {
         problems.push(format!(
             "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus says how many GPUs it has, \
              and torchrun starts processes there"

@@ -47,7 +47,9 @@ impl Size {
             None => parse_count("--gpus", gpu_text, 0, problems).map(u64::from),
         };
         let max_gpus = node.map_or(u64::MAX, |node| node.gpus);
-        if let Some(gpus) = gpu_text.filter(|_| requested_gpus > Some(max_gpus)) {
+        if let Some(gpus) = gpu_text
+            && requested_gpus > Some(max_gpus)
+        {
             let advice = match max_gpus {
                 0 => "leave it out to train on the cores".to_owned(),
                 max_gpus => format!("ask for {max_gpus} or fewer"),

@@ -172,7 +172,7 @@ impl Rbac {
             };
             let parts =
                 objects.iter().filter(is_aggregated).flat_map(|(_, part)| part["rules"].as_array());
-            let own = role["rules"].as_array().filter(|_| selectors.is_none());
+            let own = if selectors.is_none() { role["rules"].as_array() } else { None };
             if own.is_some() || selectors.is_some() {
                 let rules = own.into_iter().chain(parts).flatten();
                 let rule = |rule: &Value| Rule {
@@ -190,8 +190,11 @@ impl Rbac {
             let kind = &binding["roleRef"]["kind"];
             let Some(role) = role.as_str() else { continue };
             let role_namespace = if kind == "ClusterRole" { "" } else { &key.namespace };
-            let built_in =
-                built_in_role(role, namespace.is_none()).filter(|_| role_namespace.is_empty());
+            let built_in = if role_namespace.is_empty() {
+                built_in_role(role, namespace.is_none())
+            } else {
+                None
+            };
             let permissions = match (built_in, roles.get(&(role_namespace, role))) {
                 (Some(role), _) => Permissions::Role(role),
                 (None, Some(rules)) => Permissions::Rules(rules.clone()),

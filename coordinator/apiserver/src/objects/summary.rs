@@ -30,7 +30,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         succeeded: tally.succeeded,
         failed: tally.failed,
     });
-    let pending = leader.waits.get(id).filter(|_| state.is_pending(id));
+    let pending = if state.is_pending(id) { leader.waits.get(id) } else { None };
     let pending = pending.as_ref();
     let admission = gang.admission.as_ref();
     let (queue, priority) = match pending {

@@ -19,7 +19,7 @@ pub fn workload_object(state: &State, waits: &PendingReasons, id: JobId) -> Opti
     let gang = state.gang(id)?;
     let status = state.status(id)?;
     let policy = &job.gang.scheduling;
-    let pending = waits.get(id).filter(|_| state.is_pending(id));
+    let pending = if state.is_pending(id) { waits.get(id) } else { None };
     let admitted_queue = gang.admission.as_ref().and_then(|admission| admission.queue.as_ref());
     let queue = admitted_queue.or(pending.as_ref().and_then(|pending| pending.queue.as_ref()));
     let priority = pending.as_ref().map(|pending| pending.priority);

@@ -122,7 +122,8 @@ async fn handle_resource(
         _ => target.namespace.as_ref(),
     };
     // A list or watch that selects a single name is authorized for that object.
-    let selector = request.query.get("fieldSelector").filter(|_| matches!(verb, "list" | "watch"));
+    let selector =
+        if matches!(verb, "list" | "watch") { request.query.get("fieldSelector") } else { None };
     let selector = selector.and_then(|text| FieldSelector::parse(text).ok());
     let name =
         selector.as_ref().and_then(|fields| fields.get("metadata.name")).unwrap_or(&target.name);

@@ -449,7 +449,7 @@ fn render(
         let object = render::job(state, id);
         // Of an archived job, lists and watches keep only the job itself.
         let is_recent = !state.is_archived(id);
-        let inputs = render::pod_inputs(state, waits, id).filter(|_| is_recent);
+        let inputs = if is_recent { render::pod_inputs(state, waits, id) } else { None };
         if let Some((job, inputs)) = object.as_ref().zip(inputs) {
             namespaces.insert(job.key.1.clone());
             if pod_inputs.get(&id) != Some(&inputs) {

@@ -246,7 +246,7 @@ impl History {
         name: Option<&'h str>,
         after: Option<Key>,
     ) -> impl Iterator<Item = (&'h Key, Entry)> {
-        let name = name.filter(|_| namespace.is_some());
+        let name = if namespace.is_some() { name } else { None };
         let first = (
             resource,
             namespace.unwrap_or_default().to_owned(),

@@ -444,7 +444,9 @@ pub(super) async fn list(
         list_metadata["continue"] = format!("{version}/{namespace}/{name}/{listed}").into();
         let mut selectors = ["labelSelector", "fieldSelector"].into_iter();
         let has_selector = selectors.any(|name| request.query.get(name).is_some());
-        if let Some(total) = page.total.filter(|_| !has_selector) {
+        if let Some(total) = page.total
+            && !has_selector
+        {
             list_metadata["remainingItemCount"] = total.saturating_sub(listed).max(1).into();
         }
     }

@@ -68,7 +68,7 @@ pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Op
     let job = state.job(id)?;
     let gang = state.gang(id)?;
     // A running array has no pending pods, and its reason to wait changes with each index.
-    let pending = waits.get(id).filter(|_| gang.phase == GangPhase::Waiting);
+    let pending = if gang.phase == GangPhase::Waiting { waits.get(id) } else { None };
     let wait = pending.map(|pending| pending_message(state, job, &pending)).unwrap_or_default();
     let fence = gang.fence();
     let fingerprint = format!("{:?} {fence:?} {} {wait}", gang.phase, job.deleting.is_some());
@@ -136,7 +136,10 @@ pub(super) fn object(state: &State, key: &ObjectKey) -> Option<RenderedObject> {
 /// Renders a built-in object, which reappears when a stored object of the same name is deleted.
 pub(super) fn shipped(key: &ObjectKey) -> Option<RenderedObject> {
     let resource = Resource::stored_as(&key.resource)?;
-    let object = shipped_object(resource, &key.name).filter(|_| key.namespace.is_empty())?;
+    let object = shipped_object(resource, &key.name)?;
+    if !key.namespace.is_empty() {
+        return None;
+    }
     Some(RenderedObject { key: (resource, String::new(), key.name.clone()), object, replica: None })
 }
 

@@ -51,7 +51,7 @@ impl Accepted {
                             // A job stored by version 0.1 becomes elastic when it is scaled.
                             let is_elastic =
                                 job.gang.elastic.is_some() || new.gang.size() != job.gang.size();
-                            let elastic = new.gang.elastic.filter(|_| is_elastic);
+                            let elastic = if is_elastic { new.gang.elastic } else { None };
                             let array = job.gang.scheduling.array;
                             GangSpec {
                                 scheduling: SchedulingPolicy { array, ..new.gang.scheduling },
@@ -78,10 +78,14 @@ impl Accepted {
                     manifest["metadata"]["managedFields"] = managed;
                 }
                 let based_on = old.and_then(|old| old.version);
-                let owner = user.filter(|_| {
-                    old.filter(|old| old.version.is_some())
-                        .is_none_or(|old| owner::changes_work(&old.manifest, &manifest))
-                });
+                let owner = if old
+                    .filter(|old| old.version.is_some())
+                    .is_none_or(|old| owner::changes_work(&old.manifest, &manifest))
+                {
+                    user
+                } else {
+                    None
+                };
                 let json = manifest.to_string();
                 Apply::PutObject(Box::new(PutObject {
                     key,

@@ -204,7 +204,7 @@ fn delete_command(deletion: &Deletion, old: &Existing) -> Result<Body, Refusal> 
     }
     // An implied namespace is stored just before its deletion, so it is newer than any version that
     // the client saw.
-    let unchanged_since = unchanged_since.filter(|_| old.version.is_some());
+    let unchanged_since = if old.version.is_some() { unchanged_since } else { None };
     let key = object_key(*resource, namespace, name);
     Ok(Body::DeleteObject(DeleteObject { key, uid, unchanged_since, released: false }))
 }

@@ -47,7 +47,7 @@ pub(super) fn remote(
     };
     let mut settings = BTreeMap::new();
     // A bucket of Google is not on the server that an account's S3 settings name.
-    let of_account = Some(&account).filter(|_| parsed == StorageUri::S3);
+    let of_account = if parsed == StorageUri::S3 { Some(&account) } else { None };
     for object in of_account.into_iter().chain(secret.as_ref().map(|(_, secret)| secret)) {
         for (annotation, setting) in S3_ANNOTATIONS {
             let value =

@@ -221,8 +221,9 @@ impl<'v> Deployment<'v> {
                 let message = format!("Revision {name} is ready");
                 self.events.push(notice(Severity::Normal, "RevisionReady", message));
             }
-            if let Some(failure) =
-                self.verdict_of(&name).failure().filter(|_| is_failing && !was_failing)
+            if let Some(failure) = self.verdict_of(&name).failure()
+                && is_failing
+                && !was_failing
             {
                 let reason = failure.reason.to_string();
                 self.events.push(notice(Severity::Warning, &reason, failure.message.clone()));
@@ -249,7 +250,9 @@ impl Deployment<'_> {
             let message = format!("The pod of revision {name} is invalid: {problem}");
             return Verdict::failed(FailureReason::InvalidPredictorSpec, message, Some(name));
         }
-        if let Some(failure) = set.failure.as_ref().filter(|_| revision.is_failing) {
+        if let Some(failure) = set.failure.as_ref()
+            && revision.is_failing
+        {
             return Verdict::of_replica(failure, name, revision.has_loaded());
         }
         let waiting =

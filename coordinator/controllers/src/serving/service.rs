@@ -42,9 +42,12 @@ impl Controller for InferenceServices {
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         // Nothing is cached, so that an idle service costs no memory here.
         let manifest = serde_json::from_str::<Value>(&view.object.json).ok();
-        let Some(manifest) = manifest.filter(|_| view.object.deleting.is_none()) else {
+        let Some(manifest) = manifest else {
             return Outcome::finished();
         };
+        if view.object.deleting.is_some() {
+            return Outcome::finished();
+        }
         let service = Service::new(&manifest);
         let stored = view.object.status.as_deref().map(serde_json::from_str::<Value>);
         let stored = stored.and_then(Result::ok).unwrap_or_default();

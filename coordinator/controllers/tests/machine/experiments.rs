@@ -277,7 +277,9 @@ fn a_trial_of_pbt_finds_the_job_of_its_parent_and_old_jobs_go() {
             let pod = &job.gang.roles[0].pod;
             assert_eq!(pod.trial_folder(), Some("/state"));
             let is_active = state.status(*id).is_some_and(|status| !status.phase.is_final());
-            if let Some(parent) = pod.options().parent_job().filter(|_| is_active) {
+            if let Some(parent) = pod.options().parent_job()
+                && is_active
+            {
                 assert!(state.job_by_uid(&Uid(parent.into())).is_some(), "{}", job.key);
                 children.insert(*id);
             }

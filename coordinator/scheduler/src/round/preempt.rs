@@ -156,7 +156,10 @@ impl<'c> Round<'c> {
             }
             let (grounds, _) = targets.get(&holding.tier)?;
             let is_granted = matches!(holding.id.part, Part::Granted(_));
-            let from = round.exposed_from(candidate, holding, *grounds).filter(|_| !is_granted)?;
+            let from = round.exposed_from(candidate, holding, *grounds)?;
+            if is_granted {
+                return None;
+            }
             if from > round.now {
                 next_exposure.set(next_exposure.get().min(from));
                 return None;

@@ -188,7 +188,8 @@ impl Logs {
         });
         let (mut job_logs, array_state) = read.await?;
         self.array.seen = array_state;
-        if let Some(JobLogs { logs, .. }) = job_logs.as_mut().filter(|_| self.array.seen.is_some())
+        if let Some(JobLogs { logs, .. }) = job_logs.as_mut()
+            && self.array.seen.is_some()
         {
             self.array.unsent.extend(logs.drain(..).map(|log| (log.key.clone(), log)));
             self.array.unsent.retain(|key, _| self.states.get(key) != Some(&LogState::Done));

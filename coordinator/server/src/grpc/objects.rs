@@ -91,7 +91,7 @@ impl ObjectType {
             }
         };
         resources.into_iter().try_for_each(|resource| {
-            let namespace = namespace.filter(|_| resource.info().namespaced);
+            let namespace = if resource.info().namespaced { namespace } else { None };
             AccessRequest { resource, name, subresource: "", verb, namespace }.require(caller)
         })
     }

@@ -126,7 +126,8 @@ fn task_to_wire(
     task: &TaskProgress,
 ) -> wire::PipelineTask {
     let job = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
-    let status = job.and_then(|job| state.status(job)).filter(|_| task.state != TaskState::Cached);
+    let status =
+        if task.state != TaskState::Cached { job.and_then(|job| state.status(job)) } else { None };
     // A job counts as started while it still waits for a node.
     let placed_at = job.and_then(|job| state.gang(job)?.placed_at);
     let at = |time: Option<Timestamp>| time.map_or(0, |time| time.0);

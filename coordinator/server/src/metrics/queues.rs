@@ -72,7 +72,9 @@ impl QueueMetrics {
                 Change::Allocation(_, Some(allocation)) => {
                     let record = &allocation.record;
                     let is_new = record.start == record.end && record.start >= self.created;
-                    if let Some(wait) = record.wait().filter(|_| is_new) {
+                    if let Some(wait) = record.wait()
+                        && is_new
+                    {
                         let label = QueueLabel::of(record.queue.as_ref());
                         self.waits.get_or_create(&label).observe(wait.0 as f64 / 1000.0);
                     }

@@ -17,7 +17,7 @@ use crate::{lifecycle, messages};
 pub(super) fn decide(draft: &mut Draft<'_>, cut: &CutOff) -> Accepted {
     let fencing = draft.base.fencing_timeout(cut.node);
     let is_still_unreachable = fencing.is_some_and(|(since, _)| since == cut.since);
-    let node = draft.node(cut.node).filter(|_| is_still_unreachable);
+    let node = if is_still_unreachable { draft.node(cut.node) } else { None };
     let Some(name) = node.map(|node| node.name.clone()) else { return Accepted::Done };
     for job in &cut.jobs {
         let on_node: Vec<_> =

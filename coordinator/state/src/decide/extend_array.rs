@@ -18,7 +18,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
     if spec.scheduling.array.is_none() || !(1..=startable).contains(&slots.len()) {
         return Err(stale(format!("job {id} does not wait for {} slots", slots.len())));
     }
-    if let Some(wait) = draft.base.blocker(id).filter(|_| gang.phase == GangPhase::Waiting) {
+    if let Some(wait) = draft.base.blocker(id)
+        && gang.phase == GangPhase::Waiting
+    {
         return Err(stale(wait.to_string()));
     }
     if let Err(missing_refs) = lifecycle::next_contents(draft, id) {
@@ -26,7 +28,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
     }
     // The indexes that run at the same time share one admission.
     let is_running = gang.phase == GangPhase::Running && !gang.all_exited();
-    let admission = gang.admission.clone().filter(|_| is_running);
+    let admission = if is_running { gang.admission.clone() } else { None };
     let admission = admission.unwrap_or_else(|| placement.admission.clone());
     if (&admission.queue, &admission.flavors)
         != (&placement.admission.queue, &placement.admission.flavors)

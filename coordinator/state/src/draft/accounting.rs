@@ -87,7 +87,7 @@ pub(super) fn changes(draft: &Draft<'_>) -> Vec<Change> {
 fn moves(draft: &Draft<'_>) -> Vec<Move> {
     let was_on = draft.base.meta().level.supports(Feature::Usage);
     let move_of = |id: &ReplicaId| {
-        let old = Holding::of(draft.base.replica(*id)).filter(|_| was_on);
+        let old = if was_on { Holding::of(draft.base.replica(*id)) } else { None };
         let new = Holding::of(draft.replica(*id));
         (old != new).then_some(Move { id: *id, old, new })
     };
@@ -151,8 +151,11 @@ impl<'d> Ledger<'d, '_> {
 
     fn open(&mut self, key: ReplicaId, job: &Job, holdings: &[Holding]) {
         let draft = self.draft;
-        let Some(gang) = draft.gang(job.id).filter(|_| !holdings.is_empty()) else { return };
-        let replica = draft.replica(key).filter(|_| has_independent_replicas(job));
+        let Some(gang) = draft.gang(job.id) else { return };
+        if holdings.is_empty() {
+            return;
+        }
+        let replica = if has_independent_replicas(job) { draft.replica(key) } else { None };
         let index = replica.map(|replica| {
             let options = job.gang.role(replica.role).pod.options();
             options.array_index(key.rank.0).unwrap_or(key.rank.0)
@@ -216,7 +219,7 @@ impl<'d> Ledger<'d, '_> {
 
     fn end_reason(&self, key: ReplicaId, record: &UsageRecord) -> EndReason {
         let draft = self.draft;
-        let replica = draft.replica(key).filter(|_| record.index.is_some());
+        let replica = if record.index.is_some() { draft.replica(key) } else { None };
         let stop = match draft.base.replica(key).and_then(Replica::index_phase) {
             Some(IndexPhase::Stopping { cause, .. }) => Some(cause),
             _ => None,

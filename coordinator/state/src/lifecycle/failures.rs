@@ -14,7 +14,10 @@ const MAX_HEADLINE_CHARS: usize = 300;
 /// Returns the start of a failed program's termination message, as one line. The message of a service's replica may be
 /// the end of its log, of which the last line says most.
 pub(super) fn headline(exit: &Exit, is_service: bool) -> Option<String> {
-    let message = exit.message.as_deref().filter(|_| exit.status.cause() == Cause::Program)?;
+    let message = exit.message.as_deref()?;
+    if exit.status.cause() != Cause::Program {
+        return None;
+    }
     let message = if is_service { message.trim().lines().next_back()? } else { message };
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     Some(message.trim().chars().take(MAX_HEADLINE_CHARS).map(printable).collect())
@@ -23,10 +26,12 @@ pub(super) fn headline(exit: &Exit, is_service: bool) -> Option<String> {
 /// Adds the current generation's failure to the history.
 pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
     let gang = draft.expect_gang(job);
-    let Some(failure) = gang.failure.as_ref().filter(|_| draft.supports(Feature::FailureHistory))
-    else {
+    let Some(failure) = gang.failure.as_ref() else {
         return;
     };
+    if !draft.supports(Feature::FailureHistory) {
+        return;
+    }
     // The time that the other ranks took to stop does not count as run time.
     let at = if matches!(gang.phase, GangPhase::Stopping { .. }) { gang.since } else { draft.now };
     let first = messages::blamed_fault(draft, job, failure);

@@ -74,7 +74,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, job: JobId, was_running: bool) {
     let status = draft.expect_status(job);
     if status.run_time.is_none() && draft.supports(Feature::RunTime) {
         // It is not known how long the job had waited, so its present deadline stays the limit.
-        let since = status.started.filter(|_| was_running);
+        let since = if was_running { status.started } else { None };
         let run_time = Some(RunTime { since, ..RunTime::default() });
         let status = JobStatus { run_time, ..status.clone() };
         draft.set_status(job, Some(status));

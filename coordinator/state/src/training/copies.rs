@@ -181,7 +181,7 @@ impl Edit<'_, '_> {
         let gang = self.draft.expect_gang(self.job);
         let is_intact = gang.tally.iter().all(|role| role.exited() == 0);
         let is_stopping = matches!(gang.phase, GangPhase::Stopping { .. });
-        let latest = self.training.latest().map(Committed::from).filter(|_| is_intact);
+        let latest = if is_intact { self.training.latest().map(Committed::from) } else { None };
         for goal in [Durability::Copied, Durability::Uploaded] {
             let reached = self.training.newest(goal);
             let due = latest.filter(|latest| Some(latest.id) > reached);

@@ -149,7 +149,7 @@ impl NodeCaches {
     fn pools(&self) -> Vec<Vec<CacheKind>> {
         let mut pools: BTreeMap<Option<u64>, Vec<CacheKind>> = BTreeMap::new();
         for kind in CacheKind::ALL {
-            let disk = self.file_system(kind).filter(|_| self.budget.is_none());
+            let disk = if self.budget.is_none() { self.file_system(kind) } else { None };
             pools.entry(disk.map(|disk| disk.device)).or_default().push(kind);
         }
         pools.into_values().collect()

@@ -195,7 +195,8 @@ impl Containers {
             ),
             permanent: true,
         })?;
-        let socket = self.engine_for(request).filter(|_| request.pull != Some(PullPolicy::Always));
+        let socket =
+            if request.pull != Some(PullPolicy::Always) { self.engine_for(request) } else { None };
         let find = |socket| {
             let found = async {
                 let engine = Engine::connect(socket).await.ok()?;

@@ -69,7 +69,7 @@ fn write_archive(
     // If the path is a symbolic link, archive its target.
     let source = fs::canonicalize(&source)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", source.display())))?;
-    let sent = sent.filter(|_| wanted.written);
+    let sent = if wanted.written { sent } else { None };
     let mut archive =
         Builder::new(MessageWriter { bytes: Vec::with_capacity(MESSAGE_BYTES), outputs });
     archive.follow_symlinks(false);

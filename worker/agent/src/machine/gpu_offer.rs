@@ -62,7 +62,10 @@ pub(super) fn by_resource<'a>(
 
 /// Returns the resource of a slice, whose model ends in its profile: `NVIDIA H200 MIG 1g.18gb`.
 fn slice_resource(gpu: &Gpu) -> Option<ResourceName> {
-    let profile = gpu.model.rsplit(' ').next().filter(|_| gpu.is_slice())?;
+    let profile = gpu.model.rsplit(' ').next()?;
+    if !gpu.is_slice() {
+        return None;
+    }
     // A profile such as `1g.10gb+me` has a character that resource names do not allow.
     Some(ResourceName::nvidia_mig(&profile.replace('+', ".")))
 }

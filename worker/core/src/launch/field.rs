@@ -30,7 +30,7 @@ pub fn field_value(path: &str, spec: &LaunchSpec, node: &NodeFacts) -> Option<St
                 pod.labels.get(key).cloned().unwrap_or_default()
             } else {
                 let key = subscript(other, "metadata.annotations")?;
-                let index = pod.labels.get(key).filter(|_| key == COMPLETION_INDEX);
+                let index = if key == COMPLETION_INDEX { pod.labels.get(key) } else { None };
                 pod.annotations.get(key).or(index).cloned().unwrap_or_default()
             }
         }

@@ -19,7 +19,9 @@ pub fn hosts(spec: &LaunchSpec, own_address: &str, opened: &GenerationContext) -
         |role: &RoleNaming, index| role.naming.replica_name(&spec.job.name, &role.role, index);
     let mut text = String::new();
     if opened.peers.is_empty() {
-        if let Some(first) = spec.naming.first().filter(|_| spec.id.rank.0 != 0) {
+        if let Some(first) = spec.naming.first()
+            && spec.id.rank.0 != 0
+        {
             write(&mut text, spec, &opened.leader_address, &name(first, 0));
         }
         write(&mut text, spec, own_address, &spec.name);

@@ -111,7 +111,7 @@ pub(super) fn unpack_tar(stream: impl Read, folder: &Folder, limit: u64) -> Resu
             }
             EntryType::Directory => fs::create_dir_all(folder.add(&name)?)?,
             EntryType::Link | EntryType::Symlink => {
-                let base = name.parent().filter(|_| kind == EntryType::Symlink);
+                let base = if kind == EntryType::Symlink { name.parent() } else { None };
                 let target = entry.link_name()?.unwrap_or_default();
                 let target = normalize(&base.unwrap_or(Path::new("")).join(target));
                 let target = target.ok_or_else(|| Error::Escapes(name.clone()))?;

@@ -9,7 +9,7 @@ use crate::settings::GOOGLE_KEY;
 use crate::task::Remote;
 
 pub(super) async fn list(remote: &Remote) -> Result<(Location, Vec<RemoteFile>), Error> {
-    let key = remote.settings.get(GOOGLE_KEY).filter(|_| remote.uri.starts_with("gs://"));
+    let key = if remote.uri.starts_with("gs://") { remote.settings.get(GOOGLE_KEY) } else { None };
     let token = match key {
         Some(key) => Some(google::access_token(key).await?),
         None => None,

@@ -178,7 +178,7 @@ impl Program {
         let output = [&self.stdout, &self.stderr].into_iter().filter_map(ReplayBuffer::descriptor);
         let output = output.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
         let wants_input = !self.input.is_empty();
-        let input = self.stdin.as_ref().filter(|_| wants_input);
+        let input = if wants_input { self.stdin.as_ref() } else { None };
         let input = input.map(|fd| PollFd::from_borrowed_fd(fd.as_fd(), PollFlags::OUT));
         output.chain(input)
     }
@@ -208,7 +208,9 @@ impl Program {
     fn signal(&self, number: u32) -> Result<(), &'static str> {
         let signal = i32::try_from(number).ok().and_then(Signal::from_named_raw);
         let signal = signal.ok_or("it sends an unknown signal")?;
-        if let Some(pid) = self.pid.filter(|_| self.end.is_none()) {
+        if let Some(pid) = self.pid
+            && self.end.is_none()
+        {
             let _ = kill_process_group(pid, signal);
         }
         Ok(())
@@ -216,7 +218,9 @@ impl Program {
 
     fn resize(&mut self, size: wire::TerminalSize) {
         self.open.size = Some(size);
-        if let Some(terminal) = self.stdin.as_ref().filter(|_| self.open.tty) {
+        if let Some(terminal) = self.stdin.as_ref()
+            && self.open.tty
+        {
             let _ = tcsetwinsize(terminal, window_size(size));
         }
     }

@@ -139,7 +139,10 @@ impl Volumes {
 
     /// Returns a new directory for the changes to a mount, if they must not reach its volume.
     pub(super) fn scratch_for_changes(&self, mount: &VolumeMount) -> Option<PathBuf> {
-        let parent = self.copy_on_write.get(&mount.volume).filter(|_| !self.is_read_only(mount))?;
+        let parent = self.copy_on_write.get(&mount.volume)?;
+        if self.is_read_only(mount) {
+            return None;
+        }
         Some(parent.join(self.private_views.fetch_add(1, Ordering::Relaxed).to_string()))
     }
 

@@ -17,7 +17,7 @@ impl Supervisor {
         self.training.trainers.stop();
         let saves = self.phase == Phase::Running && self.training.trainers.is_save_requested();
         // A program that saves through the barrier needs no signal, and may not survive one.
-        let lead = self.signal_lead.filter(|_| self.phase == Phase::Running && !saves);
+        let lead = if self.phase == Phase::Running && !saves { self.signal_lead } else { None };
         if !saves && lead.is_none() && self.terminate_at.is_none() {
             return self.stop(grace);
         }
@@ -50,7 +50,10 @@ impl Supervisor {
         } else {
             trainers.is_saving_in_background() || trainers.is_uploading()
         };
-        let at = self.terminate_at.filter(|_| !is_busy)?;
+        let at = self.terminate_at?;
+        if is_busy {
+            return None;
+        }
         Some(self.handles_signal_until.map_or(at, |until| until.max(at)))
     }
 

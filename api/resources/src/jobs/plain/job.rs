@@ -294,7 +294,8 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
         }
     }
     // Upstream has a completion time for successes only.
-    let completed = job.completed.filter(|_| job.conditions.holds(ConditionType::Succeeded));
+    let completed =
+        if job.conditions.holds(ConditionType::Succeeded) { job.completed } else { None };
     insert_times(&mut status, [("startTime", job.started), ("completionTime", completed)]);
     status
 }

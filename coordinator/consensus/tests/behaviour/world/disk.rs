@@ -63,7 +63,9 @@ impl Disk {
 
     /// Simulates a power cut, which an unsynced write may or may not survive.
     pub(crate) fn crash(&mut self, unsynced_survives: bool) {
-        if let Some(state) = self.unsynced.take().filter(|_| unsynced_survives) {
+        if let Some(state) = self.unsynced.take()
+            && unsynced_survives
+        {
             self.hard_state = state;
         }
     }

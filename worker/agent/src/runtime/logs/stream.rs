@@ -202,7 +202,8 @@ fn select_generation(
     newest_known: Option<Generation>,
 ) -> Result<Generation, LogError> {
     // Listing the folder is slow for a job with thousands of replicas.
-    if let Some(wanted) = query.generation.filter(|_| !query.previous)
+    if let Some(wanted) = query.generation
+        && !query.previous
         && (newest_known == Some(wanted) || files::path(folder, &query.short_name, wanted).exists())
     {
         return Ok(wanted);

@@ -59,7 +59,8 @@ pub(super) fn choose(
     let allows_root = job.run_as == RunAs::Root;
     let pod = &spec.role.pod;
     let mut containers = pod.init_containers.iter().chain(&pod.containers);
-    let requested = pod.main_container().security.user.filter(|_| job.run_as != RunAs::OwnAccount);
+    let requested =
+        if job.run_as != RunAs::OwnAccount { pod.main_container().security.user } else { None };
     let numeric = |name: String, id| Account::numeric(name, id, data.home_of(id));
     let (mut account, is_numeric) = match (&job.identity, requested) {
         (Identity::Unmapped { user }, _) => {

@@ -36,7 +36,8 @@ pub(super) async fn materialize(
     let mut guard =
         shared.image_locks.get(&spec.job_uid.0, &BTreeMap::new()).lock.lock_owned().await;
     // A suspended job may resume with a different folder.
-    let previous = fs::read_to_string(folder.join(NAME_FILE)).ok().filter(|_| copy.exists());
+    let previous =
+        if copy.exists() { fs::read_to_string(folder.join(NAME_FILE)).ok() } else { None };
     if previous.as_ref() != Some(&name) {
         if previous.is_none() && spec.fence.generation > Generation(1) {
             let text = format!(
@@ -55,10 +56,13 @@ pub(super) async fn materialize(
         let result = tokio::task::spawn_blocking(move || {
             let failed = |error| Failure::transient(format!("{}: {error}", folder.display()));
             // Root must not write to a directory that the job can change meanwhile.
-            if let Some(copies) = handed_over.as_ref().filter(|_| previous.is_some()) {
+            if let Some(copies) = handed_over.as_ref()
+                && previous.is_some()
+            {
                 ownership::take(copies).map_err(failed)?;
             }
-            let previous = previous.filter(|_| handed_over.is_none() || !target.is_symlink());
+            let previous =
+                if handed_over.is_none() || !target.is_symlink() { previous } else { None };
             if previous.is_none() {
                 // Discard any partial copy left by a killed agent.
                 sweep::remove_directory(&folder).map_err(failed)?;

@@ -265,7 +265,7 @@ fn python_process(pid: i32, launch: &Launch) -> Option<PythonProcess> {
     let container = &launch.spec.role.pod.main_container().name;
     let prefix = &launch.containers[main_index(launch)].toolbox.path_prefix;
     let offered = path_of(prefix, launch.node.path.as_deref());
-    let wrappers = prefix.first().filter(|_| muster_shim::warm::is_offered(launch));
+    let wrappers = if muster_shim::warm::is_offered(launch) { prefix.first() } else { None };
     let real = wrappers.map_or(offered.as_str(), |folder| &offered[folder.len() + 1..]);
     let path = invocation.variables.get("PATH")?;
     if invocation.variables.get("MUSTER_CONTAINER") != Some(container)
