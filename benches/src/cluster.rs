@@ -38,7 +38,6 @@ impl Cluster {
     ///
     /// # Panics
     /// When they do not start.
-    #[must_use]
     pub fn start(agents: usize, capacity: &str) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let server = format!("http://127.0.0.1:{}", free_port());
@@ -67,19 +66,16 @@ impl Cluster {
     }
 
     /// Returns the cluster's temporary directory.
-    #[must_use]
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
     /// The daemons' pids: the coordinator's, then the agents'.
-    #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.daemons.iter().map(Child::id).collect()
     }
 
     /// Returns a `muster` client command for this cluster.
-    #[must_use]
     pub fn muster(&self, arguments: &[&str]) -> Command {
         let mut command = self.environment(muster(), &self.data("client"));
         command.args(arguments);
@@ -140,13 +136,11 @@ impl Cluster {
     }
 
     /// Returns the coordinator's URL.
-    #[must_use]
     pub fn server(&self) -> &str {
         &self.server
     }
 
     /// Its HTTP API, as HOST:PORT.
-    #[must_use]
     pub fn http(&self) -> &str {
         &self.http
     }
@@ -155,7 +149,6 @@ impl Cluster {
     ///
     /// # Panics
     /// If there is none yet.
-    #[must_use]
     pub fn secret(&self) -> String {
         std::fs::read_to_string(self.token()).expect("a token").trim().to_owned()
     }

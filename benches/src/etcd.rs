@@ -134,7 +134,6 @@ impl Etcd {
     }
 
     /// Where the leader's clients connect, HOST:PORT.
-    #[must_use]
     pub fn leader_address(&self) -> String {
         format!("127.0.0.1:{}", self.ports[self.leader()].client)
     }

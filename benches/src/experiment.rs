@@ -15,7 +15,6 @@ pub struct Experiment<'e> {
 
 impl Experiment<'_> {
     /// Returns the manifest.
-    #[must_use]
     pub fn manifest(self) -> Value {
         json!({
             "apiVersion": "kubeflow.org/v1beta1",

@@ -35,14 +35,12 @@ pub struct Connection {
 
 impl Api {
     /// Returns the API of a Muster cluster.
-    #[must_use]
     pub fn of(cluster: &Cluster) -> Self {
         let authority = cluster.path().join("coordinator/https/ca.crt");
         Self::new(&authority, SERVER_NAME, cluster.http(), &cluster.secret())
     }
 
     /// Returns the API of a Kubernetes cluster. Only threads in its network can connect.
-    #[must_use]
     pub fn of_kubernetes(cluster: &Kubernetes, token: &str) -> Self {
         Self::new(&cluster.certificates(), "kubernetes", Kubernetes::SERVER, token)
     }

@@ -6,7 +6,6 @@ use std::process::Command;
 use std::time::Duration;
 
 /// One line about this machine.
-#[must_use]
 pub fn describe_machine() -> String {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpuinfo = text("/proc/cpuinfo");
@@ -25,7 +24,6 @@ pub fn describe_machine() -> String {
 ///
 /// # Panics
 /// If the process does not exist.
-#[must_use]
 pub fn cpu_time(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
     let (_, fields) = stat.rsplit_once(") ").expect("it has a name");
@@ -39,7 +37,6 @@ pub fn cpu_time(pid: u32) -> f64 {
 ///
 /// # Panics
 /// If `/proc` cannot be read.
-#[must_use]
 pub fn cpu_times(program: &str) -> BTreeMap<u32, f64> {
     let processes = fs::read_dir("/proc").expect("this is Linux").filter_map(|entry| {
         let entry = entry.ok()?;
@@ -51,7 +48,6 @@ pub fn cpu_times(program: &str) -> BTreeMap<u32, f64> {
 }
 
 /// Returns the first line of a program's version output, or `None` if it is not installed.
-#[must_use]
 pub fn version(program: &str, flag: &str) -> Option<String> {
     let output = Command::new(program).arg(flag).output().ok()?;
     let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };

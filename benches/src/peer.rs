@@ -13,7 +13,6 @@ pub enum Peer {
 
 impl Peer {
     /// Looks for a peer. It takes part only in measurements, and only if `version` finds it.
-    #[must_use]
     pub fn find(name: &str, version: impl FnOnce() -> Option<String>) -> Self {
         let peer = if is_measurement() {
             version()
@@ -29,7 +28,6 @@ impl Peer {
     }
 
     /// Whether it takes part.
-    #[must_use]
     pub fn is_present(&self) -> bool {
         matches!(self, Self::Present(_))
     }

@@ -9,13 +9,11 @@ pub struct Samples {
 }
 
 /// Returns the number of rounds: `full` in a measurement, and 1 in a test run.
-#[must_use]
 pub fn rounds(full: usize) -> usize {
     if is_measurement() { full } else { 1 }
 }
 
 /// Whether cargo asked for a measurement and not for a test.
-#[must_use]
 pub fn is_measurement() -> bool {
     std::env::args().any(|argument| argument == "--bench")
 }
@@ -32,7 +30,6 @@ impl Samples {
     }
 
     /// Whether there is none.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.seconds.is_empty()
     }
@@ -41,7 +38,6 @@ impl Samples {
     ///
     /// # Panics
     /// If there are no samples.
-    #[must_use]
     pub fn quantile(&self, share: f64) -> f64 {
         let mut sorted = self.seconds.clone();
         sorted.sort_by(f64::total_cmp);
@@ -58,13 +54,11 @@ impl Samples {
     }
 
     /// The sum in seconds.
-    #[must_use]
     pub fn total(&self) -> f64 {
         self.seconds.iter().sum()
     }
 
     /// The median in seconds.
-    #[must_use]
     pub fn median(&self) -> f64 {
         self.quantile(0.5)
     }

@@ -62,8 +62,6 @@ pub(crate) struct DirectoryLock {
     _file: File,
 }
 
-// === impl Endpoint ===
-
 impl Endpoint {
     fn path(data: &Path) -> PathBuf {
         data.join("endpoint.json")
@@ -132,8 +130,6 @@ impl Endpoint {
         let _ = fs::remove_file(Self::path(data));
     }
 }
-
-// === impl DirectoryLock ===
 
 impl DirectoryLock {
     fn open(data: &Path) -> io::Result<File> {

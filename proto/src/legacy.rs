@@ -29,7 +29,6 @@ pub enum Payload {
 }
 
 impl Payload {
-    #[must_use]
     pub fn of(kind: &Kind) -> Self {
         match kind {
             Kind::Log(_) | Kind::Exec(_) => Self::Native,
@@ -38,7 +37,6 @@ impl Payload {
     }
 }
 
-#[must_use]
 pub fn encode_call(stream: u64, kind: Kind) -> coordinator_message::Body {
     use coordinator_message::Body;
     match kind {
@@ -75,7 +73,6 @@ pub fn encode_call(stream: u64, kind: Kind) -> coordinator_message::Body {
     }
 }
 
-#[must_use]
 pub fn decode_log_open(open: LogOpen) -> Call {
     let LogOpen { stream, job_uid, replica, generation, follow, tail, container, files } = open;
     let kind = match files {
@@ -85,7 +82,6 @@ pub fn decode_log_open(open: LogOpen) -> Call {
     Call { id: stream, kind: Some(kind) }
 }
 
-#[must_use]
 pub fn decode_exec_connect(connect: ExecConnect) -> Call {
     let ExecConnect { stream, replica, port } = connect;
     let kind = match port {
@@ -95,7 +91,6 @@ pub fn decode_exec_connect(connect: ExecConnect) -> Call {
     Call { id: stream, kind: Some(kind) }
 }
 
-#[must_use]
 pub fn encode_log_upload(stream: u64, output: Output) -> Option<LogUpload> {
     let upload = LogUpload { stream, ..LogUpload::default() };
     match output {
@@ -110,7 +105,6 @@ pub fn encode_log_upload(stream: u64, output: Output) -> Option<LogUpload> {
     }
 }
 
-#[must_use]
 pub fn decode_log_upload(payload: Payload, upload: LogUpload) -> Vec<Output> {
     let LogUpload { lines, ended, error, stream: _ } = upload;
     let mut outputs = match payload {
@@ -130,7 +124,6 @@ pub fn decode_log_upload(payload: Payload, upload: LogUpload) -> Vec<Output> {
     outputs
 }
 
-#[must_use]
 pub fn encode_exec_output(output: Output) -> Option<ExecOutput> {
     let body = match output {
         Output::Exec(output) => return Some(output),
@@ -144,7 +137,6 @@ pub fn encode_exec_output(output: Output) -> Option<ExecOutput> {
     Some(ExecOutput { body: Some(body) })
 }
 
-#[must_use]
 pub fn decode_exec_output(payload: Payload, output: ExecOutput) -> Option<Output> {
     if payload == Payload::Native {
         return Some(Output::Exec(output));
@@ -162,7 +154,6 @@ pub fn decode_exec_output(payload: Payload, output: ExecOutput) -> Option<Output
     }
 }
 
-#[must_use]
 pub fn encode_exec_input(input: Input) -> ExecInput {
     let body = match input {
         Input::Exec(input) => return input,
@@ -172,7 +163,6 @@ pub fn encode_exec_input(input: Input) -> ExecInput {
     ExecInput { body: Some(body) }
 }
 
-#[must_use]
 pub fn decode_exec_input(payload: Payload, input: ExecInput) -> Option<Input> {
     if payload == Payload::Native {
         return Some(Input::Exec(input));

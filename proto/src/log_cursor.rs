@@ -20,7 +20,6 @@ struct Position {
 
 impl LogCursor {
     /// Returns whether no line has been read.
-    #[must_use]
     pub fn is_at_start(&self) -> bool {
         self.position.lines_at_time == 0
     }

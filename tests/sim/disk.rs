@@ -55,8 +55,6 @@ pub(crate) struct Disk {
     pub(crate) full_until: SimTime,
 }
 
-// === impl Image ===
-
 impl Image {
     fn of(boot: Boot, state: Rc<State>) -> Self {
         Self {
@@ -101,8 +99,6 @@ impl Image {
         [self.base, self.snapshot.meta.at].into_iter().chain(entries).find(|at| at.index.0 == index)
     }
 }
-
-// === impl Disk ===
 
 impl Disk {
     pub(crate) fn new(boot: Boot, state: State, rng: Rng) -> Self {

@@ -26,8 +26,6 @@ const QUICK_FAILOVER: Span = Span::millis(200);
 /// A member's ID and incarnation.
 type Incarnation = (u64, u64);
 
-// === impl World: into members ===
-
 impl World {
     pub(crate) fn start_member(&mut self, id: u64) -> Result<(), Violation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
@@ -237,8 +235,6 @@ impl World {
         Ok(())
     }
 }
-
-// === impl World: out of members ===
 
 impl World {
     fn perform(&mut self, (id, _): Incarnation, actions: Vec<ServiceAction>) {

@@ -14,8 +14,6 @@ use crate::violation::Violation;
 use crate::wire::{Key, Packet, Payload, ToMember};
 use crate::world::{Event, World};
 
-// === impl World: agents ===
-
 impl World {
     pub(crate) fn start_agent(&mut self, index: usize) -> Result<(), Violation> {
         let now = self.now;
@@ -156,8 +154,6 @@ impl World {
     }
 }
 
-// === impl World: clients ===
-
 impl World {
     pub(crate) fn beat_client(&mut self, index: usize) -> Result<(), Violation> {
         let now = self.now;
@@ -220,8 +216,6 @@ impl World {
         }
     }
 }
-
-// === impl World: the operator ===
 
 impl World {
     pub(crate) fn request_new_member(&mut self) {

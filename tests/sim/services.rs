@@ -85,8 +85,6 @@ pub(crate) struct Services {
     controlling: Controllers,
 }
 
-// === impl Services: messages from agents ===
-
 impl Services {
     pub(crate) fn new(lease: Span) -> Self {
         Self {
@@ -204,8 +202,6 @@ impl Services {
         vec![ServiceAction::Tell(id, session.agent, ToAgent::End { leader: self.leader })]
     }
 }
-
-// === impl Services: outputs of the core ===
 
 impl Services {
     /// Returns the answer for an agent that asks whether there is a leader.
@@ -469,8 +465,6 @@ impl Services {
         actions
     }
 }
-
-// === impl Services: time and planning ===
 
 impl Services {
     /// Checks leases, silent sessions and whether to schedule.

@@ -17,7 +17,6 @@ pub fn muster_binary() -> &'static PathBuf {
 }
 
 /// Returns the binary of the last release, which `cargo xtask verify --all` builds, or records a skip.
-#[must_use]
 pub fn released_binary() -> Option<PathBuf> {
     let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
     if binary.is_none() {
@@ -94,7 +93,6 @@ pub struct Outcome {
 
 impl Outcome {
     /// Converts the output of a finished process.
-    #[must_use]
     pub fn of(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -116,7 +114,6 @@ impl Outcome {
     }
 
     /// Parses the standard output as JSON.
-    #[must_use]
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
@@ -124,7 +121,6 @@ impl Outcome {
 }
 
 /// Returns a `muster` command that is isolated from any Muster installation on this machine.
-#[must_use]
 pub fn muster() -> Command {
     command_of(muster_binary())
 }

@@ -53,7 +53,6 @@ pub struct Tab<'b> {
 
 impl Browser {
     /// Starts `chromium`. Records a skip and returns `None` if it is not installed.
-    #[must_use]
     pub fn start() -> Option<Self> {
         if !crate::has_programs(&["chromium"]) {
             return None;
@@ -80,7 +79,6 @@ impl Browser {
     }
 
     /// Opens a tab in the foreground.
-    #[must_use]
     pub fn open(&self, url: &str) -> Tab<'_> {
         let call = |method, params| {
             self.send(json!({"method": method, "params": params}))["result"].take()

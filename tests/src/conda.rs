@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Returns the directory that caches the tests' environments and images.
-#[must_use]
 pub fn cache() -> PathBuf {
     let configured = std::env::var_os("MUSTER_TEST_CACHE").map(PathBuf::from);
     configured.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-envs"))

@@ -14,7 +14,6 @@ use crate::port::free_port;
 use crate::wait::until;
 
 /// The flags with which an agent runs jobs as this process's account. Root has to ask for that.
-#[must_use]
 pub fn own_account_flags() -> &'static [&'static str] {
     if rustix::process::geteuid().is_root() { &["--run-as", "root"] } else { &[] }
 }
@@ -64,7 +63,6 @@ pub struct Instance {
 
 /// Returns the directory of Python environments. They are large, so tests share them with each
 /// other and with any Muster installation on this machine.
-#[must_use]
 pub fn environments() -> PathBuf {
     let configured = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|path| !path.is_empty());
     let home = || {
@@ -82,13 +80,11 @@ impl Daemon {
     }
 
     /// Returns the process ID.
-    #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// Returns the daemon's role.
-    #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
@@ -111,7 +107,6 @@ impl Daemon {
 
 impl Instance {
     /// Creates an instance with an empty data directory and no daemons.
-    #[must_use]
     pub fn new() -> Self {
         let directory = tempfile::Builder::new().prefix("muster-test-").tempdir();
         let directory = directory.expect("a temporary directory");
@@ -134,7 +129,6 @@ impl Instance {
     }
 
     /// Starts a coordinator and an agent in one process, and waits until they are ready.
-    #[must_use]
     pub fn up() -> Self {
         let mut instance = Self::new();
         instance.start(Role::Up);
@@ -143,7 +137,6 @@ impl Instance {
     }
 
     /// Like [`Instance::up`], with extra flags for the agent.
-    #[must_use]
     pub fn up_with(flags: &[&str]) -> Self {
         let mut instance = Self::new();
         instance.flags = flags.iter().map(ToString::to_string).collect();
@@ -153,7 +146,6 @@ impl Instance {
     }
 
     /// Starts a coordinator and an agent as separate processes, and waits until they are ready.
-    #[must_use]
     pub fn up_separately() -> Self {
         let mut instance = Self::new();
         instance.start(Role::Coordinator);
@@ -164,7 +156,6 @@ impl Instance {
     }
 
     /// Returns the data directory.
-    #[must_use]
     pub fn data(&self) -> &Path {
         &self.data
     }
@@ -175,19 +166,16 @@ impl Instance {
     }
 
     /// Returns the gRPC addresses that clients use, separated by commas.
-    #[must_use]
     pub fn server(&self) -> String {
         self.servers.clone().unwrap_or_else(|| self.own_server())
     }
 
     /// Returns the gRPC address of this instance's coordinator.
-    #[must_use]
     pub fn own_server(&self) -> String {
         format!("{}://127.0.0.1:{}", self.scheme, self.grpc)
     }
 
     /// Returns the coordinator's last applied log index and the digest of its state.
-    #[must_use]
     pub fn applied(&self) -> Option<(u64, String)> {
         let outcome = self.muster(&["status", "-o", "json"]);
         let status = (outcome.code == 0).then(|| outcome.json())?;
@@ -195,7 +183,6 @@ impl Instance {
     }
 
     /// Returns the HTTP address.
-    #[must_use]
     pub fn http(&self) -> String {
         format!("127.0.0.1:{}", self.http)
     }
@@ -205,7 +192,6 @@ impl Instance {
     }
 
     /// Builds a client command for this instance's coordinator.
-    #[must_use]
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.program();
         command
@@ -220,7 +206,6 @@ impl Instance {
     }
 
     /// Runs a client command to completion.
-    #[must_use]
     pub fn muster(&self, arguments: &[&str]) -> Outcome {
         Outcome::of(self.command(arguments).output().expect("muster runs"))
     }
@@ -309,7 +294,6 @@ impl Instance {
     }
 
     /// Returns the number of connected agents. Queries every member, because only the leader knows.
-    #[must_use]
     pub fn sessions(&self) -> Option<u64> {
         self.server().split(',').find_map(|server| {
             let status = self.muster(&["status", "--server", server, "-o", "json"]);
@@ -327,7 +311,6 @@ impl Instance {
     }
 
     /// Sends an HTTP GET request, and returns the body if the status is 200.
-    #[must_use]
     pub fn get_http(&self, path: &str) -> Option<String> {
         use std::io::{Read, Write};
         let mut stream = std::net::TcpStream::connect(self.http()).ok()?;
@@ -340,14 +323,12 @@ impl Instance {
     }
 
     /// Returns a job's summary from `muster explain`.
-    #[must_use]
     pub fn job(&self, name: &str) -> Option<Value> {
         let outcome = self.muster(&["explain", name, "-o", "json"]);
         (outcome.code == 0).then(|| outcome.json())
     }
 
     /// Returns the PyTorchJob object with this name.
-    #[must_use]
     pub fn object(&self, name: &str) -> Value {
         self.muster(&["get", "pytorchjob", name, "-o", "json"]).ok().json()
     }
@@ -378,7 +359,6 @@ impl Instance {
     }
 
     /// Returns the logs of all daemons, for failure messages.
-    #[must_use]
     pub fn logs(&self) -> String {
         let mut text = String::new();
         for name in ["up.log", "coordinator.log", "agent.log"] {

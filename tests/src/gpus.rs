@@ -27,7 +27,6 @@ impl Gpus {
     ///
     /// # Panics
     /// Panics if there is no C compiler.
-    #[must_use]
     pub fn new(cards: u32) -> Self {
         let directory = tempfile::Builder::new().prefix("muster-gpus-").tempdir();
         let gpus = Self { directory: directory.expect("a temporary directory") };
@@ -46,13 +45,11 @@ impl Gpus {
     }
 
     /// Returns the directory of the settings. Tests may keep other files there.
-    #[must_use]
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
     /// Returns the directory of the installed libraries, for `LD_LIBRARY_PATH`.
-    #[must_use]
     pub fn libraries(&self) -> PathBuf {
         self.path().join("lib")
     }
@@ -64,7 +61,6 @@ impl Gpus {
     }
 
     /// Returns an instance without daemons, whose agent will find these GPUs.
-    #[must_use]
     pub fn instance(&self) -> Instance {
         let mut instance = Instance::new();
         let libraries = self.libraries().display().to_string();

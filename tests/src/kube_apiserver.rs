@@ -117,7 +117,6 @@ impl KubeApiserver {
 
     /// Returns the file with the server's self-generated certificate and its CA. It appears shortly
     /// after startup.
-    #[must_use]
     pub fn certificates(&self) -> PathBuf {
         self.directory.path().join("certificates/apiserver.crt")
     }

@@ -73,7 +73,6 @@ impl Kubernetes {
 
     /// Starts a cluster and waits until it can run pods. Records a skip and returns `None` if this
     /// machine cannot run one.
-    #[must_use]
     pub fn start() -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             skip!(Machine, "a Kubernetes cluster needs root");
@@ -104,31 +103,26 @@ impl Kubernetes {
     }
 
     /// Returns the directory with the cluster's configuration and logs. Tests may add files.
-    #[must_use]
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
     /// Returns the administrator's kubeconfig.
-    #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
         self.path().join("kubeconfig")
     }
 
     /// Returns the administrator's bearer token.
-    #[must_use]
     pub fn token(&self) -> &str {
         &self.token
     }
 
     /// Returns the file with the API server's certificate and its CA.
-    #[must_use]
     pub fn certificates(&self) -> PathBuf {
         self.path().join("certificates/apiserver.crt")
     }
 
     /// Builds a command that runs in the cluster's network, with the administrator's kubeconfig.
-    #[must_use]
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = self.sandbox.network_command(program);
         command.env("KUBECONFIG", self.kubeconfig()).env("HOME", self.path());
@@ -141,13 +135,11 @@ impl Kubernetes {
     }
 
     /// Runs kubectl.
-    #[must_use]
     pub fn kubectl(&self, arguments: &[&str]) -> Outcome {
         self.kubectl_with_input(arguments, "")
     }
 
     /// Runs kubectl with `input` as its standard input.
-    #[must_use]
     pub fn kubectl_with_input(&self, arguments: &[&str], input: &str) -> Outcome {
         let mut file = tempfile::NamedTempFile::new_in(self.path()).expect("a temporary file");
         file.write_all(input.as_bytes()).expect("the file system is writable");
@@ -157,13 +149,11 @@ impl Kubernetes {
     }
 
     /// Runs `kubectl apply` with a manifest.
-    #[must_use]
     pub fn apply(&self, manifest: &Value) -> Outcome {
         self.kubectl_with_input(&["apply", "--filename=-"], &manifest.to_string())
     }
 
     /// Runs Helm.
-    #[must_use]
     pub fn helm(&self, arguments: &[&str]) -> Outcome {
         let mut helm = self.command(self.programs.join("helm"));
         Outcome::of(helm.args(arguments).output().expect("helm is installed"))

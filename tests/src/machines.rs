@@ -37,13 +37,11 @@ pub struct Machines {
 impl Machines {
     /// Starts the coordinators and agents and waits until all are connected. Records a skip and
     /// returns `None` if network namespaces cannot be created.
-    #[must_use]
     pub fn start(coordinators: usize, agents: usize) -> Option<Self> {
         Self::start_with(coordinators, &[], agents, &[])
     }
 
     /// Like [`Machines::start`], with extra flags for the coordinators and the agents.
-    #[must_use]
     pub fn start_with(
         coordinators: usize,
         flags: &[&str],
@@ -54,7 +52,6 @@ impl Machines {
     }
 
     /// Like [`Machines::start_with`], but the daemons run another binary.
-    #[must_use]
     pub fn start_with_binary(
         binary: &Path,
         coordinators: usize,
@@ -97,31 +94,26 @@ impl Machines {
     }
 
     /// Returns the indices of the machines that run agents.
-    #[must_use]
     pub fn agents(&self) -> std::ops::Range<usize> {
         self.coordinators..self.coordinators + self.agents
     }
 
     /// Returns the indices of the machines that run coordinators.
-    #[must_use]
     pub fn coordinators(&self) -> std::ops::Range<usize> {
         0..self.coordinators
     }
 
     /// Returns the index of the machine that runs no daemon.
-    #[must_use]
     pub fn workstation(&self) -> usize {
         self.coordinators + self.agents
     }
 
     /// Returns a machine's data directory.
-    #[must_use]
     pub fn data(&self, machine: usize) -> PathBuf {
         self.directory.path().join(format!("m{machine}"))
     }
 
     /// Returns a directory for the test's own files, which all machines share.
-    #[must_use]
     pub fn shared(&self) -> &Path {
         self.directory.path()
     }
@@ -144,7 +136,6 @@ impl Machines {
     }
 
     /// Returns the URLs of all coordinators, separated by commas.
-    #[must_use]
     pub fn servers(&self) -> String {
         let urls: Vec<String> = self
             .coordinators()
@@ -200,7 +191,6 @@ impl Machines {
     }
 
     /// Runs a command on a coordinator's machine, against only that coordinator.
-    #[must_use]
     pub fn at(&self, machine: usize, arguments: &[&str]) -> Outcome {
         let mut command = self.base_command(muster_binary(), machine);
         command.args(arguments);
@@ -208,20 +198,17 @@ impl Machines {
     }
 
     /// Runs a command on the first machine, with a client that knows all coordinators.
-    #[must_use]
     pub fn muster(&self, arguments: &[&str]) -> Outcome {
         self.muster_on(0, arguments)
     }
 
     /// Runs a command on the given machine, with a client that knows all coordinators.
-    #[must_use]
     pub fn muster_on(&self, machine: usize, arguments: &[&str]) -> Outcome {
         let mut command = self.client(machine);
         Outcome::of(self.net.on(machine, command.args(arguments)).output().expect("muster runs"))
     }
 
     /// Builds the command of a machine's client that knows all coordinators.
-    #[must_use]
     pub fn client(&self, machine: usize) -> Command {
         // Other machines have no user credentials, so use those of the first coordinator.
         let owner = if machine < self.coordinators { machine } else { 0 };
@@ -241,14 +228,12 @@ impl Machines {
     }
 
     /// Returns a coordinator's status, or `None` if it does not respond.
-    #[must_use]
     pub fn status(&self, machine: usize) -> Option<Value> {
         let status = self.at(machine, &["status", "-o", "json"]);
         (status.code == 0).then(|| status.json())
     }
 
     /// Waits until one of the given coordinators is the leader, and returns it.
-    #[must_use]
     pub fn leader(&self, among: &[usize]) -> usize {
         until("a leader is elected", || {
             among.iter().copied().find(|machine| {
@@ -321,7 +306,6 @@ impl Machines {
     }
 
     /// Returns the PID of a machine's daemon.
-    #[must_use]
     pub fn pid(&self, machine: usize) -> u32 {
         self.daemons[machine].as_ref().expect("it was started").id()
     }
@@ -346,13 +330,11 @@ impl Machines {
     }
 
     /// Returns the PIDs of the replica processes on a machine.
-    #[must_use]
     pub fn replica_processes(&self, machine: usize) -> Vec<i32> {
         replica_processes(&self.data(machine))
     }
 
     /// Returns a machine's daemon log.
-    #[must_use]
     pub fn log(&self, machine: usize) -> String {
         let path = self.directory.path().join(format!("m{machine}.log"));
         fs::read_to_string(path).unwrap_or_default()

@@ -26,7 +26,6 @@ fn replicas(count: u32, command: &[&str]) -> Value {
 
 impl Job {
     /// Creates a job with a master and `workers` workers that run `command` on the host.
-    #[must_use]
     pub fn new(name: &str, workers: u32, command: &[&str]) -> Self {
         let mut specs = json!({"Master": replicas(1, command)});
         if workers > 0 {
@@ -42,7 +41,6 @@ impl Job {
     }
 
     /// Like [`Job::new`], but runs a shell script.
-    #[must_use]
     pub fn shell(name: &str, workers: u32, script: &str) -> Self {
         Self::new(name, workers, &["sh", "-c", script])
     }
@@ -117,14 +115,12 @@ impl Job {
     }
 
     /// Returns the manifest.
-    #[must_use]
     pub fn manifest(self) -> Value {
         self.value
     }
 
     /// Writes the manifest into `data` and returns its path. Adds the marker variable that
     /// identifies the test's processes.
-    #[must_use]
     pub fn write(self, data: &Path) -> PathBuf {
         let marked = self.env(MARKER_ENV_VAR, &data.to_string_lossy());
         let name = marked.value["metadata"]["name"].as_str().unwrap_or("job").to_owned();
@@ -135,7 +131,6 @@ impl Job {
 }
 
 /// Returns the absolute path of a script in `tests/scripts`.
-#[must_use]
 pub fn script_path(name: &str) -> String {
     format!("{}/scripts/{name}", env!("CARGO_MANIFEST_DIR"))
 }

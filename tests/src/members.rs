@@ -23,13 +23,11 @@ pub struct Members {
 
 impl Members {
     /// Starts `count` voting members and a connected agent.
-    #[must_use]
     pub fn start(count: usize) -> Self {
         Self::start_with_binary(count, None)
     }
 
     /// Like [`Members::start`], but `binary` overrides the binary under test.
-    #[must_use]
     pub fn start_with_binary(count: usize, binary: Option<&Path>) -> Self {
         let mut first = Instance::new();
         first.binary = binary.map(Path::to_path_buf);
@@ -49,7 +47,6 @@ impl Members {
     }
 
     /// Like [`Members::start`], with TLS.
-    #[must_use]
     pub fn start_secure(count: usize) -> Self {
         let mut first = Instance::new();
         first.use_tls();
@@ -123,7 +120,6 @@ impl Members {
     }
 
     /// Runs a client command against all members, or only against the first member if TLS is on.
-    #[must_use]
     pub fn muster(&self, arguments: &[&str]) -> Outcome {
         if self.is_secure {
             self.instances[0].muster(arguments)
@@ -133,7 +129,6 @@ impl Members {
     }
 
     /// Returns the items of `muster members`, or `None` if no member responds.
-    #[must_use]
     pub fn list(&self) -> Option<Vec<Value>> {
         let outcome = match self.agent.servers {
             Some(_) => self.muster(&["members", "-o", "json"]),
@@ -153,13 +148,11 @@ impl Members {
     }
 
     /// Waits for a leader that has a quorum, and returns its index.
-    #[must_use]
     pub fn leader(&self) -> usize {
         until("a leader is elected", || self.leader_now())
     }
 
     /// Returns the index of the current leader, if there is one.
-    #[must_use]
     pub fn leader_now(&self) -> Option<usize> {
         self.instances.iter().position(|instance| {
             let metrics = instance.get_http("/metrics").unwrap_or_default();

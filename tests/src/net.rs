@@ -39,7 +39,6 @@ fn ip(line: &str) -> Result<(), String> {
 impl Net {
     /// Creates a router and `count` machines. Records a skip and returns `None` if that is not
     /// permitted.
-    #[must_use]
     pub fn new(count: usize) -> Option<Self> {
         if !crate::has_programs(&["ip", "nsenter"]) {
             return None;
@@ -60,13 +59,11 @@ impl Net {
     }
 
     /// Returns the name of a machine's network namespace.
-    #[must_use]
     pub fn namespace(&self, machine: usize) -> String {
         format!("{}-{machine}", self.prefix)
     }
 
     /// Returns the IP address of a machine.
-    #[must_use]
     pub fn address(machine: usize) -> String {
         format!("10.77.{machine}.2")
     }
@@ -97,7 +94,6 @@ impl Net {
     }
 
     /// Wraps `command` so that it runs on a machine.
-    #[must_use]
     pub fn on(&self, machine: usize, command: &Command) -> Command {
         let mut wrapped = Command::new("nsenter");
         wrapped.arg(format!("--net=/run/netns/{}", self.namespace(machine))).arg("--");
@@ -150,7 +146,6 @@ impl Net {
 
     /// Makes the router drop `percent` percent of all packets. Records a skip and returns `false`
     /// if it cannot.
-    #[must_use]
     pub fn drop_packets(&self, percent: u32) -> bool {
         if !crate::has_programs(&["nft"]) {
             return false;

@@ -8,7 +8,6 @@ pub const MARKER_ENV_VAR: &str = "MUSTER_TEST_MARK";
 
 /// Returns the PIDs of the shims of the agent on this data directory, and of all processes that its
 /// replicas started, directly or indirectly.
-#[must_use]
 pub fn replica_processes(data: &Path) -> Vec<i32> {
     let mark = format!("{MARKER_ENV_VAR}={}", data.display());
     let replicas = data.join("agent/replicas").to_string_lossy().into_owned();

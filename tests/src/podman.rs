@@ -31,7 +31,6 @@ pub struct Podman {
 
 impl Podman {
     /// Starts a service. Records a skip and returns `None` if this machine cannot run one.
-    #[must_use]
     pub fn start() -> Option<Self> {
         if !crate::has_programs(&["podman", "runc", BUSYBOX]) {
             return None;
@@ -67,7 +66,6 @@ impl Podman {
     }
 
     /// Builds a `podman` command that uses the service's storage.
-    #[must_use]
     pub fn command(&self) -> Command {
         podman(self.folder.path())
     }
@@ -80,7 +78,6 @@ impl Podman {
     }
 
     /// Returns the path of the service's socket.
-    #[must_use]
     pub fn socket(&self) -> PathBuf {
         socket(self.folder.path())
     }

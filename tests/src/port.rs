@@ -18,7 +18,6 @@ static CLAIMS: Mutex<(Vec<UnixListener>, Option<u16>)> = Mutex::new((Vec::new(),
 ///
 /// # Panics
 /// Panics if no port is left.
-#[must_use]
 pub fn free_port() -> u16 {
     let mut claims = CLAIMS.lock();
     // Each process starts at a different offset, so that they rarely probe the same ports.

@@ -3,7 +3,6 @@
 use std::fs;
 
 /// Returns the arguments of a process, separated by spaces, or nothing if it has ended.
-#[must_use]
 pub fn command_line(pid: i32) -> String {
     let bytes = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ")
@@ -13,7 +12,6 @@ pub fn command_line(pid: i32) -> String {
 ///
 /// # Panics
 /// If it does not run.
-#[must_use]
 pub fn resident_bytes(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");

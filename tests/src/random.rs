@@ -8,7 +8,6 @@ pub struct SeededRng(u64);
 
 impl SeededRng {
     /// Creates the generator, and prints its seed.
-    #[must_use]
     pub fn from_environment() -> Self {
         let given = std::env::var("MUSTER_CHAOS_SEED").ok().and_then(|text| text.parse().ok());
         let seed = given.unwrap_or(DEFAULT_SEED);

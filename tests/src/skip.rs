@@ -38,7 +38,6 @@ pub fn record_skip(cause: SkipCause, module: &str, reason: Arguments<'_>) {
 }
 
 /// Returns whether all programs are installed, and records a skip if one is not.
-#[must_use]
 pub fn has_programs(programs: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_installed =
@@ -51,7 +50,6 @@ pub fn has_programs(programs: &[&str]) -> bool {
 }
 
 /// Returns whether tests that take minutes should run, and records a skip if not.
-#[must_use]
 pub fn is_long_run(description: &str) -> bool {
     let is_long = std::env::var_os("MUSTER_TEST_LONG").is_some();
     if !is_long {

@@ -54,8 +54,6 @@ struct Callers {
     ended: Option<Status>,
 }
 
-// === impl Changes ===
-
 impl Changes {
     /// Sends one change to the member at `address`, and waits for its outcome.
     pub(crate) async fn submit(
@@ -97,8 +95,6 @@ fn stream_ended() -> Status {
     Status::unavailable("the stream of changes has ended")
 }
 
-// === impl Stream ===
-
 impl Stream {
     fn send(
         &self,
@@ -117,8 +113,6 @@ impl Stream {
         Ok(answer)
     }
 }
-
-// === impl PendingReplies ===
 
 impl PendingReplies {
     /// Fails all current and future callers with `status`.

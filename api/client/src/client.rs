@@ -104,11 +104,8 @@ macro_rules! change {
     }};
 }
 
-// === impl Client ===
-
 impl Client {
     /// Returns the credentials that the client presents.
-    #[must_use]
     pub fn credentials(&self) -> Credentials {
         self.channel.credentials.clone()
     }
@@ -173,7 +170,6 @@ impl Client {
     }
 
     /// Returns the address of the member that the next call goes to.
-    #[must_use]
     pub fn address(&self) -> String {
         self.channel.address()
     }
@@ -596,8 +592,6 @@ impl Client {
         call!(self, members_service, transfer_leader, request).map(|reply| reply.led)
     }
 }
-
-// === impl Client: trust ===
 
 impl Client {
     /// Creates a token, whose secret appears only in this reply. A seed is generated if the request

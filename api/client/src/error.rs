@@ -90,7 +90,6 @@ impl Error {
 
     /// Returns whether another member may succeed, because this one is unreachable, is stopping or
     /// knows no leader.
-    #[must_use]
     pub fn is_member_unavailable(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
@@ -100,7 +99,6 @@ impl Error {
     }
 
     /// Whether the same call may succeed a little later.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
@@ -110,7 +108,6 @@ impl Error {
     }
 
     /// The stable code, such as `M1004`.
-    #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { code, .. } => *code,
@@ -120,13 +117,11 @@ impl Error {
     }
 
     /// Whether the coordinator has no such call.
-    #[must_use]
     pub fn is_unimplemented(&self) -> bool {
         matches!(self, Self::Refused { kind: Code::Unimplemented, .. })
     }
 
     /// Whether the requested object does not exist.
-    #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { kind: Code::NotFound, .. })
     }

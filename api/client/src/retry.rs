@@ -27,7 +27,6 @@ pub struct RetryPolicy {
 
 impl RetryPolicy {
     /// No retries.
-    #[must_use]
     pub fn none() -> Self {
         Self { initial_delay: Duration::ZERO, max_delay: Duration::ZERO, timeout: Duration::ZERO }
     }

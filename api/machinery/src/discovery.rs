@@ -37,7 +37,6 @@ fn groups(resources: &[ResourceInfo]) -> Vec<(&str, Vec<&ResourceInfo>)> {
 }
 
 /// Returns the aggregated document for the core group, or for all other groups.
-#[must_use]
 pub fn aggregated(resources: &[ResourceInfo], core: bool) -> Value {
     let groups = groups(resources).into_iter().filter(|(group, _)| group.is_empty() == core);
     let items = groups.map(|(group, resources)| {
@@ -88,7 +87,6 @@ fn aggregated_resource(resource: &ResourceInfo) -> Value {
 }
 
 /// Returns the response to `GET /api`.
-#[must_use]
 pub fn api_versions() -> Value {
     json!({
         "kind": "APIVersions",
@@ -106,7 +104,6 @@ fn group_value(group: &str, resources: &[&ResourceInfo]) -> Value {
 }
 
 /// Returns the response to `GET /apis`.
-#[must_use]
 pub fn group_list(resources: &[ResourceInfo]) -> Value {
     let groups = groups(resources).into_iter().filter(|(group, _)| !group.is_empty());
     let groups = groups.map(|(group, resources)| group_value(group, &resources));
@@ -114,7 +111,6 @@ pub fn group_list(resources: &[ResourceInfo]) -> Value {
 }
 
 /// Returns the response to `GET /apis/GROUP`, or `None` if there is no such group.
-#[must_use]
 pub fn group(resources: &[ResourceInfo], name: &str) -> Option<Value> {
     let (_, resources) = groups(resources).into_iter().find(|(group, _)| *group == name)?;
     let mut value = group_value(name, &resources);
@@ -125,7 +121,6 @@ pub fn group(resources: &[ResourceInfo], name: &str) -> Option<Value> {
 
 /// Returns the response to `GET /api/VERSION` or `GET /apis/GROUP/VERSION`, or `None` if there is
 /// no such version.
-#[must_use]
 pub fn resource_list(resources: &[ResourceInfo], group: &str, version: &str) -> Option<Value> {
     let is_in_version =
         |resource: &&ResourceInfo| resource.group == group && resource.version == version;

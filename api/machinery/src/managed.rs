@@ -201,7 +201,6 @@ pub fn record_applied(object: &mut Value, manager: &Manager<'_>) {
 }
 
 /// Returns whether a manager has applied the whole object and no other manager owns a field.
-#[must_use]
 pub fn is_applied_by(object: &Value, manager: &Manager<'_>) -> bool {
     match &entries(object)[..] {
         [entry] => entry.belongs_to(manager, "Apply") && entry.fields == ownable_fields(object),

@@ -15,7 +15,6 @@ pub const OPENAPI_V2: &str = "application/com.github.proto-openapi.spec.v2.v1.0+
 
 /// The document of version 2 in protobuf: `swagger: "2.0"`, `info: {title: "muster", version: "v1"}`
 /// (`github.com/google/gnostic-models/openapiv2`: fields 1 and 2 of Document, 1 and 2 of Info).
-#[must_use]
 pub fn openapi_v2() -> Vec<u8> {
     fn field(number: u8, content: &[u8]) -> Vec<u8> {
         let length = u8::try_from(content.len()).expect("the texts below are short");
@@ -35,7 +34,6 @@ fn path_of(resource: &ResourceInfo) -> String {
 }
 
 /// Returns the prefix of the schema names of a group and version.
-#[must_use]
 pub fn schema_prefix(group: &str, version: &str) -> String {
     let group = if group.is_empty() { "core" } else { group };
     format!("dev.muster.{}.{version}", group.replace(['.', '-'], "_"))
@@ -43,7 +41,6 @@ pub fn schema_prefix(group: &str, version: &str) -> String {
 
 /// Returns the response to `GET /openapi/v3`. `hash` must change whenever the documents do, because
 /// clients cache them by it.
-#[must_use]
 pub fn openapi_v3_root(resources: &[ResourceInfo], hash: &str) -> Value {
     let mut paths = Map::new();
     for resource in resources {
@@ -57,7 +54,6 @@ pub fn openapi_v3_root(resources: &[ResourceInfo], hash: &str) -> Value {
 /// Returns the document of a group and version, or `None` if there is none. `types` returns the
 /// schemas of a kind and of the types that it refers to, keyed by their names without the
 /// [`schema_prefix`].
-#[must_use]
 pub fn openapi_v3(
     resources: &[ResourceInfo],
     group: &str,

@@ -120,7 +120,6 @@ fn field(text: &'static str) -> Option<(u64, Field)> {
 /// Returns the OpenAPI version 3 schemas of a built-in kind and the types that it refers to, by
 /// name and with the kind first. References are `#/components/schemas/PREFIX.NAME`. The result is
 /// empty for an unknown kind.
-#[must_use]
 pub fn message_schemas(kind: &str, prefix: &str) -> Map<String, Value> {
     let mut found = Map::new();
     let mut pending = vec![MESSAGES.get_key_value(kind)];
@@ -167,9 +166,6 @@ pub fn message_schemas(kind: &str, prefix: &str) -> Map<String, Value> {
 }
 
 /// Decodes a body.
-///
-/// # Errors
-/// See [`ProtobufError`].
 pub fn decode_protobuf(body: &[u8]) -> Result<Value, ProtobufError> {
     let body = body.strip_prefix(MAGIC).ok_or(ProtobufError::Magic)?;
     let mut kind = String::new();

@@ -23,7 +23,6 @@ pub struct Query(BTreeMap<String, Vec<String>>);
 impl Query {
     /// Parses the text after the `?`. Empty pairs are skipped, because some clients send
     /// `?&limit=500`.
-    #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(text.as_bytes()) {
@@ -33,7 +32,6 @@ impl Query {
     }
 
     /// Returns a parameter's value, if it is present and not empty.
-    #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         let value = self.0.get(name)?.first()?;
         (!value.is_empty()).then_some(value)
@@ -46,7 +44,6 @@ impl Query {
 
     /// Returns a boolean parameter. As in Kubernetes, `0` and `false` are false, and any other
     /// value, even an empty one, is true.
-    #[must_use]
     pub fn flag(&self, name: &str) -> bool {
         let value = self.0.get(name).and_then(|values| values.first());
         value.is_some_and(|value| value != "0" && !value.eq_ignore_ascii_case("false"))

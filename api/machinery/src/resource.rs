@@ -74,7 +74,6 @@ impl Verb {
     pub const READ: &'static [Self] = &[Self::Get, Self::List, Self::Watch];
 
     /// Returns the name of the verb, as used in discovery and access rules.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Create => "create",
@@ -119,19 +118,16 @@ impl ResourceInfo {
 
     /// Returns whether the resource is built into Kubernetes. Clients have such types compiled in,
     /// and send strategic merge patches and protobuf for them.
-    #[must_use]
     pub fn is_builtin(&self) -> bool {
         !self.group.contains('.') || self.group.ends_with(".k8s.io")
     }
 
     /// Whether this is the same resource, perhaps in another version.
-    #[must_use]
     pub fn is_version_of(&self, other: &Self) -> bool {
         self.plural == other.plural && self.group == other.group
     }
 
     /// `group/version`, or the version alone for the core group.
-    #[must_use]
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {
             self.version.to_owned()
@@ -141,7 +137,6 @@ impl ResourceInfo {
     }
 
     /// The name in messages: `pytorchjobs.kubeflow.org`, or the plural alone for the core group.
-    #[must_use]
     pub fn qualified(&self) -> String {
         if self.group.is_empty() {
             self.plural.to_owned()
@@ -151,7 +146,6 @@ impl ResourceInfo {
     }
 
     /// Returns the kind as it appears in validation errors: `PyTorchJob.kubeflow.org`.
-    #[must_use]
     pub fn qualified_kind(&self) -> String {
         if self.group.is_empty() {
             self.kind.to_owned()
@@ -161,13 +155,11 @@ impl ResourceInfo {
     }
 
     /// Returns the kind of the resource's lists.
-    #[must_use]
     pub fn list_kind(&self) -> String {
         format!("{}List", self.kind)
     }
 
     /// Looks up a subresource by name.
-    #[must_use]
     pub fn subresource(&self, name: &str) -> Option<&'static Subresource> {
         self.subresources.iter().find(|subresource| subresource.name == name)
     }

@@ -62,7 +62,6 @@ impl LabelSelector {
     }
 
     /// Like [`Self::matches`], for labels that are given as a JSON object, or as an empty text.
-    #[must_use]
     pub fn matches_json(&self, labels: &str) -> bool {
         self.0.is_empty() || {
             let labels: Value = serde_json::from_str(labels).unwrap_or_default();
@@ -71,7 +70,6 @@ impl LabelSelector {
     }
 
     /// Whether an object's labels satisfy every requirement.
-    #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
         let empty = Map::new();
         let labels = object["metadata"]["labels"].as_object().unwrap_or(&empty);
@@ -120,13 +118,11 @@ impl FieldSelector {
     }
 
     /// Returns a selector for the objects whose field at `path` equals `value`.
-    #[must_use]
     pub fn equal(path: &str, value: &str) -> Self {
         Self(vec![FieldRequirement { path: path.into(), value: value.into(), equal: true }])
     }
 
     /// Returns the non-empty value that the selector requires for a field, if there is one.
-    #[must_use]
     pub fn get(&self, path: &str) -> Option<&str> {
         let found = self.0.iter().find(|requirement| requirement.equal && requirement.path == path);
         found.map(|requirement| requirement.value.as_str()).filter(|value| !value.is_empty())
@@ -139,7 +135,6 @@ impl FieldSelector {
 
     /// Returns whether an object's fields satisfy every requirement. A missing field counts as
     /// empty, false or 0.
-    #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
         self.0.iter().all(|requirement| {
             // Kubernetes selects Jobs by this name.
@@ -243,7 +238,6 @@ fn values(set: &str) -> Result<Vec<String>, SelectorError> {
 }
 
 /// Whether a `LabelSelector` object selects these labels.
-#[must_use]
 pub fn selects(selector: &Value, labels: &Value) -> bool {
     let mut equal = selector["matchLabels"].as_object().into_iter().flatten();
     let mut expressions = selector["matchExpressions"].as_array().into_iter().flatten();

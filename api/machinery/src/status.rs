@@ -81,7 +81,6 @@ pub struct Details {
 
 impl StatusReason {
     /// The HTTP status code.
-    #[must_use]
     pub fn code(self) -> u16 {
         match self {
             Self::BadRequest => 400,
@@ -103,7 +102,6 @@ impl StatusReason {
     }
 
     /// The name that clients compare.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::BadRequest => "BadRequest",
@@ -128,7 +126,6 @@ impl StatusReason {
 
 impl ApiStatus {
     /// Creates an error without details.
-    #[must_use]
     pub fn new(reason: StatusReason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), details: Box::default(), retry_after: None }
     }
@@ -143,13 +140,11 @@ impl ApiStatus {
     }
 
     /// Creates an error for a malformed request.
-    #[must_use]
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusReason::BadRequest, message)
     }
 
     /// Creates an error for a missing object.
-    #[must_use]
     pub fn not_found(resource: &ResourceInfo, name: &str) -> Self {
         let message = format!("{} {name:?} not found", resource.qualified());
         Self::new(StatusReason::NotFound, message).about(resource, name)
@@ -157,20 +152,17 @@ impl ApiStatus {
 
     /// Creates an error for an unknown path, in the wording that `kubectl` shows for an unknown
     /// type.
-    #[must_use]
     pub fn no_such_resource() -> Self {
         Self::new(StatusReason::NotFound, "the server could not find the requested resource")
     }
 
     /// Creates an error for an object that already exists.
-    #[must_use]
     pub fn already_exists(resource: &ResourceInfo, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", resource.qualified());
         Self::new(StatusReason::AlreadyExists, message).about(resource, name)
     }
 
     /// Creates a conflict error with a reason.
-    #[must_use]
     pub fn conflict(resource: &ResourceInfo, name: &str, reason: &str) -> Self {
         let message =
             format!("Operation cannot be fulfilled on {} {name:?}: {reason}", resource.qualified());
@@ -178,14 +170,12 @@ impl ApiStatus {
     }
 
     /// Creates a conflict error for an object that changed since it was read.
-    #[must_use]
     pub fn modified(resource: &ResourceInfo, name: &str) -> Self {
         let reason = "the object has been modified; please apply your changes to the latest version and try again";
         Self::conflict(resource, name, reason)
     }
 
     /// Creates a validation error with all of its causes.
-    #[must_use]
     pub fn invalid(resource: &ResourceInfo, name: &str, causes: Vec<Cause>) -> Self {
         let listed: Vec<String> =
             causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
@@ -201,14 +191,12 @@ impl ApiStatus {
     }
 
     /// Creates an error for a resource version that is no longer retained.
-    #[must_use]
     pub fn expired(wanted: u64, oldest: u64) -> Self {
         let message = format!("too old resource version: {wanted} ({oldest})");
         Self::new(StatusReason::Expired, message)
     }
 
     /// Creates an error that asks the client to retry after `retry_after` seconds.
-    #[must_use]
     pub fn unavailable(message: impl Into<String>, retry_after: u32) -> Self {
         let mut status = Self::new(StatusReason::ServiceUnavailable, message);
         status.retry_after = Some(retry_after);
@@ -216,13 +204,11 @@ impl ApiStatus {
     }
 
     /// The HTTP status code.
-    #[must_use]
     pub fn code(&self) -> u16 {
         self.reason.code()
     }
 
     /// Returns the `Status` object.
-    #[must_use]
     pub fn to_value(&self) -> Value {
         let mut details = Map::new();
         let texts = [

@@ -48,25 +48,21 @@ impl Column {
     }
 
     /// The value at a JSON pointer such as `/status/phase`; empty where there is none.
-    #[must_use]
     pub const fn at(name: &'static str, pointer: &'static str) -> Self {
         Self::new(name, "string", Cell::At(pointer))
     }
 
     /// How long ago the time at a JSON pointer was.
-    #[must_use]
     pub const fn since(name: &'static str, pointer: &'static str) -> Self {
         Self::new(name, "string", Cell::Since(pointer))
     }
 
     /// A string computed from the object and the current time in Unix seconds.
-    #[must_use]
     pub const fn text(name: &'static str, cell: fn(&Value, u64) -> Value) -> Self {
         Self::new(name, "string", Cell::Computed(cell))
     }
 
     /// An integer computed from the object and the current time in Unix seconds.
-    #[must_use]
     pub const fn integer(name: &'static str, cell: fn(&Value, u64) -> Value) -> Self {
         Self::new(name, "integer", Cell::Computed(cell))
     }
@@ -78,7 +74,6 @@ impl Column {
     }
 
     /// The cell of an object at a time in Unix seconds.
-    #[must_use]
     pub fn cell(&self, object: &Value, now: u64) -> Value {
         match self.cell {
             Cell::Computed(cell) => cell(object, now),
@@ -96,7 +91,6 @@ impl Column {
 
 /// Renders objects of one resource as a `Table`, at a time in Unix seconds. The caller fills in the
 /// list's metadata.
-#[must_use]
 pub fn render_table(columns: &[Column], objects: &[&Value], now: u64, include: Include) -> Value {
     let rows = objects.iter().map(|object| {
         let cells: Vec<Value> = columns.iter().map(|column| column.cell(object, now)).collect();

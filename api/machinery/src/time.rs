@@ -4,14 +4,12 @@ use jiff::Timestamp;
 
 /// A time of RFC 3339 in UTC or with an offset, in Unix seconds; fractions are dropped. `None` when it is none, or lies
 /// before 1970.
-#[must_use]
 pub fn parse_time(text: &str) -> Option<u64> {
     let time: Timestamp = text.parse().ok()?;
     u64::try_from(time.as_second()).ok()
 }
 
 /// Unix seconds as RFC 3339 in UTC; the last moment of the calendar for what lies behind it.
-#[must_use]
 pub fn rfc3339(seconds: u64) -> String {
     let last = Timestamp::MAX.as_second().unsigned_abs();
     written(seconds.min(last), None).unwrap_or_default()
@@ -25,7 +23,6 @@ pub(crate) fn written(seconds: u64, micros: Option<u64>) -> Option<String> {
 }
 
 /// An age in seconds as `k8s.io/apimachinery/pkg/util/duration.HumanDuration` writes it: two units while it is young.
-#[must_use]
 pub fn age(seconds: u64) -> String {
     let minutes = seconds / 60;
     let hours = seconds / 3600;

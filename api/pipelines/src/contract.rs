@@ -37,7 +37,6 @@ pub struct StepId(pub String);
 
 impl StepId {
     /// Derives the id from the id of the run, the path of the step in the run, and the attempt.
-    #[must_use]
     pub fn new(run: &str, path: &str, attempt: Attempt) -> Self {
         let seed = u64::from(attempt.step_retries) << 32 | u64::from(attempt.run_retries);
         Self(uuid(&format!("{run}\n{path}"), seed))
@@ -119,7 +118,6 @@ impl ExecutorOutput {
     }
 
     /// Maps the URI of each artifact to the local path at which the step wrote it.
-    #[must_use]
     pub fn paths(&self) -> BTreeMap<String, String> {
         let path = |artifact: &WrittenArtifact| {
             let uri = artifact.uri.as_ref()?;
@@ -256,7 +254,6 @@ impl Contract<'_> {
 }
 
 /// Returns the path at which a program sees an artifact.
-#[must_use]
 pub fn local_path(uri: &str) -> String {
     for (scheme, folder) in BUCKETS {
         if let Some(rest) = uri.strip_prefix(scheme) {
@@ -270,7 +267,6 @@ pub fn local_path(uri: &str) -> String {
 }
 
 /// Returns the output folder of the step that produced an artifact, if the artifact is in one.
-#[must_use]
 pub fn step_folder(uri: &str) -> Option<&str> {
     let mut folders = uri.rmatch_indices('/').map(|(end, _)| &uri[..end]);
     folders.find(|folder| {
@@ -280,7 +276,6 @@ pub fn step_folder(uri: &str) -> Option<&str> {
 }
 
 /// Returns whether a URI points into a bucket.
-#[must_use]
 pub fn in_bucket(uri: &str) -> bool {
     BUCKETS.iter().any(|(scheme, _)| uri.starts_with(scheme))
 }

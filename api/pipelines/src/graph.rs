@@ -48,7 +48,6 @@ type Siblings<'s> = BTreeMap<&'s str, Evaluation>;
 impl Pipeline {
     /// Computes the progress of a run. `latest_attempt` returns the latest attempt of the step at a
     /// path, if that step has started.
-    #[must_use]
     pub fn progress(&self, run: &Run, latest_attempt: AttemptLookup<'_>) -> Progress {
         let evaluator = Evaluator { pipeline: self, run, latest_attempt };
         let inputs = Inputs { parameters: run.parameters.clone(), ..Inputs::default() };

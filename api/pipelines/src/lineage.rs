@@ -19,7 +19,6 @@ pub struct TaskArtifacts {
 
 impl TaskArtifacts {
     /// Reads the artifacts from the JSON form of a task's inputs and outputs.
-    #[must_use]
     pub fn from_json(path: &str, inputs: &Value, outputs: &Value) -> Self {
         Self { path: path.to_owned(), inputs: artifacts_in(inputs), outputs: artifacts_in(outputs) }
     }
@@ -91,7 +90,6 @@ impl Lineage {
     }
 
     /// Every use of an artifact, step by step, with inputs before outputs.
-    #[must_use]
     pub fn links(&self) -> Vec<ArtifactLink<'_>> {
         let mut links = Vec::new();
         for step in &self.steps {
@@ -112,7 +110,6 @@ impl Lineage {
     }
 
     /// The numbers in the metadata of the artifacts that the steps produced, as `STEP.NAME`.
-    #[must_use]
     pub fn metrics(&self) -> BTreeMap<String, &Value> {
         let mut metrics = BTreeMap::new();
         for link in self.links().into_iter().filter(|link| link.direction == Direction::Output) {
@@ -129,7 +126,6 @@ impl Lineage {
     }
 
     /// The history of every artifact, by its id.
-    #[must_use]
     pub fn artifacts(&self) -> BTreeMap<&str, ArtifactHistory<'_>> {
         let mut histories = BTreeMap::new();
         for link in self.links() {

@@ -76,7 +76,6 @@ impl Macros<'_> {
     /// Expands `[[ScheduledTime]]`, `[[CurrentTime]]`, `[[RunUUID]]` and `[[Index]]` in a text. A
     /// time may have a format: `[[ScheduledTime.2006-01-02]]` or
     /// `{{$.scheduledTime.strftime('%Y-%m-%d')}}`.
-    #[must_use]
     pub fn apply(&self, text: &str) -> String {
         let text = replace_between(text, "[[", "]]", |inside| self.in_brackets(inside));
         replace_between(&text, "{{$.", "}}", |inside| self.in_braces(inside))

@@ -129,13 +129,11 @@ impl Pipeline {
     }
 
     /// Returns the parsed spec, without its root component.
-    #[must_use]
     pub fn spec(&self) -> &PipelineSpec {
         &self.spec
     }
 
     /// Returns the root component.
-    #[must_use]
     pub fn root(&self) -> &Component {
         &self.root
     }
@@ -146,7 +144,6 @@ impl Pipeline {
     }
 
     /// Returns the definitions of the parameters that a run accepts.
-    #[must_use]
     pub fn inputs(&self) -> &BTreeMap<String, ParameterSpec> {
         &self.root.input_definitions.parameters
     }

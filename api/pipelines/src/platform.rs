@@ -41,7 +41,6 @@ pub(crate) type Resolver<'f> = &'f dyn Fn(&ParameterInput) -> Result<Option<Valu
 
 impl Platform {
     /// Parses a `PlatformSpec`. Null gives no settings.
-    #[must_use]
     pub fn read(spec: &Value) -> Self {
         let kubernetes = camel_case(&spec["platforms"]["kubernetes"]);
         let executors = kubernetes["deploymentSpec"]["executors"].as_object().cloned();
@@ -52,13 +51,11 @@ impl Platform {
     }
 
     /// Returns whether the steps of a run share a workspace folder.
-    #[must_use]
     pub fn has_workspace(&self) -> bool {
         self.config["workspace"].is_object()
     }
 
     /// Returns the time limit of a run, in seconds.
-    #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         seconds(&self.config["activeDeadlineSeconds"])
     }

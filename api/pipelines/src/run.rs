@@ -48,7 +48,6 @@ pub struct Run {
 
 impl Run {
     /// Returns the present location of a path that was recorded before its root was moved.
-    #[must_use]
     pub fn relocate(&self, path: &str) -> String {
         let moved = self.moved_roots.iter().find_map(|(former, present)| {
             let rest = path.strip_prefix(former.as_str())?;
@@ -58,7 +57,6 @@ impl Run {
     }
 
     /// Returns the folder that holds all outputs of the run.
-    #[must_use]
     pub fn folder(&self) -> String {
         let root = self.root.split('?').next().unwrap_or_default().trim_end_matches('/');
         // The SDK would treat the scheme as part of the path.
@@ -100,7 +98,6 @@ pub enum Record {
 
 impl Record {
     /// Returns a failure that no retry policy applies to.
-    #[must_use]
     pub fn permanent_failure(reason: String) -> Self {
         Self::Failed { reason, at: None, cause: FailureCause::Program }
     }
@@ -137,13 +134,11 @@ pub enum TaskState {
 
 impl TaskState {
     /// Returns whether the state can no longer change.
-    #[must_use]
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Pending | Self::Running)
     }
 
     /// Returns whether downstream tasks can use the task's outputs.
-    #[must_use]
     pub fn is_success(self) -> bool {
         matches!(self, Self::Succeeded | Self::Cached)
     }
@@ -185,7 +180,6 @@ pub struct Step {
 
 impl Step {
     /// Returns whether the files of an earlier step hold all output parameters of this one.
-    #[must_use]
     pub fn can_reuse(&self, files: &BTreeMap<String, String>) -> bool {
         Contract::values(&self.outputs, files).is_ok()
     }

@@ -80,7 +80,6 @@ impl Schedule {
     }
 
     /// Returns the first scheduled time after `after`, if there is one.
-    #[must_use]
     pub fn next(&self, after: i64) -> Option<i64> {
         match self {
             Self::Interval(seconds) => after.checked_add(*seconds),
@@ -90,7 +89,6 @@ impl Schedule {
 
     /// Returns the latest scheduled time that is not after `now`. `earliest` is a scheduled time,
     /// and the lower bound of the result.
-    #[must_use]
     pub fn latest(&self, earliest: i64, now: i64) -> i64 {
         match self {
             Self::Interval(seconds) => (now - (now - earliest).rem_euclid(*seconds)).max(earliest),

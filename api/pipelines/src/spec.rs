@@ -241,7 +241,6 @@ pub struct ParameterSpec {
 
 impl ParameterSpec {
     /// Returns the type, from whichever field the compiler wrote.
-    #[must_use]
     pub fn kind(&self) -> ParameterType {
         match self.parameter_type {
             ParameterType::Unspecified => self.r#type,

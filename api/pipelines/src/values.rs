@@ -17,7 +17,6 @@ pub struct TypeError {
 
 /// Turns whole numbers into integers, as protojson writes them, including those inside lists and
 /// objects.
-#[must_use]
 pub(crate) fn normalize(value: Value) -> Value {
     match value {
         Value::Number(number) => match number.as_f64() {
@@ -41,7 +40,6 @@ pub(crate) fn normalize(value: Value) -> Value {
 }
 
 /// Formats a value: a string as it is, anything else as JSON.
-#[must_use]
 pub(crate) fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

@@ -28,7 +28,6 @@ impl Action {
     }
 
     /// Whether the user has to give a number.
-    #[must_use]
     pub fn needs_count(&self) -> bool {
         self.count_field.is_some()
     }

@@ -181,13 +181,11 @@ impl Resource {
     }
 
     /// Whether the manifest `new` asks a job that has ended to run again.
-    #[must_use]
     pub fn resumes(self, stored: &Value, new: &Value) -> bool {
         self.job().is_some_and(|kind| update::resumes(stored, new, kind))
     }
 
     /// Whether a job keeps its gang when the accepted manifest `new` replaces `stored`.
-    #[must_use]
     pub fn keeps_gang(self, stored: &Value, new: &Value) -> bool {
         self.job().is_none_or(|kind| update::keeps_gang(stored, new, kind))
     }
@@ -196,7 +194,6 @@ impl Resource {
 impl Admission {
     /// Returns the manifest as stored: with name and namespace, without status and
     /// server-managed fields.
-    #[must_use]
     pub fn manifest(&self) -> &Value {
         match self {
             Self::Job(job) => &job.manifest,
@@ -205,7 +202,6 @@ impl Admission {
     }
 
     /// Returns the warnings for the manifest's author.
-    #[must_use]
     pub fn warnings(&self) -> &[Warning] {
         match self {
             Self::Job(job) => &job.warnings,

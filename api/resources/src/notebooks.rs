@@ -124,13 +124,11 @@ impl Definition for Notebook {
 }
 
 /// Whether a notebook's manifest asks for it to be stopped.
-#[must_use]
 pub fn is_stopped(notebook: &Value) -> bool {
     !notebook["metadata"]["annotations"][STOPPED_ANNOTATION].is_null()
 }
 
 /// Parses the value of [`REQUEST_HEADERS`].
-#[must_use]
 pub fn request_headers(annotation: &str) -> Option<BTreeMap<String, String>> {
     let headers: BTreeMap<String, String> = serde_json::from_str(annotation).ok()?;
     let is_name = |name: &String| {

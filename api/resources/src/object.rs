@@ -85,7 +85,6 @@ pub(crate) fn admit(
 
 impl ObjectView<'_> {
     /// Renders the object for clients.
-    #[must_use]
     pub fn show(&self, resource: Resource) -> Value {
         let mut object = self.manifest.clone();
         let metadata = &mut object["metadata"];

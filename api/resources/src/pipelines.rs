@@ -80,7 +80,6 @@ pub struct RunSpec {
 
 impl RunSpec {
     /// Returns the given parameters with their macros expanded, for the run with this uid.
-    #[must_use]
     pub fn expanded_parameters(&self, uid: &str, created: Timestamp) -> Map<String, Value> {
         let now = i64::try_from(created.0 / 1000).unwrap_or_default();
         let mut parameters = self.parameters.clone();
@@ -166,7 +165,6 @@ pub struct RecurringStatus {
 
 impl RecurringStatus {
     /// Parses the status that the controller has written.
-    #[must_use]
     pub fn read(text: Option<&str>) -> Self {
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
@@ -199,7 +197,6 @@ pub mod state {
     pub const CANCELED: &str = "CANCELED";
 
     /// Whether a state is terminal.
-    #[must_use]
     pub fn is_final(state: &str) -> bool {
         [SUCCEEDED, FAILED, CANCELED].contains(&state)
     }
@@ -251,14 +248,12 @@ pub struct RunStatus {
 
 impl RunStatus {
     /// Parses the status that the controller has written.
-    #[must_use]
     pub fn read(text: Option<&str>) -> Self {
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
     /// Returns the state of a run whose spec requests `retries` retries. A retry that the
     /// controller has not seen yet counts as pending.
-    #[must_use]
     pub fn state_after(&self, retries: u32) -> &str {
         match &*self.state {
             "" => state::PENDING,
@@ -269,7 +264,6 @@ impl RunStatus {
 
     /// Returns how many seconds the run has been running, over all its retries. `now` is in Unix
     /// seconds.
-    #[must_use]
     pub fn running_seconds(&self, now: u64) -> u64 {
         let time = |entry: &StateTransition| parse_time(&entry.since).unwrap_or(now);
         let ends = self.history.iter().skip(1).map(time).chain([now]);

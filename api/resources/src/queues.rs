@@ -103,7 +103,6 @@ pub fn update_config(config: &mut SchedulerConfig, key: &ObjectKey, json: Option
 }
 
 /// The configuration that these manifests define. Manifests of other kinds are skipped.
-#[must_use]
 pub fn config_of(manifests: &[Value]) -> SchedulerConfig {
     let mut config = SchedulerConfig::default();
     for manifest in manifests {

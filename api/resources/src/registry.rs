@@ -41,7 +41,6 @@ impl Resource {
     }
 
     /// Returns the names and verbs of all resources, for discovery.
-    #[must_use]
     pub fn infos() -> &'static [ResourceInfo] {
         &INFOS
     }
@@ -54,7 +53,6 @@ impl Resource {
     }
 
     /// The resource at a path of the API.
-    #[must_use]
     pub fn at(group: &str, version: &str, plural: &str) -> Option<Self> {
         Self::all().find(|resource| {
             let info = resource.info();
@@ -63,7 +61,6 @@ impl Resource {
     }
 
     /// The resource of a kind in an `apiVersion`.
-    #[must_use]
     pub fn of_kind(api_version: &str, kind: &str) -> Option<Self> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         Self::all().find(|resource| {
@@ -85,7 +82,6 @@ impl Resource {
     }
 
     /// The resource whose objects are stored under a name such as `roles.rbac.authorization.k8s.io`.
-    #[must_use]
     pub fn stored_as(qualified: &str) -> Option<Self> {
         let (plural, group) = qualified.split_once('.').unwrap_or((qualified, ""));
         let is_match =
@@ -96,7 +92,6 @@ impl Resource {
     /// Resolves user input: a plural, singular, kind or short name in any case, optionally
     /// qualified (`TYPE.GROUP`, `TYPE.VERSION.GROUP`), or a category such as `all`. Returns every
     /// version of a resource, newest first.
-    #[must_use]
     pub fn named(text: &str) -> Vec<Self> {
         let text = text.to_ascii_lowercase();
         let (name, group) = text.split_once('.').unwrap_or((&text, ""));
@@ -122,7 +117,6 @@ impl Resource {
     }
 
     /// The resource whose name is nearest to a mistyped one.
-    #[must_use]
     pub fn similar(text: &str) -> Option<Self> {
         let found = nearest(text, Self::infos().iter().map(|info| info.plural))?;
         Self::all().find(|resource| resource.info().plural == found)
@@ -141,7 +135,6 @@ impl Resource {
     }
 
     /// Returns the resource's names and verbs.
-    #[must_use]
     pub fn info(self) -> &'static ResourceInfo {
         &INFOS[self.0]
     }
@@ -156,44 +149,37 @@ impl Resource {
     }
 
     /// Returns where the objects come from.
-    #[must_use]
     pub fn source(self) -> Source {
         self.definition().source()
     }
 
     /// Whether the resource's objects are jobs. A pod is a job if it was submitted on its own.
-    #[must_use]
     pub fn is_job(self) -> bool {
         self.job().is_some()
     }
 
     /// Whether the resource's objects are jobs or create jobs.
-    #[must_use]
     pub fn starts_jobs(self) -> bool {
         self.definition().starts_jobs()
     }
 
     /// Returns the resource's action with this name, if there is one.
-    #[must_use]
     pub fn action(self, name: &str) -> Option<Action> {
         self.definition().actions().into_iter().find(|action| action.name == name)
     }
 
     /// Returns the JSON pointer of the field that suspends an object, or `None` if the resource
     /// cannot be suspended.
-    #[must_use]
     pub fn suspend_path(self) -> Option<&'static str> {
         self.job()?.suspend_path()
     }
 
     /// Returns who may read and change the objects.
-    #[must_use]
     pub fn access(self) -> Access {
         self.definition().access()
     }
 
     /// Returns the columns of the resource's table.
-    #[must_use]
     pub fn columns(self) -> &'static [Column] {
         self.definition().columns()
     }
@@ -205,26 +191,22 @@ impl Resource {
 
     /// Returns the limits that an accepted quota sets in its namespace, or `None` for
     /// other resources.
-    #[must_use]
     pub fn limits(self, object: &Value) -> Option<Vec<(QuotaResource, u64)>> {
         self.definition().limits(object)
     }
 
     /// Returns the built-in objects.
-    #[must_use]
     pub fn shipped(self) -> Vec<Value> {
         self.definition().shipped()
     }
 
     /// Whether the built-in objects cannot be overridden.
-    #[must_use]
     pub fn keeps_shipped(self) -> bool {
         self.definition().keeps_shipped()
     }
 
     /// Returns the OpenAPI v3 schemas of the resource by name, its own first. References have the
     /// form `#/components/schemas/PREFIX.NAME`.
-    #[must_use]
     pub fn schemas(self, prefix: &str) -> Map<String, Value> {
         let spec = self.definition().spec();
         let fields = self.definition().fields();
@@ -236,7 +218,6 @@ impl Resource {
     }
 
     /// Returns the schema for a CustomResourceDefinition of the resource, without its status.
-    #[must_use]
     pub fn structural_schema(self) -> Value {
         schema::structural(self.definition().spec(), self.definition().fields())
     }

@@ -30,7 +30,6 @@ pub enum AccessRole {
 
 impl AccessRole {
     /// Its name.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -40,7 +39,6 @@ impl AccessRole {
     }
 
     /// The role with this name.
-    #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         [Self::Viewer, Self::Editor, Self::Admin].into_iter().find(|role| role.name() == name)
     }
@@ -62,13 +60,11 @@ pub struct Grant {
 
 impl Grant {
     /// Admin of the whole cluster.
-    #[must_use]
     pub fn everything() -> Self {
         Self { namespace: None, role: AccessRole::Admin }
     }
 
     /// The highest role that the grants give in a namespace, or, without one, in the whole cluster.
-    #[must_use]
     pub fn role_in(grants: &[Self], namespace: Option<&Namespace>) -> Option<AccessRole> {
         let holds =
             |grant: &&Self| grant.namespace.is_none() || grant.namespace.as_ref() == namespace;

@@ -54,7 +54,6 @@ impl RunAs {
     pub const ALL: [Self; 3] = [Self::OwnAccount, Self::ManifestUser, Self::Root];
 
     /// The value as manifests and commands spell it.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::OwnAccount => "own-account",
@@ -64,7 +63,6 @@ impl RunAs {
     }
 
     /// The value with this name.
-    #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|value| value.name() == name)
     }

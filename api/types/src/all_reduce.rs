@@ -109,7 +109,6 @@ pub struct Measurement {
 
 impl Plan {
     /// Returns the time after which the node's process is killed.
-    #[must_use]
     pub fn limit(&self) -> Millis {
         let nccl = self.nccl.as_ref().map_or(0, |_| NCCL_TIMEOUT.0);
         Millis(self.timeout.0.saturating_mul(3).saturating_add(nccl))

@@ -43,7 +43,6 @@ pub struct InvalidAnnotation {
 
 /// Rewrites the values of known annotations in their canonical spelling, such as `true` for `Yes`. Unknown keys and
 /// unusable values stay as they are.
-#[must_use]
 pub fn canonical(mut annotations: BTreeMap<String, String>) -> BTreeMap<String, String> {
     for (key, value) in &mut annotations {
         if let Some(Ok(spelling)) = Key::find(key).map(|key| key.value_type.canonical(value)) {
@@ -54,7 +53,6 @@ pub fn canonical(mut annotations: BTreeMap<String, String>) -> BTreeMap<String, 
 }
 
 /// The canonical annotations of an object or a pod template that has not been through admission.
-#[must_use]
 pub fn of_manifest(manifest: &Value) -> BTreeMap<String, String> {
     let entries = manifest["metadata"]["annotations"].as_object().into_iter().flatten();
     let texts = entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));

@@ -32,13 +32,11 @@ pub enum ArrayIndexesError {
 
 impl ArrayIndexes {
     /// The number of indexes.
-    #[must_use]
     pub fn count(&self) -> u32 {
         self.0.iter().map(|range| range.count() as u32).sum()
     }
 
     /// The index at a position of the list.
-    #[must_use]
     pub fn get(&self, position: u32) -> Option<u32> {
         let mut rest = position;
         for range in &self.0 {
@@ -51,7 +49,6 @@ impl ArrayIndexes {
     }
 
     /// The first index that is listed twice.
-    #[must_use]
     pub fn first_duplicate(&self) -> Option<u32> {
         let mut seen = BTreeSet::new();
         let ranges = self.0.iter();

@@ -28,13 +28,11 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 
 impl CheckpointId {
     /// The id of a generation's first checkpoint at a step.
-    #[must_use]
     pub const fn new(generation: Generation, step: TrainingStep) -> Self {
         Self { generation, step, revision: 0 }
     }
 
     /// Parses the name of a checkpoint's folder. Only the exact spelling is accepted.
-    #[must_use]
     pub fn of_folder(name: &str) -> Option<Self> {
         let (step, rest) = name.strip_prefix("step-")?.split_once("-g")?;
         let (generation, revision) = rest.split_once("-r").unwrap_or((rest, "0"));

@@ -24,7 +24,6 @@ pub enum ConditionType {
 
 impl ConditionType {
     /// The name as status objects write it.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Created => "Created",
@@ -40,7 +39,6 @@ impl ConditionType {
 impl ConditionType {
     /// The condition's reason, as in the v1 training operators: the job's kind and a word. `holds` is only false for a
     /// resumed job.
-    #[must_use]
     pub fn reason(self, kind: &JobKind, holds: bool) -> String {
         let word = match (self, holds) {
             (Self::Suspended, false) => "Resumed",
@@ -93,13 +91,11 @@ impl Conditions {
     }
 
     /// The latest condition, which is the job's `State` in tables.
-    #[must_use]
     pub fn last(&self) -> Option<&Condition> {
         self.0.last()
     }
 
     /// Whether a condition holds.
-    #[must_use]
     pub fn holds(&self, kind: ConditionType) -> bool {
         self.0.iter().any(|condition| condition.kind == kind && condition.status)
     }

@@ -108,7 +108,6 @@ pub enum PullPolicy {
 impl PullPolicy {
     /// Returns the default policy for an image: [`PullPolicy::Always`] if it has no tag or the
     /// mutable tag `latest`, otherwise [`PullPolicy::IfNotPresent`].
-    #[must_use]
     pub fn default_for(image: &str) -> Self {
         let name = image.rsplit('/').next().unwrap_or(image);
         let has_mutable_tag = name.split_once(':').is_none_or(|(_, tag)| tag == "latest");
@@ -296,25 +295,21 @@ impl PodSpec {
     ///
     /// # Panics
     /// If there is none; admission makes sure that there is.
-    #[must_use]
     pub fn main_container(&self) -> &ContainerSpec {
         &self.containers[self.main]
     }
 
     /// Whether the pod has probes that can make a running replica unready.
-    #[must_use]
     pub fn decides_readiness(&self) -> bool {
         self.containers.iter().any(|container| container.probes.decide_readiness())
     }
 
     /// Returns the options that the pod's annotations set.
-    #[must_use]
     pub fn options(&self) -> PodOptions<'_> {
         PodOptions::new(&self.annotations)
     }
 
     /// The replica's scheduling constraints.
-    #[must_use]
     pub fn node_rules(&self) -> NodeRules {
         let mut selector = self.node_selector.clone();
         if self.gpu_share.is_some() {
@@ -334,7 +329,6 @@ impl PodSpec {
 
     /// The resources that the replica needs: the sum of its containers, or the largest init container if that is more
     /// (Kubernetes' effective request).
-    #[must_use]
     pub fn request(&self) -> Resources {
         let mut sum = Resources::new();
         for container in &self.containers {

@@ -92,7 +92,6 @@ pub enum MissingRef {
 
 impl SourceKind {
     /// The name of the resource in paths and in [`ObjectKey`].
-    #[must_use]
     pub fn resource(self) -> &'static str {
         match self {
             Self::ConfigMap => "configmaps",
@@ -114,7 +113,6 @@ impl fmt::Display for SourceKind {
 
 impl SourceRef {
     /// The object's name in the state.
-    #[must_use]
     pub fn key(&self, namespace: &Namespace) -> ObjectKey {
         ObjectKey {
             resource: self.kind.resource().to_owned(),
@@ -159,7 +157,6 @@ impl fmt::Display for MissingRef {
 
 impl PodSpec {
     /// All references of the pod, in the order of the manifest.
-    #[must_use]
     pub fn references(&self) -> Vec<Reference> {
         let mut references = Vec::new();
         for volume in &self.volumes {
@@ -223,7 +220,6 @@ impl PodSpec {
 impl Content {
     /// Returns the entries that `references` select, or `None` if none of them refers to this
     /// object.
-    #[must_use]
     pub fn selected_by(&self, references: &[Reference]) -> Option<Self> {
         let mut matching =
             references.iter().filter(|reference| reference.source == self.source).peekable();

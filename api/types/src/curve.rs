@@ -21,7 +21,6 @@ pub struct Curves(BTreeMap<String, Vec<Point>>);
 struct Point(TrainingStep, u32);
 
 impl Curves {
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

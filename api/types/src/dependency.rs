@@ -54,13 +54,11 @@ pub struct InvalidDependency(String);
 
 impl Dependency {
     /// Whether the dependency can refer to this job of the same namespace.
-    #[must_use]
     pub fn refers_to(&self, job: &JobKey) -> bool {
         self.name == job.name
             && self.kind.as_ref().is_none_or(|kind| kind.eq_ignore_ascii_case(&job.kind.0))
     }
 
-    #[must_use]
     pub fn is_met_by(&self, state: DependencyState) -> bool {
         use DependencyState::{Deleted, Failed, Succeeded};
         matches!(

@@ -39,13 +39,11 @@ pub enum EarlySignalError {
 
 impl EarlySignal {
     /// When the signal is sent to a job with this deadline.
-    #[must_use]
     pub fn due(self, deadline: Timestamp) -> Timestamp {
         Timestamp(deadline.0.saturating_sub(self.before.0))
     }
 
     /// Whether a program died of this signal, or its shell reported that.
-    #[must_use]
     pub fn explains(self, status: &ExitStatus) -> bool {
         SIGNALS.into_iter().any(|(name, number)| {
             name == self.name

@@ -22,13 +22,11 @@ pub struct Elastic {
 
 impl GangSpec {
     /// The limits of a role whose size may change.
-    #[must_use]
     pub fn elastic_of(&self, role: RoleIndex) -> Option<&Elastic> {
         self.elastic.as_ref().filter(|_| role.0 + 1 == self.roles.len())
     }
 
     /// The sizes that the whole gang may have.
-    #[must_use]
     pub fn sizes(&self) -> std::ops::RangeInclusive<u32> {
         match &self.elastic {
             Some(elastic) => {
@@ -44,7 +42,6 @@ impl GangSpec {
     }
 
     /// Returns a copy of the gang with `size` replicas, which must be within [`Self::sizes`].
-    #[must_use]
     pub fn resized(&self, size: u32) -> Self {
         let mut gang = self.clone();
         let Some(elastic) = self.elastic.as_ref() else {

@@ -114,7 +114,6 @@ error_codes! {
 
 impl ErrorCode {
     /// Parses a code such as `M1004`, whether or not this version knows it.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.strip_prefix('M')?;
         let is_code = digits.len() == 4 && digits.bytes().all(|digit| digit.is_ascii_digit());

@@ -16,7 +16,6 @@ pub enum Severity {
 
 impl Severity {
     /// The `type` of a Kubernetes event.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Normal => "Normal",

@@ -94,7 +94,6 @@ impl ExitStatus {
 
     /// The exit code as in a shell and in Kubernetes: 128 + n for signal n, 137 for out of memory and lost processes, 128
     /// if it never started (`StartError` in Kubernetes).
-    #[must_use]
     pub fn code(&self) -> u16 {
         match self {
             Self::Code(code) => u16::from(*code),
@@ -106,19 +105,16 @@ impl ExitStatus {
     }
 
     /// Whether the process succeeded.
-    #[must_use]
     pub fn is_success(&self) -> bool {
         *self == Self::Code(0)
     }
 
     /// Whether a retry without changes is pointless.
-    #[must_use]
     pub fn is_permanent(&self) -> bool {
         matches!(self, Self::StartFailed { permanent: true, .. })
     }
 
     /// The likely cause.
-    #[must_use]
     pub fn cause(&self) -> Cause {
         match self {
             Self::Code(_)
@@ -137,7 +133,6 @@ impl ExitStatus {
     }
 
     /// The `reason` of a terminated container in Kubernetes.
-    #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Code(0) => "Completed",

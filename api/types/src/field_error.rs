@@ -12,13 +12,11 @@ pub struct FieldPath(String);
 
 impl FieldPath {
     /// The manifest itself.
-    #[must_use]
     pub fn root() -> Self {
         Self::default()
     }
 
     /// A field of this object. Names with special characters are put in brackets.
-    #[must_use]
     pub fn field(&self, name: &str) -> Self {
         let plain = !name.is_empty()
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
@@ -30,20 +28,17 @@ impl FieldPath {
     }
 
     /// An item of this list.
-    #[must_use]
     pub fn index(&self, index: usize) -> Self {
         Self(format!("{}[{index}]", self.0))
     }
 
     /// The same place in an object that is itself at a place.
-    #[must_use]
     pub fn within(&self, parent: &Self) -> Self {
         let separator = if self.0.is_empty() || self.0.starts_with('[') { "" } else { "." };
         Self(format!("{}{separator}{}", parent.0, self.0))
     }
 
     /// Replaces the prefix `from` with `to`; `None` if the path has another prefix.
-    #[must_use]
     pub fn rebase(&self, from: &Self, to: &Self) -> Option<Self> {
         let rest = self.0.strip_prefix(&from.0)?;
         let ends_there = rest.is_empty() || rest.starts_with(['.', '[']);
@@ -51,7 +46,6 @@ impl FieldPath {
     }
 
     /// The path as text; empty for the root.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -112,13 +106,11 @@ pub struct FieldError {
 
 impl FieldError {
     /// One problem.
-    #[must_use]
     pub fn new(path: FieldPath, problem: Problem, advice: impl Into<String>) -> Self {
         Self { path, problem, advice: advice.into() }
     }
 
     /// The problem and the advice, without the path.
-    #[must_use]
     pub fn description(&self) -> String {
         match &*self.advice {
             "" => self.problem.to_string(),

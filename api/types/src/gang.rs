@@ -21,7 +21,6 @@ pub struct RoleName(pub String);
 
 impl RoleName {
     /// The name as it appears in replica names and labels.
-    #[must_use]
     pub fn lower(&self) -> String {
         self.0.to_ascii_lowercase()
     }
@@ -70,19 +69,16 @@ pub struct RoleSpec {
 
 impl RoleSpec {
     /// The full name of one of the replicas.
-    #[must_use]
     pub fn replica_name(&self, job: &JobName, index: u32) -> String {
         self.naming.replica_name(job, &self.name, index)
     }
 
     /// The thousandths of one shared GPU that each replica needs, or 0.
-    #[must_use]
     pub fn gpu_share(&self) -> u16 {
         self.pod.gpu_share.unwrap_or(0)
     }
 
     /// Whether the role's only replica has the name and the uid of its job, as a bare `Pod` has.
-    #[must_use]
     pub fn has_job_identity(&self) -> bool {
         self.naming == Naming::Job
     }
@@ -112,7 +108,6 @@ pub enum Naming {
 
 impl Naming {
     /// The full name of one of the replicas of a role.
-    #[must_use]
     pub fn replica_name(self, job: &JobName, role: &RoleName, index: u32) -> String {
         let role = role.lower();
         match self {
@@ -163,7 +158,6 @@ pub enum SuccessRule {
 
 impl SuccessRule {
     /// Returns the role whose replicas determine the job's success.
-    #[must_use]
     pub fn role(self) -> RoleIndex {
         match self {
             Self::All(role) | Self::Any(role) | Self::First(role) => role,
@@ -199,20 +193,17 @@ pub struct GangSpec {
 
 impl GangSpec {
     /// Whether the job is itself the pod of its only replica, so that no separate pod is shown beside it.
-    #[must_use]
     pub fn is_own_replica(&self) -> bool {
         self.roles.iter().any(RoleSpec::has_job_identity)
     }
 
     /// Returns how many slots the gang needs after `succeeded` of its replicas have succeeded.
-    #[must_use]
     pub fn places(&self, succeeded: u32) -> u32 {
         let remaining = self.size().saturating_sub(succeeded);
         self.parallelism.map_or(remaining, |limit| limit.min(remaining))
     }
 
     /// Returns the total number of replicas.
-    #[must_use]
     pub fn size(&self) -> u32 {
         self.roles.iter().map(|role| role.replicas).sum()
     }
@@ -221,14 +212,12 @@ impl GangSpec {
     ///
     /// # Panics
     /// If the gang has no such role.
-    #[must_use]
     pub fn role(&self, index: RoleIndex) -> &RoleSpec {
         &self.roles[index.0]
     }
 
     /// Returns the role of a rank and its index within the role, or `None` if the gang has no such
     /// rank.
-    #[must_use]
     pub fn place(&self, rank: Rank) -> Option<(RoleIndex, u32)> {
         let mut rest = rank.0;
         for (index, role) in self.roles.iter().enumerate() {
@@ -251,19 +240,16 @@ impl GangSpec {
 
     /// Whether every replica receives the addresses of all others when a generation starts: to resolve their names, or
     /// because a template lists them.
-    #[must_use]
     pub fn sends_peer_addresses(&self) -> bool {
         self.size() <= MAX_SIZE_WITH_PEER_NAMES || self.mentions_peers()
     }
 
     /// Whether any template of the gang lists peers.
-    #[must_use]
     pub fn mentions_peers(&self) -> bool {
         self.roles.iter().flat_map(RoleSpec::templates).any(Template::mentions_peers)
     }
 
     /// Whether every replica of a role must reserve a port for the generation, because a template of the gang uses it.
-    #[must_use]
     pub fn reserves_ports(&self, role: RoleIndex) -> bool {
         self.roles.iter().enumerate().any(|(index, spec)| {
             spec.templates().any(|template| template.mentions_port_of(role, RoleIndex(index)))
@@ -271,21 +257,18 @@ impl GangSpec {
     }
 
     /// How the replicas of each role are named.
-    #[must_use]
     pub fn naming(&self) -> Vec<RoleNaming> {
         let naming = |role: &RoleSpec| RoleNaming { role: role.name.clone(), naming: role.naming };
         self.roles.iter().map(naming).collect()
     }
 
     /// Returns the full name of a replica, or `None` if the gang has no such rank.
-    #[must_use]
     pub fn replica_name(&self, job: &JobName, rank: Rank) -> Option<String> {
         let (role, index) = self.place(rank)?;
         Some(self.role(role).replica_name(job, index))
     }
 
     /// The resources of the whole gang.
-    #[must_use]
     pub fn request(&self) -> Resources {
         let mut sum = Resources::new();
         for role in &self.roles {
@@ -303,7 +286,6 @@ impl GangSpec {
     }
 
     /// A rank's short name in logs and tables, such as `master-0`.
-    #[must_use]
     pub fn rank_name(&self, rank: Rank) -> String {
         match self.place(rank) {
             Some((role, index)) => format!("{}-{index}", self.role(role).name.lower()),

@@ -115,7 +115,6 @@ pub struct RequestId(pub u64, pub u64);
 
 impl RequestId {
     /// From the client's 128 bits.
-    #[must_use]
     pub fn from_u128(bits: u128) -> Self {
         Self((bits >> 64) as u64, bits as u64)
     }

@@ -12,7 +12,6 @@ pub const LABEL_KEY: &str = "a key has up to 63 letters, digits, '-', '_' or '.'
 pub const LABEL_VALUE: &str = "a label has up to 63 letters, digits, '-', '_' or '.', and starts and ends with a letter or digit";
 
 /// Whether a text is a valid key of a label or annotation, or the name of a resource.
-#[must_use]
 pub fn is_label_key(text: &str) -> bool {
     match text.split_once('/') {
         None => is_label_name(text),
@@ -21,7 +20,6 @@ pub fn is_label_key(text: &str) -> bool {
 }
 
 /// Whether a text is a valid label value.
-#[must_use]
 pub fn is_label_value(text: &str) -> bool {
     text.is_empty() || is_label_name(text)
 }

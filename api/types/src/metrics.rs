@@ -137,7 +137,6 @@ pub struct Sample {
 
 impl Sample {
     /// Parses the value. Returns `None` unless it is a finite number.
-    #[must_use]
     pub fn as_number(&self) -> Option<f64> {
         self.value.trim().parse().ok().filter(|number: &f64| number.is_finite())
     }
@@ -163,7 +162,6 @@ pub struct Metric {
 
 impl Metric {
     /// Creates a metric from its first value.
-    #[must_use]
     pub fn new(name: String, at: Timestamp, value: String) -> Self {
         let latest = Sample { number: 0, at, value: String::new() };
         let mut metric = Self { name, latest, min: None, max: None, curve: Vec::new(), stride: 1 };

@@ -115,7 +115,6 @@ impl<'a> StorageUri<'a> {
 }
 
 /// Returns an address without its query, which may hold a signature.
-#[must_use]
 pub fn without_query(uri: &str) -> &str {
     if uri.starts_with("http") { uri.split('?').next().unwrap_or(uri) } else { uri }
 }

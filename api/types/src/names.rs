@@ -25,7 +25,6 @@ pub enum NameError {
 
 impl NameError {
     /// The rule that the name breaks, for messages that already show the name.
-    #[must_use]
     pub fn rule(&self) -> &'static str {
         match self {
             Self::Label(_) => {
@@ -42,7 +41,6 @@ impl NameError {
 }
 
 /// Whether a text is a DNS-1035 label.
-#[must_use]
 pub fn is_dns1035_label(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_lowercase()) && is_dns1123_label(text)
 }
@@ -58,7 +56,6 @@ fn is_dns1123_label(text: &str) -> bool {
 }
 
 /// Whether a text is a DNS-1123 subdomain.
-#[must_use]
 pub fn is_dns1123_subdomain(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(is_dns1123_label)
 }
@@ -116,7 +113,6 @@ checked_name!(
 
 impl Namespace {
     /// The namespace of objects that do not specify one.
-    #[must_use]
     pub fn default_namespace() -> Self {
         Self("default".into())
     }

@@ -108,7 +108,6 @@ impl NodeRules {
     ///
     /// A `NoExecute` taint must be tolerated without a time limit. Kubernetes would schedule the pod and evict it when
     /// `tolerationSeconds` are over; a gang would do that again and again, and lose its work each time.
-    #[must_use]
     pub fn obstacle(&self, node: NodeFacts<'_>) -> Option<Obstacle> {
         let forbidding = node.taints.iter().filter(|taint| taint.effect.forbids());
         if let Some(taint) =
@@ -141,14 +140,12 @@ impl NodeRules {
     }
 
     /// Whether to use a node with these taints only if nothing else fits.
-    #[must_use]
     pub fn avoids(&self, taints: &[Taint]) -> bool {
         let discouraging = |taint: &&Taint| taint.effect == TaintEffect::PreferNoSchedule;
         taints.iter().filter(discouraging).any(|taint| !self.tolerates(taint))
     }
 
     /// Whether a toleration matches the taint, possibly with a time limit.
-    #[must_use]
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.tolerations.iter().any(|toleration| toleration.covers(taint))
     }
@@ -162,7 +159,6 @@ impl NodeRules {
 
     /// How long a `NoExecute` taint is tolerated: zero if it is not, `None` without a time limit. The first matching
     /// toleration counts, as in Kubernetes.
-    #[must_use]
     pub fn toleration_period(&self, taint: &Taint) -> Option<Millis> {
         let first = self.tolerations.iter().find(|toleration| toleration.covers(taint));
         first.map_or(Some(Millis(0)), |toleration| toleration.duration)
@@ -171,7 +167,6 @@ impl NodeRules {
 
 impl NodeTerm {
     /// Whether the term matches a node.
-    #[must_use]
     pub fn holds(&self, node: NodeFacts<'_>) -> bool {
         let has_requirements = !(self.labels.is_empty() && self.names.is_empty());
         let name = node.name.as_str();
@@ -186,7 +181,6 @@ impl NodeTerm {
 
 impl Rule {
     /// Whether it matches a label's value; `None`: the node does not have the label.
-    #[must_use]
     pub fn holds(&self, value: Option<&String>) -> bool {
         let number = || value.and_then(|value| value.parse::<i64>().ok());
         match self {

@@ -23,7 +23,6 @@ impl JobOrigin {
     }
 
     /// A phrase such as ` in container trainer`, with a leading space. Empty for a command line, which names no container.
-    #[must_use]
     pub fn container_phrase(self, preposition: &str, name: &str) -> String {
         self.choose(format!(" {preposition} container {name}"), String::new())
     }

@@ -23,7 +23,6 @@ pub struct StepOutputs {
 
 impl StepOutputs {
     /// Returns the specification that makes a shim read these paths, by name. Shims of 0.2 understand it, too.
-    #[must_use]
     pub fn request(paths: BTreeMap<String, String>) -> MetricsSpec {
         MetricsSpec {
             rank: Rank(0),
@@ -34,7 +33,6 @@ impl StepOutputs {
     }
 
     /// Reads outputs that version 0.2 has reported or stored.
-    #[must_use]
     pub fn from_metrics(metrics: &[Metric]) -> Self {
         let values =
             metrics.iter().map(|metric| (metric.name.clone(), metric.latest.value.clone()));
@@ -44,7 +42,6 @@ impl StepOutputs {
     }
 
     /// Converts the outputs for a coordinator of version 0.2, which ignores their times.
-    #[must_use]
     pub fn into_metrics(self) -> Vec<Metric> {
         let error = self.error.map(|error| (ERROR_METRIC.to_owned(), error));
         let values = self.values.into_iter().chain(error);
@@ -54,7 +51,6 @@ impl StepOutputs {
 
 impl GangSpec {
     /// Whether the gang reports [`StepOutputs`] in place of metrics.
-    #[must_use]
     pub fn has_outputs(&self) -> bool {
         self.metrics.as_ref().is_some_and(|spec| matches!(spec.source, MetricsSource::Files { .. }))
     }

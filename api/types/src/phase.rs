@@ -36,13 +36,11 @@ pub enum JobPhase {
 
 impl JobPhase {
     /// Whether the job has ended.
-    #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed)
     }
 
     /// Whether the phase may change to `next`. It may also stay the same.
-    #[must_use]
     pub fn can_become(self, next: Self) -> bool {
         use JobPhase::{Failed, Queued, Restarting, Running, Starting, Succeeded, Suspended};
         if self == next {
@@ -60,7 +58,6 @@ impl JobPhase {
     }
 
     /// Returns the name of the phase, as shown in tables.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Suspended => "Suspended",
@@ -132,13 +129,11 @@ pub enum AfterStop {
 
 impl GangPhase {
     /// Whether the gang has a placement with reserved resources.
-    #[must_use]
     pub fn is_placed(self) -> bool {
         !matches!(self, Self::Waiting | Self::Released)
     }
 
     /// Whether the phase may change to `next`. It may also stay the same.
-    #[must_use]
     pub fn can_become(self, next: Self) -> bool {
         use GangPhase::{Backoff, Draining, Preparing, Released, Running, Stopping, Waiting};
         if self == next {
@@ -189,19 +184,16 @@ pub enum ReplicaPhase {
 
 impl ReplicaPhase {
     /// Whether the replica has ended.
-    #[must_use]
     pub fn is_exited(&self) -> bool {
         matches!(self, Self::Exited { .. })
     }
 
     /// Whether the replica exited successfully by itself, rather than after a stop order.
-    #[must_use]
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Exited { exit, .. } if exit.status.is_success() && !exit.after_stop)
     }
 
     /// Returns how the replica exited, or `None` if it has not.
-    #[must_use]
     pub fn exit(&self) -> Option<&Exit> {
         match self {
             Self::Exited { exit, .. } => Some(exit),
@@ -210,7 +202,6 @@ impl ReplicaPhase {
     }
 
     /// Whether the phase may change to `next` within one generation. It may also stay the same.
-    #[must_use]
     pub fn can_become(&self, next: &Self) -> bool {
         let step = |phase: &Self| match phase {
             Self::Assigned => 0,
@@ -226,7 +217,6 @@ impl ReplicaPhase {
     }
 
     /// Returns the name of the phase, as shown in tables.
-    #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Assigned => "Preparing",

@@ -32,7 +32,6 @@ pub enum Verdict {
 
 impl RestartPolicy {
     /// What to do about this exit status, which is not a success.
-    #[must_use]
     pub fn verdict(self, status: &ExitStatus) -> Verdict {
         match self {
             Self::Never => Verdict::Fail,
@@ -44,7 +43,6 @@ impl RestartPolicy {
 
     /// Like [`Self::verdict`], for a job with this origin. `muster run -- PROGRAM` promises not to repeat a program that
     /// exits with an error of its own, such as 255.
-    #[must_use]
     pub fn verdict_for(self, origin: JobOrigin, status: &ExitStatus) -> Verdict {
         match (self, origin, status) {
             // A shell reports signal n of its child as 128 + n, and the standard signals end at 31.
@@ -56,7 +54,6 @@ impl RestartPolicy {
     }
 
     /// The name as a manifest writes it.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Never => "Never",

@@ -81,19 +81,16 @@ pub enum Check {
 
 impl Probes {
     /// Whether there are none.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.startup.is_none() && self.readiness.is_none() && self.liveness.is_none()
     }
 
     /// Whether the container can be running without being ready.
-    #[must_use]
     pub fn decide_readiness(&self) -> bool {
         self.startup.is_some() || self.readiness.is_some()
     }
 
     /// Returns the probe of this kind.
-    #[must_use]
     pub fn get(&self, kind: ProbeKind) -> Option<&Probe> {
         match kind {
             ProbeKind::Startup => self.startup.as_ref(),

@@ -36,26 +36,22 @@ pub enum QuantityError {
 
 impl Quantity {
     /// The value in units (cores, bytes, devices), rounded up. `None` when negative or too large.
-    #[must_use]
     pub fn units(self) -> Option<u64> {
         Self::scaled(self.nanos, NANOS_PER_UNIT)
     }
 
     /// The value in thousandths of a unit (millicores), rounded up. `None` when negative or too
     /// large.
-    #[must_use]
     pub fn millis(self) -> Option<u64> {
         Self::scaled(self.nanos, NANOS_PER_UNIT / 1000)
     }
 
     /// Whether it is a whole number of units.
-    #[must_use]
     pub fn is_whole(self) -> bool {
         self.nanos % NANOS_PER_UNIT == 0
     }
 
     /// Whether it is below zero.
-    #[must_use]
     pub fn is_negative(self) -> bool {
         self.nanos < 0
     }

@@ -137,7 +137,6 @@ pub enum Reason {
 
 impl Reason {
     /// The code of this reason.
-    #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Invalid { .. } => ErrorCode::INVALID_MANIFEST,

@@ -30,39 +30,33 @@ enum Unit {
 
 impl ResourceName {
     /// The resource `cpu`.
-    #[must_use]
     pub fn cpu() -> Self {
         Self("cpu".into())
     }
 
     /// The resource `memory`.
-    #[must_use]
     pub fn memory() -> Self {
         Self("memory".into())
     }
 
     /// The resource `nvidia.com/gpu`.
-    #[must_use]
     pub fn nvidia_gpu() -> Self {
         Self("nvidia.com/gpu".into())
     }
 
     /// The resource of MIG slices with a profile such as `1g.18gb`.
-    #[must_use]
     pub fn nvidia_mig(profile: &str) -> Self {
         Self(format!("{MIG_PREFIX}{profile}"))
     }
 
     /// Whether it is `nvidia.com/gpu` or the resource of MIG slices. Agents assign these devices to
     /// containers; other extended resources are only counted.
-    #[must_use]
     pub fn is_nvidia_device(&self) -> bool {
         *self == Self::nvidia_gpu() || self.0.starts_with(MIG_PREFIX)
     }
 
     /// Whether it is an extended resource, which is counted in whole devices and whose request and limit must be equal
     /// (in Kubernetes: a qualified name outside of `kubernetes.io`).
-    #[must_use]
     pub fn is_extended(&self) -> bool {
         self.unit() == Unit::Devices
     }
@@ -77,7 +71,6 @@ impl ResourceName {
     }
 
     /// A quantity of this resource in its base unit; `None` if it is negative, too large, or a fraction of a device.
-    #[must_use]
     pub fn amount(&self, quantity: Quantity) -> Option<u64> {
         match self.unit() {
             Unit::Millicores => quantity.millis(),
@@ -88,7 +81,6 @@ impl ResourceName {
     }
 
     /// An amount as an exact Kubernetes quantity.
-    #[must_use]
     pub fn quantity(&self, amount: u64) -> String {
         match self.unit() {
             Unit::Millicores if !amount.is_multiple_of(1000) => format!("{amount}m"),
@@ -98,7 +90,6 @@ impl ResourceName {
     }
 
     /// An amount as a person reads it: `1500m` cores as `1.5`, bytes with a binary suffix.
-    #[must_use]
     pub fn show(&self, amount: u64) -> String {
         match self.unit() {
             Unit::Millicores if amount.is_multiple_of(1000) => (amount / 1000).to_string(),
@@ -110,7 +101,6 @@ impl ResourceName {
 }
 
 /// Parses a fraction of one GPU into thousandths. It rounds down, so that three times `0.3333` fit.
-#[must_use]
 pub fn parse_gpu_share(text: &str) -> Option<u16> {
     let fraction = text.trim().parse::<f64>().ok().filter(|value| *value > 0.0 && *value <= 1.0)?;
     // The product may lie just below a whole number.
@@ -118,7 +108,6 @@ pub fn parse_gpu_share(text: &str) -> Option<u16> {
 }
 
 /// Formats thousandths of GPUs as a number of GPUs, such as `0.25` or `3`.
-#[must_use]
 pub fn show_gpu_millis(millis: u64) -> String {
     let whole = u64::from(WHOLE_GPU);
     let text = format!("{}.{:03}", millis / whole, millis % whole);
@@ -172,13 +161,11 @@ pub struct Resources(BTreeMap<ResourceName, u64>);
 
 impl Resources {
     /// No resources.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// The amount of one resource, in its base unit.
-    #[must_use]
     pub fn get(&self, name: &ResourceName) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
@@ -205,7 +192,6 @@ impl Resources {
     }
 
     /// Whether all amounts are zero.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -219,7 +205,6 @@ impl Resources {
     }
 
     /// Subtracts `other`. Returns false and changes nothing if there is not enough of something.
-    #[must_use]
     pub fn checked_sub(&mut self, other: &Self) -> bool {
         if !self.covers(other) {
             return false;
@@ -232,7 +217,6 @@ impl Resources {
     }
 
     /// Subtracts `other`, stopping at zero.
-    #[must_use]
     pub fn saturating_sub(&self, other: &Self) -> Self {
         let mut rest = self.clone();
         for (name, amount) in other.iter() {
@@ -243,13 +227,11 @@ impl Resources {
     }
 
     /// Whether every amount is at least as large as in `other`.
-    #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         other.iter().all(|(name, amount)| self.get(name) >= amount)
     }
 
     /// The larger of both amounts for every resource.
-    #[must_use]
     pub fn max(&self, other: &Self) -> Self {
         let mut larger = self.clone();
         for (name, amount) in other.iter() {

@@ -24,7 +24,6 @@ pub const DEFAULT_TIMEOUT: Millis = Millis(300_000);
 pub const DEFAULT_MAX_QUEUE: u32 = 1000;
 
 /// Returns the URL of a route at the gateway whose URL is `gateway`.
-#[must_use]
 pub fn route_url(gateway: &str, namespace: &str, route: &str) -> String {
     format!("{gateway}{PATH_PREFIX}{namespace}/{route}")
 }
@@ -56,7 +55,6 @@ pub struct Routing {
 
 impl Routing {
     /// Whether there is nothing to serve or to scale.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.routes.is_empty() && self.backends.is_empty() && self.notebook.is_none()
     }
@@ -124,7 +122,6 @@ pub struct Backend {
 
 impl Backend {
     /// Returns a backend without jobs, with default settings.
-    #[must_use]
     pub fn new(endpoint: impl Into<String>) -> Self {
         Self {
             jobs: Vec::new(),

@@ -19,7 +19,6 @@ pub struct SecurityContext {
 
 impl SecurityContext {
     /// Whether all fields have their defaults.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

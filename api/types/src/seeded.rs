@@ -2,7 +2,6 @@
 
 /// Whether a seeded bug is on.
 #[cfg(not(debug_assertions))]
-#[must_use]
 pub const fn seeded_bug(_name: &str) -> bool {
     false
 }
@@ -12,7 +11,6 @@ static ENABLED_BUG: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
 /// Whether a seeded bug is on.
 #[cfg(debug_assertions)]
-#[must_use]
 pub fn seeded_bug(name: &str) -> bool {
     ENABLED_BUG.get().is_some_and(|enabled| enabled == name)
 }

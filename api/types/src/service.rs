@@ -44,7 +44,6 @@ pub struct Upstream {
 
 impl ServiceSpec {
     /// The endpoint that is a Unix socket, if there is one.
-    #[must_use]
     pub fn socket(&self) -> Option<&Endpoint> {
         self.endpoints.iter().find(|endpoint| endpoint.is_socket)
     }
@@ -59,13 +58,11 @@ impl ServiceSpec {
 
 impl PodSpec {
     /// Whether the pod is a replica of a service.
-    #[must_use]
     pub fn is_service(&self) -> bool {
         self.service.is_some()
     }
 
     /// Whether the shim makes the pod's TCP ports private, which works only for its own descendants.
-    #[must_use]
     pub fn has_private_ports(&self) -> bool {
         self.service.as_ref().is_some_and(|service| service.tcp_ports().next().is_some())
     }
@@ -93,13 +90,11 @@ impl PodSpec {
 
 impl GangSpec {
     /// What makes the job a replica of a service, if it is one.
-    #[must_use]
     pub fn service(&self) -> Option<&ServiceSpec> {
         self.roles.first()?.pod.service.as_deref()
     }
 
     /// Whether the job is a replica of a service.
-    #[must_use]
     pub fn is_service(&self) -> bool {
         self.service().is_some()
     }

@@ -87,7 +87,6 @@ impl TaintEffect {
     pub const ALL: [Self; 3] = [Self::NoSchedule, Self::PreferNoSchedule, Self::NoExecute];
 
     /// The name as manifests write it.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NoSchedule => "NoSchedule",
@@ -97,7 +96,6 @@ impl TaintEffect {
     }
 
     /// Whether it strictly keeps gangs away.
-    #[must_use]
     pub fn forbids(self) -> bool {
         self != Self::PreferNoSchedule
     }
@@ -134,7 +132,6 @@ impl Taint {
     }
 
     /// Whether both have the same key and effect, so that a node can have only one of them.
-    #[must_use]
     pub fn has_same_key_and_effect(&self, other: &Self) -> bool {
         self.key == other.key && self.effect == other.effect
     }
@@ -149,7 +146,6 @@ impl fmt::Display for Taint {
 
 impl Toleration {
     /// Whether it matches a taint.
-    #[must_use]
     pub fn covers(&self, taint: &Taint) -> bool {
         self.key.as_ref().is_none_or(|key| *key == taint.key)
             && self.effect.is_none_or(|effect| effect == taint.effect)

@@ -101,7 +101,6 @@ pub struct Roster<'r> {
 
 impl<'r> Roster<'r> {
     /// For templates without peers.
-    #[must_use]
     pub fn empty() -> Self {
         Self { roles: &[], own_role: RoleIndex(0), own_index: 0 }
     }
@@ -134,7 +133,6 @@ impl Peers {
 }
 
 /// An address for use in `host:port`: with brackets around IPv6 (RFC 3986, section 3.2.2).
-#[must_use]
 pub fn host_of(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
 }
@@ -180,19 +178,16 @@ pub enum Variable {
 
 impl Template {
     /// Literal text.
-    #[must_use]
     pub fn text(text: impl Into<String>) -> Self {
         Self(vec![Part::Text(text.into())])
     }
 
     /// One variable.
-    #[must_use]
     pub fn hole(variable: Variable) -> Self {
         Self(vec![Part::Hole(variable)])
     }
 
     /// Fills in all values. Replicas that are not in the roster are left out.
-    #[must_use]
     pub fn fill(&self, roster: &Roster<'_>, value_of: impl Fn(Variable) -> String) -> String {
         self.0
             .iter()
@@ -205,19 +200,16 @@ impl Template {
     }
 
     /// Whether it uses `variable`.
-    #[must_use]
     pub fn mentions(&self, variable: Variable) -> bool {
         self.0.contains(&Part::Hole(variable))
     }
 
     /// Whether it lists peers.
-    #[must_use]
     pub fn mentions_peers(&self) -> bool {
         self.peers().next().is_some()
     }
 
     /// Whether it uses the ports of `role` in a replica of the role `own`.
-    #[must_use]
     pub fn mentions_port_of(&self, role: RoleIndex, own: RoleIndex) -> bool {
         self.peers().any(|peers| {
             let matches_role = match peers.of {

@@ -27,7 +27,6 @@ impl Timestamp {
     }
 
     /// The time since `earlier`; zero if `earlier` is later.
-    #[must_use]
     pub fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
@@ -42,7 +41,6 @@ impl From<Duration> for Millis {
 
 impl Millis {
     /// From seconds; saturates.
-    #[must_use]
     pub fn from_secs(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1000))
     }

@@ -73,7 +73,6 @@ impl Topology {
 
     /// Chooses up to `count` free GPUs that are close to each other and to `near`. The result is in
     /// the order of `free`, and ties go to the earlier GPUs.
-    #[must_use]
     pub fn closest(&self, free: &[u32], count: usize, near: &[u32]) -> Vec<u32> {
         if self.gpus.is_empty() || count == 0 || count >= free.len() {
             return free.iter().copied().take(count).collect();
@@ -97,7 +96,6 @@ impl Topology {
 
     /// `NCCL_IB_HCA` for a node with InfiniBand beside slower RoCE, which NCCL would mix. Elsewhere NCCL chooses.
     /// It excludes the RoCE ports, so that InfiniBand ports that come up later are used.
-    #[must_use]
     pub fn nccl_ib_hca(&self) -> Option<String> {
         let nics_with = |transport| self.nics.iter().filter(move |nic| nic.transport == transport);
         let fastest = |transport| nics_with(transport).filter_map(|nic| nic.mbps).max();

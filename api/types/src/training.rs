@@ -47,7 +47,6 @@ impl TrainingSettings {
     pub const MAX_KEPT_CHECKPOINTS: u32 = 100;
 
     /// Whether every replica runs a copier.
-    #[must_use]
     pub fn has_copiers(&self) -> bool {
         self.replicate || self.upload.is_some()
     }

@@ -26,7 +26,6 @@ impl PodSpec {
     }
 
     /// The path at which the main container has a trial folder.
-    #[must_use]
     pub fn trial_folder(&self) -> Option<&str> {
         let mount = self.main_container().mounts.iter().find(|mount| mount.volume == VOLUME)?;
         self.volumes.contains(&volume(PLACEHOLDER)).then_some(mount.path.as_str())

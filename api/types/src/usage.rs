@@ -22,7 +22,6 @@ pub struct UsageRate {
 
 impl UsageRate {
     /// The rate of a request plus `gpu_share` thousandths of a shared GPU. A MIG slice counts as its part of a GPU.
-    #[must_use]
     pub fn of(request: &Resources, gpu_share: u16) -> Self {
         let mut rate = Self { milli_gpus: gpu_share.into(), milli_cpus: 0 };
         for (name, amount) in request.iter() {
@@ -46,7 +45,6 @@ impl UsageRate {
 
     /// The thousandths of a GPU that this rate counts as in [`RecentUsage`]. Without GPUs it counts for its cores, and
     /// for at least one, so that users of a cluster without GPUs take turns as well.
-    #[must_use]
     pub fn weight(self) -> u64 {
         match self.milli_gpus {
             0 => self.milli_cpus.max(1000) / CORES_PER_GPU,
@@ -77,7 +75,6 @@ impl RecentUsage {
     pub const HALF_LIFE: Millis = Millis(7 * 24 * 3600 * 1000);
 
     /// The weighted GPU time in milliseconds, as of `now`.
-    #[must_use]
     pub fn at(self, now: Timestamp) -> u64 {
         (self.gpu_millis as f64 * remaining_after(now.since(self.at))).round() as u64
     }

@@ -11,7 +11,6 @@ pub struct UserName(pub String);
 
 impl UserName {
     /// Stands for the submitter of jobs that were stored without one. No token can have this name.
-    #[must_use]
     pub fn unknown() -> Self {
         Self("system:unknown".into())
     }

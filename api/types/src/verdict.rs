@@ -25,7 +25,6 @@ const PEER_LOSS_ERRORS: [&str; 5] = [
 
 /// Whether a later error is the more likely cause, because the earlier one only reports a lost
 /// peer.
-#[must_use]
 pub fn supersedes(later: &str, earlier: &str) -> bool {
     let is_peer_loss =
         |error: &str| PEER_LOSS_ERRORS.iter().any(|fragment| error.contains(fragment));
@@ -66,7 +65,6 @@ impl Failure {
 }
 
 /// Whether two generations failed with the same message, each soon after its start.
-#[must_use]
 pub fn repeats_at_startup(
     before: Option<&str>,
     last: Option<&str>,
@@ -122,7 +120,6 @@ pub enum ReachedLimit {
 
 impl ReachedLimit {
     /// The clause that follows the description of the failure of a job of this kind.
-    #[must_use]
     pub fn describe(self, origin: JobOrigin, kind: &str) -> String {
         let field = match kind {
             "TrainJob" => "failurePolicy.maxRestarts in the runtime",
@@ -178,7 +175,6 @@ impl Default for RestartLimits {
 
 impl RestartLimits {
     /// Returns the limit that forbids another restart, if any.
-    #[must_use]
     pub fn reached(
         &self,
         backoff_limit: Option<u32>,
@@ -198,7 +194,6 @@ impl RestartLimits {
     }
 
     /// The delay before the restart that follows the `streak`-th failure in a row.
-    #[must_use]
     pub fn backoff(&self, streak: u32) -> Millis {
         match streak {
             0 | 1 => Millis(0),
@@ -215,7 +210,6 @@ impl RestartLimits {
 
 impl GangSpec {
     /// Whether the job has succeeded, when `succeeded` replicas of its deciding role have.
-    #[must_use]
     pub fn has_succeeded(&self, succeeded: u32, is_success: impl FnOnce(Rank) -> bool) -> bool {
         match self.success {
             _ if self.is_service() => false,

@@ -132,7 +132,6 @@ pub struct RoleView {
 
 impl NodeView {
     /// Why no gang can use the node now.
-    #[must_use]
     pub fn closed(&self) -> Option<Obstacle> {
         match (self.usable, self.cordoned) {
             (false, _) => Some(Obstacle::Unreachable),
@@ -142,7 +141,6 @@ impl NodeView {
     }
 
     /// The properties that scheduling constraints refer to.
-    #[must_use]
     pub fn facts(&self) -> NodeFacts<'_> {
         NodeFacts { name: &self.name, labels: &self.labels, taints: &self.taints }
     }

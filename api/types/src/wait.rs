@@ -142,7 +142,6 @@ pub struct Shortage {
 
 impl Wait {
     /// The job that this one waits for. The message does not name it, because not every reader may list it.
-    #[must_use]
     pub fn other_job(&self) -> Option<JobId> {
         match self {
             Self::BehindOlder { job } | Self::Reserved { job, .. } => Some(*job),
@@ -151,7 +150,6 @@ impl Wait {
     }
 
     /// The machine-readable name of the reason.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Self::NoUsableNode { .. } => "NoUsableNode",

@@ -431,8 +431,6 @@ fn status_line(summary: &api::JobSummary) -> String {
     line
 }
 
-// === impl Ended ===
-
 impl Ended {
     /// Describes the outcome for the user.
     pub(super) fn describe(&self, job: &api::Ref) -> String {

@@ -203,8 +203,6 @@ async fn wait(
     }
 }
 
-// === impl Goal ===
-
 impl Goal {
     fn parse(text: &str) -> Result<Self, Failure> {
         let parts: Vec<&str> = text.splitn(3, '=').collect();

@@ -93,7 +93,6 @@ pub enum Reader<'r> {
 
 impl Reader<'_> {
     /// Returns whether the reader may learn the name of a job.
-    #[must_use]
     pub fn may_list(self, job: &Job) -> bool {
         let namespace = &job.key.namespace;
         match self {

@@ -49,7 +49,6 @@ struct Tally {
 
 impl Overview {
     /// Counts all jobs.
-    #[must_use]
     pub fn of(state: &State) -> Self {
         let mut config = SchedulerConfig::default();
         for (key, object) in CONFIG_RESOURCES.iter().flat_map(|resource| state.objects_of(resource))
@@ -66,7 +65,6 @@ impl Overview {
     }
 
     /// Whether the objects of a resource get their status from an overview.
-    #[must_use]
     pub fn has_status(resource: Resource) -> bool {
         RESOURCES_WITH_STATUS.contains(&resource.info().qualified().as_str())
     }
@@ -159,7 +157,6 @@ impl Overview {
     }
 
     /// Summarizes every ClusterQueue of the state for which the overview was made.
-    #[must_use]
     pub fn rows(&self, state: &State) -> Vec<QueueRow> {
         let objects = |resource: &str| -> Vec<Value> {
             let render = |key: &ObjectKey| {

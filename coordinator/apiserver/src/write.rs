@@ -58,7 +58,6 @@ pub struct Writer {
 
 impl Writer {
     /// Creates a writer for the named cluster.
-    #[must_use]
     pub fn new(driver: Driver, hub: Arc<Hub>, cluster: String) -> Self {
         Self { driver, hub, cluster, scheduler_config: Arc::default() }
     }
@@ -69,9 +68,6 @@ impl Writer {
     }
 
     /// Writes objects atomically.
-    ///
-    /// # Errors
-    /// See [`WriteError`].
     pub async fn write(
         &self,
         request: Option<RequestId>,

@@ -98,12 +98,9 @@ pub enum Error {
     Membership(#[from] membership::Error),
 }
 
-// === impl Boot ===
-
 impl Boot {
     /// Returns the initial state of a member of a new cluster. All initial members must start with
     /// the same membership.
-    #[must_use]
     pub fn first_start(membership: Membership) -> Self {
         Self {
             hard_state: HardState {
@@ -120,7 +117,6 @@ impl Boot {
 
     /// Returns the initial state of a member that joins a running cluster. It has no membership
     /// until the leader adds it and sends a snapshot.
-    #[must_use]
     pub fn joining() -> Self {
         Self {
             hard_state: HardState::default(),
@@ -132,7 +128,6 @@ impl Boot {
     }
 
     /// The last position of the log.
-    #[must_use]
     pub fn last(&self) -> Position {
         self.entries.last().map_or(self.base, Entry::position)
     }

@@ -50,11 +50,8 @@ pub struct Error {
     pub problem: String,
 }
 
-// === impl Config ===
-
 impl Config {
     /// The default configuration for one member.
-    #[must_use]
     pub fn new(id: MemberId) -> Self {
         Self { id, ..Self::default() }
     }

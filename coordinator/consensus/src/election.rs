@@ -59,8 +59,6 @@ struct Campaign {
     at: u64,
 }
 
-// === impl Node: inputs ===
-
 impl Node {
     /// Transfers leadership to another voter, which is brought up to date and then told to
     /// campaign. If that takes longer than an election timeout, this node remains the leader.
@@ -130,8 +128,6 @@ impl Node {
         self.pin_timeout();
     }
 }
-
-// === impl Node: within the crate ===
 
 impl Node {
     /// Checks whether a message from `from` disproves a recent report of its death.

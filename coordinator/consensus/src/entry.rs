@@ -93,8 +93,6 @@ pub enum Payload {
     },
 }
 
-// === impl Entry ===
-
 impl Entry {
     pub(crate) fn from_raft(entry: &pb::Entry) -> Self {
         let kind = match entry.get_entry_type() {
@@ -126,13 +124,10 @@ impl Entry {
     }
 
     /// Returns the entry's index and term.
-    #[must_use]
     pub fn position(&self) -> Position {
         Position::new(self.index, self.term)
     }
 }
-
-// === impl HardState ===
 
 impl HardState {
     pub(crate) fn from_raft(state: &pb::HardState) -> Self {
@@ -152,8 +147,6 @@ impl HardState {
         }
     }
 }
-
-// === impl Snapshot ===
 
 impl Snapshot {
     pub(crate) fn from_raft(snapshot: &pb::Snapshot) -> Self {

@@ -28,8 +28,6 @@ pub struct Position {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ReadId(pub u64);
 
-// === impl MemberId ===
-
 impl MemberId {
     /// Converts a raw Raft ID, in which zero means "no member".
     pub(crate) fn some(raw: u64) -> Option<Self> {
@@ -43,15 +41,11 @@ impl fmt::Display for MemberId {
     }
 }
 
-// === impl Term ===
-
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
-
-// === impl Index ===
 
 impl Index {
     /// The index after this one.
@@ -67,11 +61,8 @@ impl fmt::Display for Index {
     }
 }
 
-// === impl Position ===
-
 impl Position {
     /// Creates a position from an index and a term.
-    #[must_use]
     pub fn new(index: Index, term: Term) -> Self {
         Self { index, term }
     }
@@ -82,8 +73,6 @@ impl fmt::Display for Position {
         write!(f, "{} of term {}", self.index, self.term)
     }
 }
-
-// === impl ReadId ===
 
 impl ReadId {
     pub(crate) fn to_context(self) -> Vec<u8> {

@@ -73,23 +73,18 @@ pub enum Error {
     Impossible(&'static str),
 }
 
-// === impl Membership ===
-
 impl Membership {
     /// Returns a non-joint membership that consists of `voters`.
-    #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = MemberId>) -> Self {
         Self { voters: voters.into_iter().collect(), ..Self::default() }
     }
 
     /// Whether two majorities are needed.
-    #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
     /// Whether the member is part of the cluster in any way.
-    #[must_use]
     pub fn contains(&self, member: MemberId) -> bool {
         self.voters.contains(&member)
             || self.learners.contains(&member)
@@ -97,7 +92,6 @@ impl Membership {
     }
 
     /// Whether the member has a vote.
-    #[must_use]
     pub fn is_voter(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.outgoing.contains(&member)
     }
@@ -131,7 +125,6 @@ impl Membership {
 
     /// Encodes the membership: version, flags, then each set as a count and its members, little
     /// endian.
-    #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![FORMAT_VERSION, u8::from(self.auto_leave)];
         for set in [&self.voters, &self.learners, &self.outgoing, &self.learners_next] {
@@ -228,8 +221,6 @@ impl fmt::Display for Membership {
         Ok(())
     }
 }
-
-// === impl Change ===
 
 impl Change {
     pub(crate) fn to_raft(&self) -> pb::ConfChangeV2 {

@@ -74,8 +74,6 @@ pub struct Node {
     pub(crate) failover: Failover,
 }
 
-// === impl Node: starting ===
-
 impl Node {
     /// Starts a member from the state that its store recovered.
     ///
@@ -122,8 +120,6 @@ impl Node {
         Ok(node)
     }
 }
-
-// === impl Node: inputs ===
 
 impl Node {
     /// Advances the node's clock by one tick.
@@ -304,8 +300,6 @@ impl Node {
     }
 }
 
-// === impl Node: outputs ===
-
 impl Node {
     /// Returns the pending work, if any. Call this after one or more inputs until it returns
     /// `None`. The node accepts no input while the [`Ready`] exists, and dropping it without
@@ -318,7 +312,6 @@ impl Node {
     }
 
     /// Returns the followers that are waiting for [`Node::supply_snapshot`], if there are any.
-    #[must_use]
     pub fn snapshot_request(&self) -> Option<SnapshotRequest> {
         let members = self.raw.store().snapshot_requests();
         (!members.is_empty() && !self.stopped)
@@ -326,25 +319,21 @@ impl Node {
     }
 
     /// Returns whether [`Node::ready`] would return work.
-    #[must_use]
     pub fn has_ready(&self) -> bool {
         !self.stopped && self.raw.has_ready()
     }
 
     /// Returns the ID of this member.
-    #[must_use]
     pub fn id(&self) -> MemberId {
         self.config.id
     }
 
     /// Returns the index of the last entry of the log, whether or not it is durable.
-    #[must_use]
     pub fn last(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
     }
 
     /// Returns the node's current status.
-    #[must_use]
     pub fn status(&self) -> Status {
         let active_window = u64::from(self.config.election_ticks);
         Status::of(&self.raw, |peer| {
@@ -353,25 +342,20 @@ impl Node {
     }
 
     /// Returns the current role, term and leader.
-    #[must_use]
     pub fn leadership(&self) -> Leadership {
         Leadership::of(&self.raw)
     }
 
     /// Returns the membership as of the last delivered entry.
-    #[must_use]
     pub fn membership(&self) -> Membership {
         Membership::from_raft(&self.raw.raft.prs().conf().to_conf_state())
     }
 
     /// Returns whether the node has stopped because a write was not completed.
-    #[must_use]
     pub fn has_stopped(&self) -> bool {
         self.stopped
     }
 }
-
-// === impl Node: within the crate ===
 
 impl Node {
     /// Applies a committed membership entry. An entry that is no longer valid or cannot be decoded

@@ -66,17 +66,12 @@ pub struct Persisted {
     pub committed: Vec<Committed>,
 }
 
-// === impl Write ===
-
 impl Write {
     /// Whether there is nothing to write.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.snapshot.is_none() && self.entries.is_empty() && self.hard_state.is_none()
     }
 }
-
-// === impl Ready ===
 
 impl<'n> Ready<'n> {
     /// Takes the node's pending work. The caller has checked that there is some.
@@ -148,13 +143,11 @@ impl<'n> Ready<'n> {
     }
 
     /// Returns the role, term and leader, if any of them has changed.
-    #[must_use]
     pub fn leadership(&self) -> Option<Leadership> {
         self.leadership
     }
 
     /// Returns the state to make durable.
-    #[must_use]
     pub fn write(&self) -> &Write {
         &self.write
     }

@@ -82,8 +82,6 @@ pub enum ReplicationState {
     Snapshot,
 }
 
-// === impl Leadership ===
-
 impl Leadership {
     pub(crate) fn of(raw: &RawNode<MemoryLog>) -> Self {
         let role = match raw.raft.state {
@@ -95,8 +93,6 @@ impl Leadership {
         Self { role, term: Term(raw.raft.term), leader: MemberId::some(raw.raft.leader_id) }
     }
 }
-
-// === impl Status ===
 
 impl Status {
     /// `is_active` returns whether a member has sent a message recently.

@@ -56,7 +56,6 @@ impl View<'_> {
     /// Returns the object's `spec`, parsed once for each version of its manifest.
     ///
     /// Returns `None` if it is not a `T`, which admission rules out for the resource's own spec type.
-    #[must_use]
     pub fn spec<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         self.parse_once(|| self.object.spec())
     }
@@ -86,7 +85,6 @@ impl View<'_> {
     }
 
     /// Returns `metadata.ownerReferences` for a dependent of this object, which is of the given kind.
-    #[must_use]
     pub fn owner_references(&self, api_version: &str, kind: &str) -> Value {
         json!([owner_reference(api_version, kind, &self.key.name, &self.object.uid)])
     }
@@ -97,7 +95,6 @@ impl View<'_> {
 pub(crate) struct Manifest(pub(crate) Value);
 
 /// Returns the entry of `metadata.ownerReferences` that names an object's controlling owner.
-#[must_use]
 pub fn owner_reference(api_version: &str, kind: &str, name: &str, uid: &Uid) -> Value {
     json!({
         "apiVersion": api_version,
@@ -126,7 +123,6 @@ pub struct Outcome {
 
 impl Outcome {
     /// Returns the outcome for an object that needs no more work.
-    #[must_use]
     pub fn finished() -> Self {
         Self { finished: true, ..Self::default() }
     }

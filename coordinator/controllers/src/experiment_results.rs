@@ -47,7 +47,6 @@ pub struct Measured<'r> {
 
 impl ExperimentResults {
     /// Builds the results from the rendered experiment and its trials.
-    #[must_use]
     pub fn read(experiment: &Value, mut trials: Vec<Value>) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         // A trial's uid begins with its number.

@@ -11,7 +11,6 @@ const RUNTIME_RESOURCES: [&str; 2] =
 
 /// Returns the runtimes that a TrainJob may refer to: the built-in ones and those that users
 /// created.
-#[must_use]
 pub fn known_runtimes(state: &State) -> Runtimes {
     let created = RUNTIME_RESOURCES.into_iter().flat_map(|resource| state.objects_of(resource));
     // Only objects that parsed are stored.
@@ -19,27 +18,23 @@ pub fn known_runtimes(state: &State) -> Runtimes {
 }
 
 /// Returns the PodGroups that the jobs of a namespace may refer to.
-#[must_use]
 pub fn known_pod_groups(state: &State, namespace: &str) -> PodGroups {
     let groups = state.objects_in("podgroups.scheduling.k8s.io", namespace);
     groups.map(|(key, group)| (key.name.clone(), group.spec().unwrap_or_default())).collect()
 }
 
 /// Returns the manifests of the PodDefaults of a namespace.
-#[must_use]
 pub fn known_pod_defaults(state: &State, namespace: &str) -> Vec<Value> {
     let defaults = state.objects_in(muster_kinds::pod_default::POD_DEFAULTS, namespace);
     defaults.filter_map(|(_, default)| serde_json::from_str(&default.json).ok()).collect()
 }
 
 /// Whether a namespace has the LocalQueue to which jobs go if they name none.
-#[must_use]
 pub fn has_default_queue(state: &State, namespace: &str) -> bool {
     state.objects_in("localqueues.kueue.x-k8s.io", namespace).any(|(key, _)| key.name == "default")
 }
 
 /// Returns the command that creates an admitted job. `managed` holds its managed fields.
-#[must_use]
 pub fn creation(job: Admitted, uid: Uid, managed: String, warnings: Vec<String>) -> CreateJob {
     CreateJob {
         key: job.key,
@@ -56,14 +51,12 @@ pub fn creation(job: Admitted, uid: Uid, managed: String, warnings: Vec<String>)
 }
 
 /// Returns whether a manifest has finalizers.
-#[must_use]
 pub fn is_held(manifest: &Value) -> bool {
     manifest["metadata"]["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty())
 }
 
 /// Renders a job with its status. `version` is shown as its resource version, and `ready` is the
 /// readiness of its only replica.
-#[must_use]
 pub fn shown_job(state: &State, id: JobId, version: u64, ready: Option<bool>) -> Option<Value> {
     let job = state.job(id)?;
     let status = state.status(id)?;

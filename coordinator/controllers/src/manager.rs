@@ -117,11 +117,8 @@ impl Tracked {
     }
 }
 
-// === impl Manager: inputs ===
-
 impl Manager {
     /// Creates a manager with at most one controller for each resource.
-    #[must_use]
     pub fn new(controllers: Vec<Box<dyn Controller>>) -> Self {
         let controllers =
             controllers.into_iter().map(|controller| (controller.resource(), controller)).collect();
@@ -195,19 +192,15 @@ impl Manager {
     }
 
     /// Returns when to call [`Self::work`] again if nothing else happens.
-    #[must_use]
     pub fn wakes_at(&self) -> Option<Timestamp> {
         self.wakes.earliest()
     }
 
     /// Returns the number of objects for which the manager holds cached data, questions or a refusal.
-    #[must_use]
     pub fn tracked_objects(&self) -> usize {
         self.objects.len()
     }
 }
-
-// === impl Manager: finding affected concerns ===
 
 impl Manager {
     fn mark_all(&mut self, state: &State) {
@@ -351,8 +344,6 @@ impl Manager {
         }
     }
 }
-
-// === impl Manager: producing tasks ===
 
 impl Manager {
     /// Returns the tasks that are due. `state` must be the last observed state.

@@ -5,7 +5,6 @@ use muster_state::{Quota, limit_of};
 use serde_json::Value;
 
 /// Returns the limits that a manifest sets, if it is a quota.
-#[must_use]
 pub fn quota_of(resource: Resource, manifest: &Value) -> Option<Quota> {
     let limits = resource.limits(manifest)?;
     let mut quota = Quota { class_rules: class_rules(manifest), ..Quota::default() };

@@ -58,7 +58,6 @@ pub(crate) fn pass(state: &State, now: Timestamp) -> Pass {
 }
 
 /// Returns when an object ended, or `None` if it has not, or is of a kind that never does.
-#[must_use]
 pub fn ended_at(state: &State, key: &ObjectKey, object: &Object) -> Option<Timestamp> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]

@@ -67,7 +67,6 @@ impl Runs {
 
     /// Creates the controller. `root` is the default pipeline root: a bucket, or a folder that all
     /// nodes share.
-    #[must_use]
     pub fn new(root: String) -> Self {
         Self { root, ..Self::default() }
     }

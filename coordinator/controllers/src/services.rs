@@ -14,20 +14,17 @@ const CONFIG_ENTRY: &str = "katib-config.yaml";
 
 /// Returns the address (HOST:PORT) of each suggestion service by algorithm: the entries of
 /// `runtime.suggestions` that have an `endpoint`.
-#[must_use]
 pub fn suggestion_services(state: &State) -> BTreeMap<String, String> {
     services(state, "suggestions", "endpoint")
 }
 
 /// Returns the address of each early stopping service by algorithm, from `runtime.earlyStoppings`.
-#[must_use]
 pub fn stopping_services(state: &State) -> BTreeMap<String, String> {
     services(state, "earlyStoppings", "endpoint")
 }
 
 /// Returns the address at which an early stopping service reaches `muster experiment serve` to read
 /// the metrics of trials.
-#[must_use]
 pub fn db_manager(state: &State, algorithm: &str) -> String {
     let named = services(state, "earlyStoppings", "dbManager").remove(algorithm);
     named.unwrap_or_else(|| "127.0.0.1:6789".into())
@@ -35,7 +32,6 @@ pub fn db_manager(state: &State, algorithm: &str) -> String {
 
 /// Returns the algorithms that services provide, in the form of
 /// [`muster_kinds::AdmitContext::services`].
-#[must_use]
 pub fn served_algorithms(state: &State) -> BTreeSet<String> {
     let searches = suggestion_services(state).into_keys().map(|name| format!("algorithm/{name}"));
     searches

@@ -25,7 +25,6 @@ pub use self::service::InferenceServices;
 const RETRY_INTERVAL: Millis = Millis(5_000);
 
 /// Returns the runtimes that the services of a namespace can use. `pending` are runtimes that are about to be stored.
-#[must_use]
 pub fn serving_runtimes(state: &State, namespace: &str, pending: Vec<Value>) -> ServingRuntimes {
     let stored = state.objects_in(RUNTIMES, namespace).chain(state.objects_of(CLUSTER_RUNTIMES));
     let mut stored: Vec<_> = stored.map(|(_, object)| object).collect();

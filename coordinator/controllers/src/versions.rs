@@ -22,7 +22,6 @@ struct PipelineName {
 }
 
 /// Returns the referenced version, or the pipeline's newest one if the reference names no version.
-#[must_use]
 pub fn pipeline_version(state: &State, reference: &VersionReference) -> Option<PipelineVersion> {
     let VersionReference { pipeline_id, pipeline_version_id } = reference;
     let key = match &**pipeline_version_id {

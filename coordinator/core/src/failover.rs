@@ -4,8 +4,6 @@ use muster_consensus::MemberId;
 
 use crate::member::Member;
 
-// === impl Member: failover ===
-
 impl<R, L> Member<R, L> {
     /// Reports that another member's process has died, which is a stronger claim than being
     /// unreachable: see [`muster_consensus::Node::report_dead`]. If it was the leader, the others

@@ -65,7 +65,6 @@ pub struct UnreachableNode {
 
 impl UnreachableNode {
     /// Looks up the jobs that each of `nodes` blocks.
-    #[must_use]
     pub fn find(state: &State, nodes: &[NodeId]) -> Vec<Self> {
         let lookup = |node: &NodeId| Self {
             node: *node,
@@ -105,12 +104,9 @@ pub struct LeaderServices<A> {
     planning: bool,
 }
 
-// === impl LeaderServices: leadership and sessions ===
-
 impl<A> LeaderServices<A> {
     /// Creates the services of a member that is not the leader yet. `lease` is the agents'
     /// lease duration.
-    #[must_use]
     pub fn new(lease: Millis) -> Self {
         Self {
             leads: false,
@@ -220,8 +216,6 @@ impl<A> LeaderServices<A> {
     }
 }
 
-// === impl LeaderServices: tasks ===
-
 impl<A> LeaderServices<A> {
     /// Returns the tasks that are due. `submissions` is the total number of client submissions
     /// so far.
@@ -261,7 +255,6 @@ impl<A> LeaderServices<A> {
     }
 
     /// Returns when the next task is due, if no event arrives first.
-    #[must_use]
     pub fn next_deadline(&self) -> Option<Millis> {
         let confirm = if self.confirming.is_none() { self.confirm_at } else { None };
         let plan = if !self.planning { self.plan_at } else { None };

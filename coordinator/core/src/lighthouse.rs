@@ -152,7 +152,6 @@ impl Lighthouse {
     }
 
     /// Returns how long the oldest call has waited.
-    #[must_use]
     pub fn waited(&self, now: Millis) -> Millis {
         Millis(self.waiting_since.map_or(0, |waiting_since| now.0 - waiting_since.0))
     }

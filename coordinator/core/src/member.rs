@@ -101,11 +101,8 @@ pub struct Member<R, W> {
     retiring: bool,
 }
 
-// === impl Member: inputs ===
-
 impl<R, W> Member<R, W> {
     /// Creates a member from its recovered state.
-    #[must_use]
     pub fn new(parts: Parts) -> Self {
         let Parts { node, state, applied, policy } = parts;
         Self {
@@ -187,29 +184,23 @@ impl<R, W> Member<R, W> {
     }
 }
 
-// === impl Member: queries ===
-
 impl<R, W> Member<R, W> {
     /// Whether this member leads and has applied everything that was committed before.
-    #[must_use]
     pub fn leads(&self) -> bool {
         self.leads_from.is_some_and(|index| self.state.applied().0 >= index)
     }
 
     /// Returns the consensus status.
-    #[must_use]
     pub fn status(&self) -> muster_consensus::Status {
         self.node.status()
     }
 
     /// Returns the applied state, without the entry in flight.
-    #[must_use]
     pub fn committed_state(&self) -> &State {
         self.in_flight.as_ref().map_or(&self.state, |in_flight| &in_flight.before)
     }
 
     /// Returns the system clock time of the next timer, if this member would act on it.
-    #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
         let idle = self.in_flight.is_none() && self.leads();
         let due = self.state.next_due()?;
@@ -220,7 +211,6 @@ impl<R, W> Member<R, W> {
     }
 
     /// Whether no command or read is queued and no entry is in flight.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.reads.is_empty() && self.in_flight.is_none()
     }
@@ -242,8 +232,6 @@ impl<R, W> Member<R, W> {
         Refused::NotLeader { leader: self.node.leadership().leader, undecided: true }
     }
 }
-
-// === impl Member: work ===
 
 impl<R, W> Member<R, W> {
     /// Does all work that is possible without waiting. `clock` is the system time.

@@ -40,8 +40,6 @@ struct Stale {
     jobs: BTreeSet<JobId>,
 }
 
-// === impl Planner: results ===
-
 impl Planner {
     /// Runs one round of the scheduler. Only nodes in `connected` get new replicas.
     pub fn plan(&mut self, state: &State, connected: &BTreeSet<NodeId>, now: Timestamp) -> Plan {
@@ -121,8 +119,6 @@ impl Planner {
         timers.map(|key| key.job).filter(has_kept_running).collect()
     }
 }
-
-// === impl Planner: the feed ===
 
 impl Planner {
     /// Notes what has changed since the previous call.

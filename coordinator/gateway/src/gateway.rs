@@ -62,7 +62,6 @@ pub struct Gateway {
 
 impl Gateway {
     /// Creates a gateway. It needs [`Gateway::run`] to follow the state.
-    #[must_use]
     pub fn new(parts: Parts) -> Arc<Self> {
         let Parts {
             member,

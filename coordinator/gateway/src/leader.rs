@@ -39,7 +39,6 @@ pub struct Scaler {
 
 impl Scaler {
     /// Creates a scaler, which also sums up the reports in `traffic`.
-    #[must_use]
     pub fn new(traffic: Traffic) -> Self {
         let (sender, receiver) = mpsc::channel(MAX_PENDING_REPORTS);
         Self { sender, receiver: Arc::new(Mutex::new(receiver)), traffic }

@@ -77,7 +77,6 @@ pub(crate) enum Entrance<'a> {
 }
 
 /// Returns the notebook whose replica a job is.
-#[must_use]
 pub fn notebook_of(state: &State, job: JobId) -> Option<ObjectKey> {
     let namespace = state.job(job)?.key.namespace.as_str();
     let mut owners =

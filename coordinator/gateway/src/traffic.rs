@@ -113,7 +113,6 @@ pub struct Traffic(Arc<Mutex<BTreeMap<ObjectKey, Series>>>);
 impl Traffic {
     /// Returns the figures of the last minute for each backend of an object that had requests. A
     /// graph counts as a backend with the name of its route.
-    #[must_use]
     pub fn figures(&self, object: &ObjectKey) -> BTreeMap<BackendName, Figures> {
         let now = Clock.now().0;
         let objects = self.0.lock();
@@ -126,7 +125,6 @@ impl Traffic {
     }
 
     /// Returns the figures of the last minute for some backends of an object together.
-    #[must_use]
     pub fn total(
         &self,
         object: &ObjectKey,
@@ -138,7 +136,6 @@ impl Traffic {
     }
 
     /// Returns the figures of some backends of an object together, from its first request on.
-    #[must_use]
     pub fn history(&self, object: &ObjectKey, counts: impl Fn(&BackendName) -> bool) -> Vec<Point> {
         let current = Clock.now().0 / STEP_MILLIS;
         let mut steps: BTreeMap<u64, Sums> = BTreeMap::new();

@@ -17,7 +17,6 @@ use super::{artifacts, experiments, recurring, runs, uploads};
 const MAX_UPLOAD_BYTES: usize = 32 << 20;
 
 /// Returns whether a path belongs to this API.
-#[must_use]
 pub fn is_api_path(path: &str) -> bool {
     path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -11,7 +11,6 @@ pub struct Clock;
 impl Clock {
     /// Returns the current time. A clock before 1970 reads as 1970; the state's time never goes
     /// back anyway.
-    #[must_use]
     pub fn now(self) -> Timestamp {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -120,7 +120,6 @@ fn free_bytes(dir: &Path) -> u64 {
 }
 
 /// Whether the file system of `dir` has enough free space to accept changes.
-#[must_use]
 pub fn has_room(dir: &Path) -> bool {
     free_bytes(dir) >= RESERVE_BYTES
 }

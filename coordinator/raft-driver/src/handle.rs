@@ -107,14 +107,9 @@ impl fmt::Debug for Driver {
     }
 }
 
-// === impl Driver: changes ===
-
 impl Driver {
     /// Submits a command and returns once its outcome is committed and visible in
     /// [`Driver::applied`].
-    ///
-    /// # Errors
-    /// See [`DriverError`].
     pub async fn submit(
         &self,
         request: Option<RequestId>,
@@ -166,9 +161,6 @@ impl Driver {
     }
 
     /// Transfers leadership to another voter. The inner error is a refusal by consensus.
-    ///
-    /// # Errors
-    /// See [`DriverError`].
     pub async fn transfer_leader(
         &self,
         to: Option<MemberId>,
@@ -184,14 +176,9 @@ impl Driver {
     }
 }
 
-// === impl Driver: reads ===
-
 impl Driver {
     /// Returns a linearizable snapshot of the committed state: it contains everything acknowledged
     /// before the call, because a majority has since confirmed this member's leadership.
-    ///
-    /// # Errors
-    /// See [`DriverError`].
     pub async fn snapshot(&self) -> Result<Arc<State>, DriverError> {
         let (reader, state) = oneshot::channel();
         self.inputs.send(Input::Read(reader)).await.map_err(|_| DriverError::Stopping)?;
@@ -199,9 +186,6 @@ impl Driver {
     }
 
     /// Runs a quick lookup on a linearizable snapshot.
-    ///
-    /// # Errors
-    /// See [`DriverError`].
     pub async fn read_linearizable<T>(
         &self,
         read: impl FnOnce(&State) -> T,
@@ -210,9 +194,6 @@ impl Driver {
     }
 
     /// Runs a slow computation on a linearizable snapshot, on a blocking thread.
-    ///
-    /// # Errors
-    /// See [`DriverError`].
     pub async fn render<T: Send + 'static>(
         &self,
         render: impl FnOnce(&State) -> T + Send + 'static,
@@ -226,7 +207,6 @@ impl Driver {
     }
 
     /// Returns this member's applied state, which may be stale.
-    #[must_use]
     pub fn applied(&self) -> Arc<State> {
         Arc::clone(&self.state.borrow())
     }
@@ -237,16 +217,12 @@ impl Driver {
     }
 
     /// Subscribes to [`Driver::applied`].
-    #[must_use]
     pub fn states(&self) -> watch::Receiver<Arc<State>> {
         self.state.clone()
     }
 
     /// Sends the commit index to the other members now instead of with the next heartbeat. This
     /// matters when, for example, a user may present a new token to any member.
-    ///
-    /// # Errors
-    /// See [`DriverError`].
     pub async fn broadcast_commit(&self) -> Result<(), DriverError> {
         self.snapshot().await.map(drop)
     }
@@ -262,13 +238,10 @@ impl Driver {
     }
 
     /// Subscribes to the member addresses.
-    #[must_use]
     pub fn members(&self) -> watch::Receiver<AddressBook> {
         self.members.clone()
     }
 }
-
-// === impl Driver: leadership ===
 
 impl Driver {
     fn error(&self, refused: Refused) -> DriverError {
@@ -289,13 +262,11 @@ impl Driver {
     }
 
     /// This member's role.
-    #[must_use]
     pub fn role(&self) -> RoleView {
         *self.role.borrow()
     }
 
     /// Subscribes to this member's role.
-    #[must_use]
     pub fn roles(&self) -> watch::Receiver<RoleView> {
         self.role.clone()
     }
@@ -321,7 +292,6 @@ impl Driver {
     }
 
     /// Returns a redirect to the leader, if the leader is another member.
-    #[must_use]
     pub fn redirect_to_leader(&self) -> Option<DriverError> {
         let role = self.role();
         let leader = role.leader.filter(|leader| !role.leads && *leader != role.member)?;

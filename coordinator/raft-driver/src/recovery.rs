@@ -176,7 +176,6 @@ pub fn create_from_state(
 }
 
 /// Whether a directory belongs to a member already.
-#[must_use]
 pub fn is_member(dir: &Path) -> bool {
     dir.join("cluster").exists()
 }

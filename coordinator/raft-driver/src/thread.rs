@@ -113,9 +113,6 @@ pub struct Opened {
 }
 
 /// Recovers a member from its data directory and starts the Raft thread.
-///
-/// # Errors
-/// See [`OpenError`].
 pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     let Recovery { disk, boot, state, cluster, member, applied } =
         recovery::open(&config.data, &config.origin)?;

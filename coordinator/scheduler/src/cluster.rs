@@ -109,7 +109,6 @@ impl Cluster {
         self.records.forbids_preemption = !is_allowed;
     }
 
-    #[must_use]
     pub fn commitments(&self) -> Commitments {
         self.memory.commitments()
     }

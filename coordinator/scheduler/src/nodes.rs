@@ -228,20 +228,17 @@ impl Nodes {
     }
 
     /// The labels of a node, if it is known.
-    #[must_use]
     pub fn labels(&self, node: NodeId) -> Option<&BTreeMap<String, String>> {
         Some(&self.rows[*self.row_of.get(&node)?].view.as_ref()?.labels)
     }
 
     /// The free resources of a node, including those that are withheld.
-    #[must_use]
     pub fn free(&self, node: NodeId) -> Resources {
         let free = self.row_of.get(&node).map(|row| self.rows[*row].room.free.as_slice());
         self.interner.named(free.unwrap_or_default())
     }
 
     /// The free thousandths of a node's GPUs.
-    #[must_use]
     pub fn free_gpu_millis(&self, node: NodeId) -> u64 {
         self.row_of.get(&node).map_or(0, |row| self.rows[*row].room.free_gpu_millis())
     }
@@ -253,7 +250,6 @@ impl Nodes {
     }
 
     /// The sum of the capacities of all open nodes.
-    #[must_use]
     pub fn capacity(&self) -> Resources {
         self.interner.named(&self.by_capacity.capacity())
     }

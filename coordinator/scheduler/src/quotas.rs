@@ -105,7 +105,6 @@ pub enum Fit {
 pub struct Precedence([u64; PRECEDENCE_LEVELS]);
 
 impl Fit {
-    #[must_use]
     pub fn fits(self) -> bool {
         self <= Self::Borrowing
     }
@@ -113,13 +112,11 @@ impl Fit {
 
 impl Request {
     /// The minimum of a gang.
-    #[must_use]
     pub fn of_roles(roles: &[RoleView]) -> Self {
         roles.iter().fold(Self::default(), |request, role| request.with(role, role.replicas))
     }
 
     /// The replicas of a job that hold resources.
-    #[must_use]
     pub fn of_placed(job: &JobView) -> Self {
         job.roles.iter().enumerate().fold(Self::default(), |request, (index, role)| {
             let placed = job.placed.iter().filter(|replica| replica.role.0 == index);
@@ -153,30 +150,25 @@ impl Request {
 
 impl Quotas {
     /// Creates quotas of which nothing is used. Claims of an earlier configuration are not valid for it.
-    #[must_use]
     pub fn new(config: SchedulerConfig) -> Self {
         let queues = config.queues.clone().into_iter().collect();
         Self { forest: Forest::new(&config), queues, config, users: BTreeMap::new() }
     }
 
-    #[must_use]
     pub fn config(&self) -> &SchedulerConfig {
         &self.config
     }
 
-    #[must_use]
     pub fn queue_id(&self, name: &QueueName) -> Option<QueueId> {
         self.queues.binary_search_by(|(other, _)| other.cmp(name)).ok().map(QueueId)
     }
 
     /// The name of the queue of [`Terms::queue`].
-    #[must_use]
     pub fn queue_name(&self, id: QueueId) -> &QueueName {
         &self.queues[id.0].0
     }
 
     /// Whom the jobs of a queue may preempt.
-    #[must_use]
     pub fn preemption(&self, id: QueueId) -> Preemption {
         self.queue(id).preemption
     }
@@ -211,7 +203,6 @@ impl Quotas {
     }
 
     /// The terms of any job. Names that do not resolve give the defaults.
-    #[must_use]
     pub fn terms(&self, job: &JobView) -> Terms {
         let config = &self.config;
         let admission = if !job.placed.is_empty() { job.admission.as_ref() } else { None };
@@ -253,7 +244,6 @@ impl Quotas {
 
     /// The claim of the replicas that a job holds. `node_labels` are those of its last replica's
     /// node. They choose the flavors if the job's admission does not.
-    #[must_use]
     pub fn held(&self, job: &JobView, node_labels: Option<&BTreeMap<String, String>>) -> Claim {
         let terms = self.terms(job);
         let flavors = self.held_flavors(terms.queue, job.admission.as_ref(), node_labels);
@@ -261,7 +251,6 @@ impl Quotas {
     }
 
     /// The claim of the room that is held for a job under this admission.
-    #[must_use]
     pub fn nominated(&self, job: &JobView, admission: &Admission, request: &Request) -> Claim {
         let terms = self.terms(job);
         let flavors = self.held_flavors(terms.queue, Some(admission), None);
@@ -269,13 +258,11 @@ impl Quotas {
     }
 
     /// The claim of the same job and flavors at another size.
-    #[must_use]
     pub fn resized(&self, claim: &Claim, request: &Request) -> Claim {
         self.claim(claim.terms.clone(), claim.flavors.clone(), request)
     }
 
     /// The claim of replicas that a running job gains or loses. It does not count as a job.
-    #[must_use]
     pub fn part(&self, claim: &Claim, request: &Request) -> Claim {
         let mut part = self.resized(claim, request);
         part.held.jobs = 0;
@@ -296,7 +283,6 @@ impl Quotas {
     }
 
     /// What the state records of a claim.
-    #[must_use]
     pub fn admission(&self, claim: &Claim) -> Admission {
         let names = |&(pool, _): &(Pool, Amount)| {
             (self.forest.resources[pool.resource].clone(), self.forest.flavors[pool.flavor].clone())
@@ -359,7 +345,6 @@ impl Quotas {
     }
 
     /// Whether a claim that is not charged could be charged now.
-    #[must_use]
     pub fn fit(&self, claim: &Claim) -> Fit {
         if self.user_excess(claim, true).is_some() {
             Fit::UserLimit
@@ -373,7 +358,6 @@ impl Quotas {
     }
 
     /// Why a claim cannot be charged now.
-    #[must_use]
     pub fn explain(&self, claim: &Claim) -> Option<Wait> {
         let quota_in_use = || {
             let (pool, needs, available) = self.shortage(claim, Forest::available)?;
@@ -435,13 +419,11 @@ impl Quotas {
     }
 
     /// Whether a claim that is not charged would take its queue above the nominal quota.
-    #[must_use]
     pub fn would_borrow(&self, claim: &Claim) -> bool {
         claim.terms.queue.is_some_and(|id| self.forest.would_borrow(id, id, &claim.amounts))
     }
 
     /// Whether the queue of a charged claim is above its nominal quota in a pool that the claim uses.
-    #[must_use]
     pub fn is_borrowing(&self, claim: &Claim) -> bool {
         claim.terms.queue.is_some_and(|id| {
             claim.amounts.iter().any(|&(pool, _)| self.forest.would_borrow(id, id, &[(pool, 0)]))
@@ -450,7 +432,6 @@ impl Quotas {
 
     /// The place of a claim that is not charged among the claims of other queues. Those that need
     /// not borrow go first. With fair sharing, those that end up with the lowest share go next.
-    #[must_use]
     pub fn precedence(&self, claim: &Claim) -> Precedence {
         let mut levels = [0; PRECEDENCE_LEVELS];
         let Some(queue) = claim.terms.queue else {
@@ -474,7 +455,6 @@ impl Quotas {
     }
 
     /// The weighted share of a queue or cohort, in millionths. It is 0 within the nominal quota.
-    #[must_use]
     pub fn share(&self, member: QueueId) -> u64 {
         self.forest.share(member, member, &[])
     }

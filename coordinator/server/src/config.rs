@@ -87,7 +87,6 @@ pub enum JoinCredential {
 
 impl Config {
     /// Returns the default configuration for a data directory.
-    #[must_use]
     pub fn new(data: PathBuf) -> Self {
         Self {
             data,
@@ -105,7 +104,6 @@ impl Config {
     }
 
     /// Returns whether the gRPC API uses TLS. It always does on a non-loopback address.
-    #[must_use]
     pub fn is_tls(&self) -> bool {
         self.tls || !self.grpc.ip().is_loopback()
     }

@@ -194,13 +194,11 @@ impl Certifier {
 
 impl Started {
     /// Returns a certificate issuer for components in this process, or `None` without TLS.
-    #[must_use]
     pub fn certifier(&self) -> Option<Certifier> {
         self.trust.clone().map(Certifier)
     }
 
     /// Returns the id of the agent that has registered a node of this name.
-    #[must_use]
     pub fn agent_of_node(&self, name: &str) -> Option<String> {
         let agent =
             self.driver.read_applied(|state| Some(state.node(state.node_id(name)?)?.agent.clone()));
@@ -236,9 +234,6 @@ pub struct Addresses {
 
 impl Coordinator {
     /// Validates the configuration, creates the data directory and binds the sockets.
-    ///
-    /// # Errors
-    /// See [`enum@Error`].
     pub async fn bind(config: Config) -> Result<Self, Error> {
         config.validate()?;
         let grpc = listen(config.grpc, "--listen").await?;

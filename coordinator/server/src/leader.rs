@@ -48,8 +48,6 @@ pub(crate) struct Leader {
     round_ended: Notify,
 }
 
-// === impl Leader: session events ===
-
 impl Leader {
     /// Creates the services of a member that is not yet the leader. `lease` is the duration of
     /// agent leases.
@@ -116,8 +114,6 @@ impl Leader {
         self.services.lock()
     }
 }
-
-// === impl Leader: the loop ===
 
 impl Leader {
     /// Performs the leader's duties whenever this member is the leader, until the driver stops.
@@ -242,8 +238,6 @@ impl Leader {
         Ok(Vec::new())
     }
 }
-
-// === impl Leader: planning ===
 
 impl Leader {
     /// Runs a round of the scheduler on a snapshot, off the async runtime.

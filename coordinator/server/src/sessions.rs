@@ -75,8 +75,6 @@ pub(crate) struct AgentService {
     instances: Arc<Mutex<BTreeMap<NodeId, Vec<u8>>>>,
 }
 
-// === impl AgentService ===
-
 impl AgentService {
     pub(crate) fn new(context: SessionContext) -> Self {
         let lighthouses = Lighthouses::new(context.driver.clone(), context.tasks.clone());

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 /// Returns the path of the token file in a data directory.
-#[must_use]
 pub fn token_path(data: &Path) -> PathBuf {
     data.join("token")
 }

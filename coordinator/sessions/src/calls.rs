@@ -128,11 +128,8 @@ struct Registration {
     id: u64,
 }
 
-// === impl AgentCalls ===
-
 impl AgentCalls {
     /// Creates an empty table. All streams end when `stop` is cancelled.
-    #[must_use]
     pub fn new(hub: Arc<Hub>, stop: CancellationToken) -> Self {
         Self { hub, stop, pending: Mutex::default() }
     }
@@ -238,8 +235,6 @@ impl fmt::Debug for AgentCalls {
         f.debug_struct("AgentCalls").finish_non_exhaustive()
     }
 }
-
-// === impl Call ===
 
 impl Call {
     fn into_order(self, id: u64) -> (CallOrder, Option<CallInputs>) {

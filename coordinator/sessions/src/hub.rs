@@ -88,8 +88,6 @@ pub struct Watcher {
     inbox: Arc<Inbox<WatchChanges>>,
 }
 
-// === impl Inbox ===
-
 impl<T: Default> Inbox<T> {
     /// Waits until something has changed, and takes the changes.
     pub async fn take(&self) -> T {
@@ -113,8 +111,6 @@ impl<T: Default> Inbox<T> {
         self.wake.notify_one();
     }
 }
-
-// === impl Hub ===
 
 impl Hub {
     /// Notifies the subscribers that the effects of a commit concern.
@@ -283,8 +279,6 @@ impl Drop for HttpWatchGuard {
         self.0.subscribers.lock().http_watchers -= 1;
     }
 }
-
-// === impl Watcher ===
 
 impl Watcher {
     /// Waits until something has changed, and takes the changes.

@@ -88,8 +88,6 @@ struct Control {
 /// Removes a pending request when its caller is done or gone.
 struct PendingGuard<'c>(&'c Control, u64);
 
-// === impl Tunnels ===
-
 impl Default for Tunnels {
     fn default() -> Self {
         let (upstream_sender, upstreams) = mpsc::channel(UPSTREAM_BACKLOG);
@@ -104,9 +102,6 @@ impl Default for Tunnels {
 
 impl Tunnels {
     /// Opens a byte stream to an endpoint of a replica.
-    ///
-    /// # Errors
-    /// See [`TunnelError`].
     pub async fn open(
         &self,
         replica: &ReadyReplica,
@@ -235,8 +230,6 @@ impl Drop for PendingGuard<'_> {
         self.0.pending.lock().remove(&self.1);
     }
 }
-
-// === impl Tunnel ===
 
 const READ_DIRECTION: usize = 0;
 const WRITE_DIRECTION: usize = 1;

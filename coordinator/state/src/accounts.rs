@@ -58,7 +58,6 @@ pub(crate) fn is_mapped(draft: &Draft<'_>, user: Option<&UserName>) -> bool {
 
 impl State {
     /// Whether the jobs that a user submits now run as an account of the user's own.
-    #[must_use]
     pub fn has_account(&self, user: &UserName) -> bool {
         self.tables().objects.get(&mapping_key(user)).is_some()
     }

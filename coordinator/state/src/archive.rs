@@ -145,7 +145,6 @@ impl fmt::Debug for UnpackedJobs {
 
 impl State {
     /// Returns the tables that hold a job's job, status, gang, replica and event records, whether it is archived or not.
-    #[must_use]
     pub fn tables_of(&self, id: JobId) -> &Tables {
         self.holder_of(id).tables()
     }
@@ -157,19 +156,16 @@ impl State {
     }
 
     /// Whether the job exists and is in the archive.
-    #[must_use]
     pub fn is_archived(&self, id: JobId) -> bool {
         self.tables().archive.get(&id).is_some()
     }
 
     /// The number of jobs, including those in the archive.
-    #[must_use]
     pub fn job_count(&self) -> usize {
         self.tables().jobs.len() + self.tables().archive.len()
     }
 
     /// Whether a job is outside the archive, has ended, holds nothing and is not being deleted.
-    #[must_use]
     pub fn may_archive(&self, id: JobId) -> bool {
         let tables = self.tables();
         tables.statuses.get(&id).is_some_and(|status| status.phase.is_final())

@@ -76,7 +76,6 @@ impl IndexPhase {
 
 impl Replica {
     /// The phase of the replica's index, if it belongs to an array.
-    #[must_use]
     pub fn index_phase(&self) -> Option<IndexPhase> {
         self.index.as_ref().map(|index| index.phase)
     }
@@ -137,7 +136,6 @@ impl State {
     }
 
     /// The number of an array's indexes that have started at least once.
-    #[must_use]
     pub fn started_indexes(&self, job: JobId) -> u32 {
         let has_records = self.replica(ReplicaId { job, rank: Rank(0) }).is_some();
         // Without records, the tally may be that of a gang that the job was before an update.

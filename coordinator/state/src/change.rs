@@ -157,7 +157,6 @@ pub struct Changes {
 
 impl Changes {
     /// Encodes typed changes and keeps both forms.
-    #[must_use]
     pub fn new(changes: Vec<Change>) -> Self {
         let list = changes.into_iter().map(|change| {
             let write = change.write();
@@ -167,13 +166,11 @@ impl Changes {
     }
 
     /// Whether nothing changes.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
     /// How many records change.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.list.len()
     }
@@ -198,7 +195,6 @@ impl Changes {
     }
 
     /// Encodes the payload of a Raft entry.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(&self.writes().collect::<Vec<_>>())
     }

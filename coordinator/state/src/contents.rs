@@ -106,9 +106,6 @@ pub(crate) fn missing_refs<'s>(
 }
 
 /// Returns the current values of the entries that a job's pods refer to, and no others.
-///
-/// # Errors
-/// See [`missing_refs`].
 pub(crate) fn contents<'s>(
     job: &Job,
     object: impl Fn(&ObjectKey) -> Option<&'s Object>,

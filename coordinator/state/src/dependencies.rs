@@ -32,7 +32,6 @@ impl State {
     }
 
     /// The stored jobs of any kind with this name.
-    #[must_use]
     pub fn jobs_named(&self, namespace: &Namespace, name: &JobName) -> Vec<JobId> {
         let mut ids = Vec::new();
         let mut key = JobKey {

@@ -72,7 +72,6 @@ const IMAGE_FAN_OUT: u32 = 4;
 
 impl State {
     /// Returns the node of a replica and the order for it, or `None` if the replica does not exist.
-    #[must_use]
     pub fn order(&self, id: ReplicaId) -> Option<(NodeId, ReplicaOrder)> {
         let replica = self.replica(id)?;
         let mut order = self.order_of(id, replica)?;
@@ -120,7 +119,6 @@ impl State {
 
     /// Returns a node's orders except `Clear`, sorted by replica. This is complete, because an
     /// agent clears every replica that is not listed.
-    #[must_use]
     pub fn orders_for(&self, node: NodeId) -> Vec<ReplicaOrder> {
         self.replicas_on(node)
             .filter_map(|id| self.order(id).map(|(_, replica_order)| replica_order))
@@ -131,7 +129,6 @@ impl State {
     /// Returns the other nodes of a gang that `node` asks whether they can reach a leader: the
     /// nodes of the following ranks, in rank order, up to `MAX_WITNESSES`. Empty for a gang on a
     /// single node, and for an array, whose indexes do not depend on each other.
-    #[must_use]
     pub fn witnesses(&self, job: JobId, node: NodeId) -> Vec<NodeId> {
         if self.job(job).is_some_and(|job| job.gang.scheduling.array.is_some()) {
             return Vec::new();
@@ -182,7 +179,6 @@ impl State {
     /// Returns the jobs that an unreachable node blocks, and its self-fencing timeout. Returns
     /// `None` if the node is reachable or gone, or if its agent has no such timeout or does not
     /// know the current members.
-    #[must_use]
     pub fn blocked_jobs(&self, id: NodeId) -> Option<BlockedJobs> {
         let (since, cut_off) = self.fencing_timeout(id)?;
         let live = |id: &ReplicaId| self.replica(*id).is_some_and(|r| !r.phase.is_exited());

@@ -29,7 +29,6 @@ pub enum Effect {
 }
 
 /// Returns the effects of `changes`. `before` is the state that they are about to be applied to.
-#[must_use]
 pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
     let mut effects = BTreeSet::new();
     let mut moved_gangs = BTreeSet::new();

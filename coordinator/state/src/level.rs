@@ -40,7 +40,6 @@ impl Level {
     }
 
     /// Whether members at this level can read what the feature writes.
-    #[must_use]
     pub fn supports(self, feature: Feature) -> bool {
         self >= feature.level()
     }
@@ -173,7 +172,6 @@ pub enum Feature {
 
 impl Feature {
     /// The level that every member needs for this feature.
-    #[must_use]
     pub fn level(self) -> Level {
         match self {
             Self::Checkpoints

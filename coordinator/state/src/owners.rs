@@ -36,7 +36,6 @@ struct GroupKey {
 
 impl OwnedIndex {
     /// How many jobs are in a phase.
-    #[must_use]
     pub fn count(&self, phase: JobPhase) -> usize {
         self.jobs.get(&phase).map_or(0, OrdSet::len)
     }
@@ -54,7 +53,6 @@ impl OwnedIndex {
     }
 
     /// How many objects of a resource are in a phase.
-    #[must_use]
     pub fn count_objects(&self, resource: &str, phase: &str) -> usize {
         self.group(resource, phase).map_or(0, OrdSet::len)
     }

@@ -35,13 +35,11 @@ impl Quorum {
 impl State {
     /// Returns the id for a new quorum. It is unique even if earlier records were deleted, because
     /// an id never exceeds the index of the entry that commits it.
-    #[must_use]
     pub fn next_quorum_id(&self) -> QuorumId {
         QuorumId(self.applied().0).next()
     }
 
     /// Whether a replica can still train: it has not exited, and no rank of its gang has failed.
-    #[must_use]
     pub fn can_step(&self, host: GroupHost) -> bool {
         let failed = GangPhase::Stopping { next: AfterStop::EvaluateFailure };
         self.replica(host.id)

@@ -47,7 +47,6 @@ pub struct Usage {
 
 impl Usage {
     /// The requested amount of a resource. Fractions of GPUs are added up and then rounded up.
-    #[must_use]
     pub fn requested(&self, resource: &ResourceName) -> u64 {
         if *resource == ResourceName::nvidia_gpu() {
             self.gpu_millis().div_ceil(WHOLE_GPU.into())
@@ -129,7 +128,6 @@ impl Usage {
 const LIMITS_PREFIX: &str = "limits.";
 
 /// The name under which the limits of containers are counted beside their requests.
-#[must_use]
 pub fn limit_of(resource: &ResourceName) -> ResourceName {
     ResourceName(format!("{LIMITS_PREFIX}{resource}"))
 }
@@ -146,7 +144,6 @@ pub(crate) fn class_of(gang: &GangSpec) -> Option<&String> {
 
 impl State {
     /// What counts against a quota of a namespace.
-    #[must_use]
     pub fn quota_usage(&self, namespace: &Namespace, quota: &Quota) -> Usage {
         if quota.class_rules.is_empty() {
             return self.usage(namespace).cloned().unwrap_or_default();

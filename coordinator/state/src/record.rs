@@ -87,7 +87,6 @@ pub struct Job {
 
 impl Job {
     /// The user whose usage the job counts as. Permissions must depend on [`Self::owner`] instead.
-    #[must_use]
     pub fn user(&self) -> UserName {
         self.owner.clone().unwrap_or_else(UserName::unknown)
     }
@@ -418,7 +417,6 @@ pub struct Object {
 
 impl Object {
     /// Parses the object's `spec` field. Returns `None` if it is missing or is not a `T`.
-    #[must_use]
     pub fn spec<T: serde::de::DeserializeOwned>(&self) -> Option<T> {
         #[derive(Deserialize)]
         struct Manifest<T> {
@@ -557,13 +555,11 @@ impl Replica {
         }
     }
 
-    #[must_use]
     pub fn slot(&self) -> Slot {
         Slot { node: self.node, shared_gpu: self.shared_gpu }
     }
 
     /// Returns the fence of the generation that the replica currently belongs to.
-    #[must_use]
     pub fn current_fence(&self) -> Fence {
         self.adopted_fence.unwrap_or(self.fence)
     }
@@ -584,13 +580,11 @@ impl RoleTally {
     }
 
     /// Returns the number of exited replicas.
-    #[must_use]
     pub fn exited(&self) -> u32 {
         self.succeeded + self.failed + self.stopped
     }
 
     /// Returns the number of replicas.
-    #[must_use]
     pub fn total(&self) -> u32 {
         self.assigned + self.ready + self.running + self.exited()
     }
@@ -598,19 +592,16 @@ impl RoleTally {
 
 impl Gang {
     /// The current fence.
-    #[must_use]
     pub fn fence(&self) -> Fence {
         Fence { attempt: self.attempt, generation: self.generation }
     }
 
     /// Whether the gang has stopped and waits for the scheduler to find slots for some of its ranks.
-    #[must_use]
     pub fn is_under_repair(&self) -> bool {
         matches!(self.phase, GangPhase::Backoff { .. }) && self.failure.is_none()
     }
 
     /// Whether the gang is ending its placement and will then release all its slots.
-    #[must_use]
     pub fn is_releasing(&self) -> bool {
         match self.phase {
             GangPhase::Draining { .. }
@@ -642,7 +633,6 @@ impl Gang {
     }
 
     /// Whether every replica has ended.
-    #[must_use]
     pub fn all_exited(&self) -> bool {
         self.tally.iter().all(|role| role.exited() == role.total())
     }
@@ -654,7 +644,6 @@ impl Gang {
 
     /// Whether every replica is prepared. With limited parallelism, replicas that have already
     /// succeeded count as prepared.
-    #[must_use]
     pub fn all_ready(&self, spec: &GangSpec) -> bool {
         let done = |role: &RoleTally| if spec.parallelism.is_some() { role.succeeded } else { 0 };
         self.tally.iter().all(|role| role.ready + done(role) == role.total())
@@ -663,7 +652,6 @@ impl Gang {
 
 impl Node {
     /// Returns the labels that selectors match: the agent's, with the operators' overrides applied.
-    #[must_use]
     pub fn all_labels(&self) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
         for (key, value) in &self.set_labels {
@@ -676,13 +664,11 @@ impl Node {
     }
 
     /// Returns one label of [`Self::all_labels`].
-    #[must_use]
     pub fn label(&self, key: &str) -> Option<&String> {
         self.set_labels.get(key).map_or_else(|| self.labels.get(key), Option::as_ref)
     }
 
     /// Returns why a role cannot use this node, regardless of free resources.
-    #[must_use]
     pub fn obstacle(&self, rules: &NodeRules) -> Option<Obstacle> {
         if !self.phase.is_ready() {
             return Some(Obstacle::Unreachable);
@@ -699,7 +685,6 @@ impl Node {
 
 impl NodePhase {
     /// Whether the node can be used.
-    #[must_use]
     pub fn is_ready(self) -> bool {
         matches!(self, Self::Ready { .. })
     }

@@ -34,13 +34,11 @@ pub struct AnnounceGateway {
 
 impl State {
     /// Returns what an object's controller has published for the gateway.
-    #[must_use]
     pub fn routing(&self, object: &ObjectKey) -> Option<&Routing> {
         self.tables().routings.get(object)
     }
 
     /// Returns how many replicas a backend should have. The backend need not be published yet.
-    #[must_use]
     pub fn desired_replicas(
         &self,
         object: &ObjectKey,
@@ -52,7 +50,6 @@ impl State {
     }
 
     /// Returns the URL of the gateway to show to users, which is that of the oldest member.
-    #[must_use]
     pub fn gateway_url(&self) -> Option<&str> {
         let members = self.tables().members.iter().map(|(_, member)| member);
         let mut staying = members.filter(|member| member.phase == MemberPhase::Staying);

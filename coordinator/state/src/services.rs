@@ -49,7 +49,6 @@ pub struct ReadyReplica {
 
 impl State {
     /// Returns a job as a replica of a service, if it is one.
-    #[must_use]
     pub fn service_replica(&self, id: JobId) -> Option<ServiceReplica<'_>> {
         let job = self.job(id)?;
         let status = self.status(id)?;
@@ -102,7 +101,6 @@ impl State {
     }
 
     /// Returns the replica of a job if it takes requests.
-    #[must_use]
     pub fn ready_replica(&self, job: JobId) -> Option<ReadyReplica> {
         let service = self.service_replica(job).filter(|it| it.health == ServiceHealth::Ready)?;
         let id = replica_id(job, Rank(0));
@@ -112,7 +110,6 @@ impl State {
     }
 
     /// Returns the replicas of services whose health may differ from that in `older`, including deleted ones.
-    #[must_use]
     pub fn services_changed_since(&self, older: &Self) -> BTreeSet<JobId> {
         let before = older.tables();
         let after = self.tables();

@@ -39,7 +39,6 @@ type Stamp = (Index, u128);
 
 impl State {
     /// The empty state, before the first entry.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -183,7 +182,6 @@ impl State {
     }
 
     /// The tables, for reading.
-    #[must_use]
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
@@ -201,31 +199,26 @@ impl State {
     }
 
     /// The index of the entry applied last.
-    #[must_use]
     pub fn applied(&self) -> Index {
         self.applied
     }
 
     /// The digest of all records.
-    #[must_use]
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
     /// Returns the cluster-wide counters.
-    #[must_use]
     pub fn meta(&self) -> Meta {
         self.tables.meta.get(&()).cloned().unwrap_or_default()
     }
 
     /// The id of a job by its key.
-    #[must_use]
     pub fn job_id(&self, key: &JobKey) -> Option<JobId> {
         self.indexes.job_by_key.get(key).copied()
     }
 
     /// A job by its id.
-    #[must_use]
     pub fn job(&self, id: JobId) -> Option<&Job> {
         self.tables_of(id).jobs.get(&id)
     }
@@ -233,7 +226,6 @@ impl State {
     /// Returns the uid under which a job's metrics are stored. This is its first owner, such as a
     /// trial, so that the metrics outlive the job. A pipeline step uses its own uid, because a run
     /// has many steps.
-    #[must_use]
     pub fn metrics_owner(&self, job: &Job) -> Uid {
         if job.gang.has_outputs() {
             return job.uid.clone();
@@ -243,7 +235,6 @@ impl State {
     }
 
     /// The outputs of a step of a pipeline. They are empty until its replica has ended.
-    #[must_use]
     pub fn step_outputs(&self, job: &Job) -> StepOutputs {
         let stored_as_metrics =
             || self.tables.metrics.get(&job.uid).map(|metrics| StepOutputs::from_metrics(metrics));
@@ -251,7 +242,6 @@ impl State {
     }
 
     /// Returns the quota usage of a namespace, or `None` if it has no jobs.
-    #[must_use]
     pub fn usage(&self, namespace: &Namespace) -> Option<&Usage> {
         self.indexes.usage.get(namespace)
     }
@@ -262,7 +252,6 @@ impl State {
     }
 
     /// The recent usage of each user, without the attempts that are still running.
-    #[must_use]
     pub fn recent_usage(&self) -> &Table<UserName, RecentUsage> {
         &self.tables.recent_usage
     }
@@ -293,19 +282,16 @@ impl State {
     }
 
     /// A job by its uid.
-    #[must_use]
     pub fn job_by_uid(&self, uid: &Uid) -> Option<JobId> {
         self.indexes.job_by_uid.get(uid).copied()
     }
 
     /// Returns the key of the object with this uid.
-    #[must_use]
     pub fn object_by_uid(&self, uid: &Uid) -> Option<&ObjectKey> {
         self.indexes.object_by_uid.get(uid).map(|key| &**key)
     }
 
     /// Returns the index of an owner's dependents, or `None` if it has none.
-    #[must_use]
     pub fn owned_index(&self, owner: &Uid) -> Option<&OwnedIndex> {
         self.indexes.owners.owned.get(owner)
     }
@@ -330,7 +316,6 @@ impl State {
     }
 
     /// Returns the uids of the owners of a job or an object.
-    #[must_use]
     pub fn owners_of(&self, dependent: &Owned) -> &[Uid] {
         self.indexes.owners.of(dependent)
     }
@@ -365,19 +350,16 @@ impl State {
     }
 
     /// A job's status.
-    #[must_use]
     pub fn status(&self, id: JobId) -> Option<&JobStatus> {
         self.tables_of(id).statuses.get(&id)
     }
 
     /// A job's gang.
-    #[must_use]
     pub fn gang(&self, id: JobId) -> Option<&Gang> {
         self.tables_of(id).gangs.get(&id)
     }
 
     /// A replica.
-    #[must_use]
     pub fn replica(&self, id: ReplicaId) -> Option<&Replica> {
         self.tables_of(id.job).replicas.get(&id)
     }
@@ -389,19 +371,16 @@ impl State {
     }
 
     /// A member of the coordinator.
-    #[must_use]
     pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.tables.members.get(&id)
     }
 
     /// A node.
-    #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.tables.nodes.get(&id)
     }
 
     /// The id of a node by its name.
-    #[must_use]
     pub fn node_id(&self, name: &str) -> Option<NodeId> {
         self.indexes.node_by_name.get(name).copied()
     }
@@ -412,7 +391,6 @@ impl State {
     }
 
     /// Returns the sum of the reservations on a node. A shared GPU counts as a whole one.
-    #[must_use]
     pub fn reserved(&self, node: NodeId) -> Resources {
         let mut reserved = self.indexes.reserved.get(&node).cloned().unwrap_or_default();
         if let Some(shared) = self.indexes.shared_gpus.get(&node) {
@@ -422,13 +400,11 @@ impl State {
     }
 
     /// Returns the GPUs of a node that replicas share.
-    #[must_use]
     pub fn shared_gpus(&self, node: NodeId) -> SharedGpus {
         self.indexes.shared_gpus.get(&node).cloned().unwrap_or_default()
     }
 
     /// When the next timer is due.
-    #[must_use]
     pub fn next_due(&self) -> Option<Timestamp> {
         self.indexes.due.get_min().map(|(at, _)| *at)
     }
@@ -439,7 +415,6 @@ impl State {
     }
 
     /// Returns a job's resource version: the latest index that changed its API object.
-    #[must_use]
     pub fn job_version(&self, id: JobId) -> Index {
         let tables = self.tables_of(id);
         [tables.jobs.version(&id), tables.statuses.version(&id), tables.gangs.version(&id)]

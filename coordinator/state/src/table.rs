@@ -82,13 +82,11 @@ pub struct Table<K: TableKey, V> {
 
 impl<K: TableKey, V> Table<K, V> {
     /// The record of a key.
-    #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
         self.rows.get(key).map(|row| &*row.value)
     }
 
     /// The index that last wrote a key's record.
-    #[must_use]
     pub fn version(&self, key: &K) -> Option<Index> {
         self.rows.get(key).map(|row| row.version)
     }
@@ -110,13 +108,11 @@ impl<K: TableKey, V> Table<K, V> {
     }
 
     /// How many records there are.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
     /// Whether there is none.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

@@ -32,7 +32,6 @@ pub struct JobViews<'s> {
 
 impl State {
     /// The scheduler's view of a node.
-    #[must_use]
     pub fn node_view(&self, id: NodeId) -> Option<NodeView> {
         let node = self.node(id)?;
         Some(NodeView {
@@ -47,18 +46,15 @@ impl State {
     }
 
     /// See [`JobViews::get`].
-    #[must_use]
     pub fn job_view(&self, id: JobId) -> Option<JobView> {
         self.job_views().get(id)
     }
 
-    #[must_use]
     pub fn job_views(&self) -> JobViews<'_> {
         JobViews { state: self, key_cache: KeyCache::new() }
     }
 
     /// Whether a job waits for slots. Unlike building its view, this takes constant time.
-    #[must_use]
     pub fn is_pending(&self, id: JobId) -> bool {
         let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return false };
         gang.phase == GangPhase::Waiting
@@ -69,7 +65,6 @@ impl State {
     }
 
     /// What the view of a pending job depends on, besides the job's own records.
-    #[must_use]
     pub fn view_inputs(&self, id: JobId) -> BTreeSet<ViewInput> {
         let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return BTreeSet::new() };
         let references = job.gang.roles.iter().flat_map(|role| role.pod.references());

@@ -121,11 +121,8 @@ pub enum Error {
     },
 }
 
-// === impl Error ===
-
 impl Error {
     /// Whether the log is unchanged, and the same call may succeed later.
-    #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::DiskFull { .. })
     }

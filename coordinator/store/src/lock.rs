@@ -16,8 +16,6 @@ pub(crate) struct DirLock {
     file: File,
 }
 
-// === impl DirLock ===
-
 impl DirLock {
     pub(crate) fn acquire(dir: &Path) -> Result<Self, Error> {
         let path = dir.join("LOCK");

@@ -175,8 +175,6 @@ pub struct RecordStore {
     cluster: ClusterId,
 }
 
-// === impl RecordStore ===
-
 impl RecordStore {
     /// Opens the records in a folder. `log_range` is the range that snapshot and log cover.
     ///
@@ -262,9 +260,6 @@ impl RecordStore {
     }
 
     /// Syncs everything written so far, as far as sled and an additional fdatasync can.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub fn flush(&self) -> Result<(), Error> {
         catch_sled(|| self.db.flush()).map_err(|error| error.during("flush", &self.dir))?;
         // sled stores everything but large values in this file, and does not fsync it.
@@ -274,7 +269,6 @@ impl RecordStore {
 
     /// Discards the records so that they can be rebuilt, for example because the digest of the
     /// loaded state does not match.
-    #[must_use]
     pub fn discard(self) -> RebuildTarget {
         RebuildTarget { dir: self.dir, cluster: self.cluster }
     }
@@ -308,14 +302,9 @@ impl RecordStore {
     }
 }
 
-// === impl RebuildTarget ===
-
 impl RebuildTarget {
     /// Deletes the folder and writes all records again. After a crash in between,
     /// [`RecordStore::open`] requests another rebuild.
-    ///
-    /// # Errors
-    /// See [`Error`].
     pub fn rebuild(
         self,
         records: impl IntoIterator<Item = Record>,

@@ -70,8 +70,6 @@ struct Catalog {
     anchor: Option<Position>,
 }
 
-// === impl Snapshots ===
-
 impl Snapshots {
     pub(crate) fn open(dir: &Path, cluster: ClusterId) -> Result<Self, Error> {
         make_dir(dir)?;
@@ -107,7 +105,6 @@ impl Snapshots {
     }
 
     /// The positions of the durable snapshots, oldest first.
-    #[must_use]
     pub fn positions(&self) -> Vec<Position> {
         self.lock().files.keys().copied().collect()
     }

@@ -58,11 +58,8 @@ pub struct LogStore {
     _lock: DirLock,
 }
 
-// === impl Options ===
-
 impl Options {
     /// The default options for a cluster.
-    #[must_use]
     pub fn new(cluster: ClusterId) -> Self {
         Self { cluster, segment_bytes: 16 << 20 }
     }
@@ -79,8 +76,6 @@ impl Options {
         if is_valid { Ok(()) } else { Err(OptionsError(bytes)) }
     }
 }
-
-// === impl LogStore ===
 
 impl LogStore {
     /// Opens a directory, and creates it if it is missing. A new one has no recovered state and needs
@@ -180,25 +175,21 @@ impl LogStore {
     }
 
     /// The snapshots, which can be read and written concurrently with the log.
-    #[must_use]
     pub fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
     }
 
     /// The position before the first entry.
-    #[must_use]
     pub fn base(&self) -> Position {
         self.wal.base()
     }
 
     /// The size of the log in bytes, without preallocated segments.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.wal.bytes()
     }
 
     /// The position of the last entry.
-    #[must_use]
     pub fn last(&self) -> Position {
         self.wal.last()
     }

@@ -65,8 +65,6 @@ pub struct Batch<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct ClusterId(pub [u8; 16]);
 
-// === impl Index ===
-
 impl Index {
     /// The index after this one.
     #[must_use]
@@ -81,19 +79,14 @@ impl fmt::Display for Index {
     }
 }
 
-// === impl Term ===
-
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-// === impl Position ===
-
 impl Position {
     /// The position of an entry.
-    #[must_use]
     pub fn new(index: Index, term: Term) -> Self {
         Self { index, term }
     }
@@ -105,17 +98,12 @@ impl fmt::Display for Position {
     }
 }
 
-// === impl Entry ===
-
 impl Entry {
     /// Returns the entry's index and term.
-    #[must_use]
     pub fn position(&self) -> Position {
         Position::new(self.index, self.term)
     }
 }
-
-// === impl ClusterId ===
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -102,8 +102,6 @@ enum Content<'a> {
     Compact(Position),
 }
 
-// === impl Wal ===
-
 impl Wal {
     pub(crate) fn open(
         dir: &Path,

@@ -110,13 +110,11 @@ impl BrowserGuard {
     }
 
     /// Returns whether `folder` has a key. Coordinators without a web page do not create one.
-    #[must_use]
     pub fn has_key(folder: &Path) -> bool {
         exists(&folder.join(KEY_FILE))
     }
 
     /// Returns a single-use login link that redirects to the route `page`.
-    #[must_use]
     pub fn link(&self, page: &str) -> String {
         format!("http://{}/#/login/{}{page}", self.address, self.sign(LOGIN_CODE, Clock.now()))
     }

@@ -52,7 +52,6 @@ struct Member {
 impl WebProxy {
     /// Creates a proxy to the comma-separated URLs in `servers`. It learns of other members
     /// from responses.
-    #[must_use]
     pub fn new(guard: BrowserGuard, servers: &str, credentials: Credentials) -> Self {
         let proxy = Self { guard, credentials, members: Mutex::default() };
         proxy.add_members(servers);

@@ -22,13 +22,11 @@ use super::subject::Result;
 use super::{actions, artifact, log, notebook, pipelines, site, submit};
 
 /// Returns whether a path belongs to the page, its files or its calls.
-#[must_use]
 pub fn is_site_path(path: &str) -> bool {
     path == "/" || path.starts_with("/assets/") || is_call_path(path)
 }
 
 /// Returns whether a path belongs to the page's calls.
-#[must_use]
 pub fn is_call_path(path: &str) -> bool {
     path.starts_with("/web/")
 }

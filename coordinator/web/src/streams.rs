@@ -78,7 +78,6 @@ struct Reader {
 
 impl WebStreams {
     /// Creates the registry of views from the information that only the leader has.
-    #[must_use]
     pub fn new(
         waits: Arc<PendingReasons>,
         details: Arc<PreparationProgress>,

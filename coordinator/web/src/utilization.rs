@@ -70,8 +70,6 @@ struct Bucket {
     values: [f32; 4],
 }
 
-// === impl Utilization ===
-
 impl Utilization {
     /// Polls the agents whenever this member is the leader.
     pub(super) async fn record(&self, context: &RestContext) -> Result<Infallible, DriverError> {
@@ -99,8 +97,6 @@ impl Utilization {
         self.changes.subscribe()
     }
 }
-
-// === impl Records ===
 
 impl Records {
     fn add_round(&mut self, state: &State, round: Vec<(NodeId, wire::Measured)>, now: Timestamp) {
@@ -152,8 +148,6 @@ impl Records {
         }
     }
 }
-
-// === impl Meter ===
 
 impl Meter {
     fn read(&mut self, usage: wire::Usage, now: Timestamp) {
@@ -232,8 +226,6 @@ impl Meter {
         json!({"interval": self.width(), "points": points})
     }
 }
-
-// === impl Bucket ===
 
 impl Bucket {
     fn merge(self, other: Self) -> Self {

@@ -66,7 +66,6 @@ pub enum Predecessor {
 
 impl Predecessor {
     /// Reads a JobSet or a Job.
-    #[must_use]
     pub fn read(object: &Value) -> Self {
         let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
         for condition in conditions.filter(|condition| condition["status"] == "True") {

@@ -19,7 +19,6 @@ const REPLICA_LABELS: [&str; 4] = [
 ];
 
 /// The path of a collection in the API.
-#[must_use]
 pub fn api_path(api_version: &str, namespace: Option<&str>, plural: &str) -> String {
     let root = if api_version.contains('/') { "apis" } else { "api" };
     match namespace {
@@ -73,7 +72,6 @@ impl Dependent {
     }
 
     /// The object's path in the API.
-    #[must_use]
     pub fn path(&self) -> String {
         format!("{}/{}", self.collection, self.name)
     }
@@ -81,7 +79,6 @@ impl Dependent {
 
 impl Plan {
     /// The objects that must exist before the job's pods run.
-    #[must_use]
     pub fn dependents(&self, selection: Dependents) -> Vec<Dependent> {
         let mut dependents = self.services(selection);
         dependents.extend(self.pod_group());

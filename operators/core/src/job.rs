@@ -21,7 +21,6 @@ const REPLACED_MANAGERS: [&str; 3] = [
 ];
 
 /// The resources that the operator runs. The versions of one resource are in the order of preference.
-#[must_use]
 pub fn kinds() -> Vec<Resource> {
     let is_training =
         |resource: &Resource| resource.is_job() && resource.info().group.ends_with("kubeflow.org");
@@ -46,7 +45,6 @@ pub struct Job {
 
 impl Job {
     /// Reads an object of `resource`.
-    #[must_use]
     pub fn read(resource: Resource, object: &Value) -> Self {
         let metadata = &object["metadata"];
         let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
@@ -80,20 +78,17 @@ impl Job {
     }
 
     /// The job's path in the API.
-    #[must_use]
     pub fn path(&self) -> String {
         let info = self.resource.info();
         self.path_of(&info.api_version(), info.plural, &self.name)
     }
 
     /// The path of an object in the job's namespace.
-    #[must_use]
     pub fn path_of(&self, api_version: &str, plural: &str, name: &str) -> String {
         format!("{}/{name}", api_path(api_version, Some(&self.namespace), plural))
     }
 
     /// The `ownerReferences` of an object that the job controls.
-    #[must_use]
     pub fn owner_references(&self) -> Value {
         json!([{
             "apiVersion": self.manifest["apiVersion"],
@@ -106,13 +101,11 @@ impl Job {
     }
 
     /// The status as it is stored.
-    #[must_use]
     pub fn stored_status(&self) -> &Value {
         &self.status.stored
     }
 
     /// Whether [`crate::reconcile()`] needs the job's plan. It does not once the job has ended and been cleaned up.
-    #[must_use]
     pub fn needs_plan(&self) -> bool {
         let is_settled = match self.ledger.as_ref().map(|ledger| &ledger.phase) {
             Some(Phase::Ended { is_clean, .. }) => *is_clean,
@@ -122,7 +115,6 @@ impl Job {
     }
 
     /// The path of the runtime that a TrainJob refers to.
-    #[must_use]
     pub fn runtime_path(&self) -> Option<String> {
         let reference = &self.manifest["spec"]["runtimeRef"];
         let name =
@@ -137,7 +129,6 @@ impl Job {
     }
 
     /// Where to look for a [`crate::Predecessor`], if the job may have one.
-    #[must_use]
     pub fn predecessor_path(&self) -> Option<String> {
         if self.ledger.as_ref().is_some_and(|ledger| !ledger.may_have_predecessor) {
             return None;

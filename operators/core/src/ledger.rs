@@ -146,7 +146,6 @@ impl Ledger {
     }
 
     /// The value of the annotation.
-    #[must_use]
     pub fn to_annotation(&self) -> String {
         serde_json::to_string(self).expect("a ledger has no maps")
     }

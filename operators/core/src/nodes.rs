@@ -26,7 +26,6 @@ pub enum NodeFault {
 
 impl NodeFault {
     /// Reads a Node. Returns `None` if it is healthy.
-    #[must_use]
     pub fn read(node: &Value) -> Option<Self> {
         let ready = items(&node["status"]["conditions"]).find(|known| known["type"] == "Ready")?;
         if ready["status"] == "True" {
@@ -40,7 +39,6 @@ impl NodeFault {
     }
 
     /// Whether nothing runs on the node any more, so that the names of its pods may be used again.
-    #[must_use]
     pub fn is_off(self) -> bool {
         !matches!(self, Self::NotReady { .. })
     }

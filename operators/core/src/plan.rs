@@ -141,13 +141,11 @@ impl Plan {
     }
 
     /// Whether the plan is still that of this version of the job.
-    #[must_use]
     pub fn is_for(&self, job: &Job) -> bool {
         self.job.uid == job.uid && self.job.manifest == job.manifest
     }
 
     /// The name of a rank's pod; empty if the gang has no such rank.
-    #[must_use]
     pub fn pod_name(&self, rank: Rank) -> String {
         self.gang.replica_name(&self.key.name, rank).unwrap_or_default()
     }

@@ -78,7 +78,6 @@ impl ContainerExit {
 }
 
 /// The uid of the controller of an object.
-#[must_use]
 pub fn controller_of(object: &Value) -> Option<&str> {
     let mut owners = items(&object["metadata"]["ownerReferences"]);
     owners.find(|owner| owner["controller"] == true)?["uid"].as_str()
@@ -99,7 +98,6 @@ pub(crate) fn nonempty(value: &Value) -> Option<&str> {
 
 impl Pod {
     /// Reads a pod. Returns `None` if it has no controller.
-    #[must_use]
     pub fn read(object: &Value) -> Option<Self> {
         let metadata = &object["metadata"];
         let spec = &object["spec"];
@@ -152,13 +150,11 @@ impl Pod {
     }
 
     /// Whether the pod is released and has no node yet.
-    #[must_use]
     pub fn awaits_node(&self) -> bool {
         !self.is_gated && self.node.is_none() && !self.is_over && !self.is_terminating()
     }
 
     /// Whether one of its containers has failed.
-    #[must_use]
     pub fn has_failed_container(&self) -> bool {
         self.exits.iter().any(|exit| !exit.status.is_success())
     }

@@ -71,7 +71,6 @@ struct Replica<'a> {
 
 impl Plan {
     /// The pod of a rank in the ledger's generation. `pods` are the job's other pods.
-    #[must_use]
     pub fn pod(&self, rank: Rank, ledger: &Ledger, pods: &[Arc<Pod>]) -> Value {
         let Some((role, index)) = self.gang.place(rank) else { return Value::Null };
         let replica = Replica { rank, role, index, ledger };

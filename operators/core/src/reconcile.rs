@@ -19,7 +19,6 @@ use crate::turns::Claim;
 const MAX_VERDICT_DELAY: Millis = Millis(10_000);
 
 /// Decides what to do about a job.
-#[must_use]
 pub fn reconcile(seen: &Observation<'_>) -> Outcome {
     let mut outcome = Outcome::default();
     let job = seen.job;

@@ -31,11 +31,8 @@ pub enum ParseDigestError {
 #[derive(Clone)]
 pub struct Hasher(Context);
 
-// === impl Digest ===
-
 impl Digest {
     /// The SHA-256 of `bytes`.
-    #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         let mut hasher = Hasher::default();
         hasher.update(bytes);
@@ -57,19 +54,16 @@ impl Digest {
     }
 
     /// Reads a raw hash, whose length determines the algorithm.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Self::from_sha256(bytes).or_else(|| bytes.try_into().ok().map(Self::Sha512))
     }
 
     /// Reads a raw SHA-256 hash.
-    #[must_use]
     pub fn from_sha256(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self::Sha256)
     }
 
     /// The raw hash, as it is sent in messages.
-    #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         match self {
             Self::Sha256(hash) => hash.to_vec(),
@@ -78,20 +72,17 @@ impl Digest {
     }
 
     /// The hash in hexadecimal, without the algorithm.
-    #[must_use]
     pub fn digits(self) -> String {
         let nibbles = self.to_bytes().into_iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
         nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect()
     }
 
     /// The first 32 digits, for file names that must be short.
-    #[must_use]
     pub fn short(self) -> String {
         self.digits()[..32].to_owned()
     }
 
     /// A hasher with this digest's algorithm.
-    #[must_use]
     pub fn hasher(self) -> Hasher {
         match self {
             Self::Sha256(_) => Hasher::default(),
@@ -156,14 +147,11 @@ impl fmt::Debug for Digest {
     }
 }
 
-// === impl Hasher ===
-
 impl Hasher {
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    #[must_use]
     pub fn finish(self) -> Digest {
         Digest::from_bytes(self.0.finish().as_ref()).expect("the algorithm is SHA-256 or SHA-512")
     }

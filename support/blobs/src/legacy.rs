@@ -37,13 +37,11 @@ impl TryFrom<BlobRequest> for LegacyRequest {
 }
 
 /// Converts a message of `FolderParts` or `SendFolder`.
-#[must_use]
 pub fn from_folder_part(FolderPart { digest, size, data, .. }: FolderPart) -> BlobChunk {
     BlobChunk { digest, size, data }
 }
 
 /// Converts a chunk for `FolderParts` or `SendFolder`.
-#[must_use]
 pub fn to_folder_part(BlobChunk { digest, size, data }: BlobChunk) -> FolderPart {
     FolderPart { digest, size, data, folder: None }
 }

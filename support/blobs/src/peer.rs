@@ -24,7 +24,6 @@ pub struct Peer<I> {
 
 impl<I> Peer<I> {
     /// A client on a connection whose interceptor adds the caller's credentials.
-    #[must_use]
     pub fn new(connection: InterceptedService<Channel, I>) -> Self {
         Self { connection, is_legacy: AtomicBool::new(false) }
     }

@@ -51,7 +51,6 @@ pub enum Selection {
 
 impl Selection {
     /// Selects a part of an image by its path in the registry API: `blobs/DIGEST` or `manifests/REFERENCE`.
-    #[must_use]
     pub fn from_registry_path(path: &str) -> Self {
         match path.strip_prefix("blobs/").and_then(|digest| digest.parse().ok()) {
             Some(digest) => Self::Digests(vec![digest]),

@@ -82,7 +82,6 @@ impl Location {
 
     /// Takes the keys that listings and downloads have left out so far because they cannot be
     /// paths, such as `a//b`.
-    #[must_use]
     pub fn take_skipped_keys(&self) -> Vec<String> {
         std::mem::take(&mut self.bucket.skipped_keys.lock())
     }

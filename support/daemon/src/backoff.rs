@@ -15,7 +15,6 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    #[must_use]
     pub const fn new(initial: Duration, max: Duration) -> Self {
         Self { initial, max, failures: 0 }
     }
@@ -39,7 +38,6 @@ impl Backoff {
     }
 
     /// Returns the number of failures since the last reset.
-    #[must_use]
     pub fn failures(&self) -> u32 {
         self.failures
     }

@@ -18,14 +18,12 @@ pub struct Latch {
 
 impl Readiness {
     /// Takes a latch.
-    #[must_use]
     pub fn latch(&self) -> Latch {
         self.held.fetch_add(1, Ordering::AcqRel);
         Latch { held: Arc::clone(&self.held) }
     }
 
     /// Whether no latch is held.
-    #[must_use]
     pub fn is_ready(&self) -> bool {
         self.held.load(Ordering::Acquire) == 0
     }

@@ -86,8 +86,6 @@ pub struct Supervisor {
     ended: mpsc::Receiver<Stopped>,
 }
 
-// === impl Tasks ===
-
 impl Tasks {
     /// Spawns a task. Its error, or its panic, is handled as its kind declares.
     pub fn spawn<F, E>(&self, kind: TaskKind, future: F)
@@ -140,13 +138,10 @@ impl Tasks {
     }
 
     /// Returns the token that is cancelled when the daemon shuts down.
-    #[must_use]
     pub fn token(&self) -> &CancellationToken {
         &self.token
     }
 }
-
-// === impl Supervisor ===
 
 impl Default for Supervisor {
     fn default() -> Self {
@@ -156,7 +151,6 @@ impl Default for Supervisor {
 
 impl Supervisor {
     /// Creates a supervisor without tasks.
-    #[must_use]
     pub fn new() -> Self {
         let (ended_tx, ended) = mpsc::channel(8);
         let tasks =
@@ -165,7 +159,6 @@ impl Supervisor {
     }
 
     /// Returns the handle for spawning tasks.
-    #[must_use]
     pub fn tasks(&self) -> &Tasks {
         &self.tasks
     }

@@ -21,7 +21,6 @@ pub struct CacheUsage {
 
 impl BudgetUsage {
     /// The size of all caches together, in bytes.
-    #[must_use]
     pub fn size(&self) -> u64 {
         self.caches.iter().map(|cache| cache.size).sum()
     }

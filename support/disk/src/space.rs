@@ -39,7 +39,6 @@ impl FileSystem {
 ///
 /// Symbolic links are not followed, and hard links count once per name. Unreadable entries count as zero, because the
 /// directory may change during the walk.
-#[must_use]
 pub fn usage(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.filter_map(|entry| {
@@ -59,7 +58,6 @@ pub fn sync_file_system(directory: &Path) -> io::Result<()> {
 }
 
 /// Formats a size for people: 1.2 GB, 541 MB, 3.0 MB, 12 kB.
-#[must_use]
 pub fn human_size(bytes: u64) -> String {
     const UNITS: [(u64, &str); 3] = [(1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
     let Some((unit, name)) = UNITS.into_iter().find(|(unit, _)| bytes >= *unit) else {

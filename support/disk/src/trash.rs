@@ -28,7 +28,6 @@ pub struct Discarded {
 
 impl Trash {
     /// Creates a handle to the trash in `directory`. The directory is created on first use.
-    #[must_use]
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
@@ -58,7 +57,6 @@ impl Trash {
     }
 
     /// Returns the entries in the trash that no process is deleting.
-    #[must_use]
     pub fn leftovers(&self) -> Vec<Discarded> {
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
         let unlocked = entries.filter_map(|entry| {
@@ -71,7 +69,6 @@ impl Trash {
 
 impl Discarded {
     /// Its path inside the trash.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -66,7 +66,6 @@ impl Content {
     }
 
     /// Returns the size in bytes.
-    #[must_use]
     pub fn size(&self) -> u64 {
         self.size
     }

@@ -47,9 +47,6 @@ impl Store {
 
     /// Updates an unpacked copy of `before` to `folder`. Files that programs have written are kept
     /// unless they conflict, and nothing is written through a link. An interrupted update can be repeated.
-    ///
-    /// # Errors
-    /// See [`Store::unpack`].
     pub fn update(&self, before: Digest, folder: Digest, to: &Path) -> Result<(), Error> {
         let _lease = self.lease()?;
         let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;
@@ -96,9 +93,6 @@ impl Store {
 
     /// Unpacks a spare copy ahead of time, for the next job that uses this folder or a similar one.
     /// Does nothing if the store would then exceed `limit` bytes.
-    ///
-    /// # Errors
-    /// See [`Store::unpack`].
     pub fn prepare(&self, folder: Digest, limit: u64) -> Result<(), Error> {
         let ready = self.spare_copies_dir().join(folder.digits());
         if ready.exists() {

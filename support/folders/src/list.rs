@@ -101,7 +101,6 @@ impl List {
     }
 
     /// Encodes the list. The digest of the result identifies the folder.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let bytes = |text: &OsStr| text.as_bytes().to_vec();
         let entry = |entry: &Entry| {
@@ -120,13 +119,11 @@ impl List {
     }
 
     /// Returns the entries, sorted by path.
-    #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.0
     }
 
     /// Returns whether the list's entry at `path` matches what is on disk at `disk_path`.
-    #[must_use]
     pub fn has(&self, path: &Path, disk_path: &Path) -> bool {
         let found = self.0.binary_search_by(|entry| (*entry.path).cmp(path));
         match found.ok().map(|index| &self.0[index].kind) {

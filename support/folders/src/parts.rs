@@ -90,7 +90,6 @@ impl PartReceiver {
     }
 
     /// Returns the digest of the part that is still incomplete, if there is one.
-    #[must_use]
     pub fn current(&self) -> Option<Digest> {
         self.current.as_ref().map(|current| current.digest)
     }

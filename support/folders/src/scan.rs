@@ -108,9 +108,6 @@ impl Scan {
     }
 
     /// Like [`Self::read`], with further files.
-    ///
-    /// # Errors
-    /// See [`Self::read`].
     pub fn read_with(
         root: &Path,
         additions: &Additions,
@@ -180,7 +177,6 @@ impl Scan {
     }
 
     /// Returns the path of a file that contains the part.
-    #[must_use]
     pub fn path(&self, part: Digest) -> Option<&Path> {
         self.locations.get(&part).map(|file| &*file.path)
     }

@@ -40,7 +40,6 @@ struct Transfer {
 
 impl FolderSource {
     /// Serves the parts that are in `store` or are being fetched into it.
-    #[must_use]
     pub fn new(store: Store, arrivals: Arrivals) -> Self {
         Self { store, arrivals }
     }

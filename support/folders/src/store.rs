@@ -50,13 +50,11 @@ impl Store {
     }
 
     /// Returns the store's directory.
-    #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
     /// Returns the path of a part, whether or not it exists.
-    #[must_use]
     pub fn part_path(&self, part: Digest) -> PathBuf {
         let digits = part.digits();
         self.root.join("parts").join(&digits[..2]).join(&digits[2..])

@@ -136,19 +136,16 @@ impl Authority {
     }
 
     /// Returns the authority's certificate.
-    #[must_use]
     pub fn certificate(&self) -> &CaCertificate {
         &self.certificate
     }
 
     /// The cluster's uid.
-    #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
     /// Returns the authority's private key, for a member that joins. Never send it to anyone else.
-    #[must_use]
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }

@@ -32,20 +32,17 @@ pub struct CaCertificate {
 
 impl Fingerprint {
     /// Returns the digest.
-    #[must_use]
     pub fn bytes(self) -> [u8; 32] {
         self.0
     }
 
     /// Computes the fingerprint of a certificate in DER.
-    #[must_use]
     pub fn of(der: &[u8]) -> Self {
         let digest = digest::digest(&digest::SHA256, der);
         Self(digest.as_ref().try_into().expect("a SHA-256 has 32 bytes"))
     }
 
     /// Reads 64 hexadecimal digits.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.as_bytes();
         if digits.len() != 64 {
@@ -106,13 +103,11 @@ impl CaCertificate {
     }
 
     /// Returns the certificate's fingerprint.
-    #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.der)
     }
 
     /// Encodes the certificate as PEM.
-    #[must_use]
     pub fn pem(&self) -> String {
         crate::identity::pem("CERTIFICATE", &self.der)
     }

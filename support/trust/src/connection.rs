@@ -46,13 +46,11 @@ pub struct Connection {
 
 impl Connection {
     /// Returns the other end of the connection.
-    #[must_use]
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
     /// Whether the client has chosen HTTP/2 in its TLS handshake.
-    #[must_use]
     pub fn is_http2(&self) -> bool {
         match &self.stream {
             Stream::Plain(_) => false,

@@ -24,31 +24,26 @@ fn header(token: &str) -> Option<MetadataValue<Ascii>> {
 
 impl Credentials {
     /// Uses a token without TLS, for loopback. Returns `None` if it contains invalid characters.
-    #[must_use]
     pub fn plain(token: &str) -> Option<Self> {
         Some(Self { dialler: Dialler::plain(), bearer: Some(header(token)?) })
     }
 
     /// Authenticates with a client certificate.
-    #[must_use]
     pub fn identity(identity: &Identity) -> Self {
         Self { dialler: Dialler::with_identity(identity), bearer: None }
     }
 
     /// Authenticates with a token, and trusts members whose certificates this authority has signed.
-    #[must_use]
     pub fn bearer(token: &str, ca: &CaCertificate) -> Option<Self> {
         Some(Self { dialler: Dialler::trusting(ca), bearer: Some(header(token)?) })
     }
 
     /// Authenticates with a token, and trusts members whose authority has this fingerprint.
-    #[must_use]
     pub fn pinned(token: &str, fingerprint: Fingerprint) -> Option<Self> {
         Some(Self { dialler: Dialler::pinning(fingerprint), bearer: Some(header(token)?) })
     }
 
     /// Returns the dialler that connects with these credentials.
-    #[must_use]
     pub fn dialler(&self) -> &Dialler {
         &self.dialler
     }
@@ -60,7 +55,6 @@ impl Credentials {
     }
 
     /// The scheme of server addresses.
-    #[must_use]
     pub fn scheme(&self) -> &'static str {
         if self.dialler.is_tls() { "https" } else { "http" }
     }

@@ -56,13 +56,11 @@ impl Tls {
 
 impl Dialler {
     /// Connects without TLS, for loopback.
-    #[must_use]
     pub fn plain() -> Self {
         Self { tls: None }
     }
 
     /// Connects to the members of the identity's cluster, with its certificate.
-    #[must_use]
     pub fn with_identity(identity: &Identity) -> Self {
         let anchor = TrustAnchor::Ca(identity.ca().clone());
         Self { tls: Tls::to_members(anchor, Some(identity)) }
@@ -70,26 +68,22 @@ impl Dialler {
 
     /// Connects without a client certificate to members whose certificates this authority has
     /// signed.
-    #[must_use]
     pub fn trusting(ca: &CaCertificate) -> Self {
         Self { tls: Tls::to_members(TrustAnchor::Ca(ca.clone()), None) }
     }
 
     /// Connects without a client certificate to members whose authority has this fingerprint.
-    #[must_use]
     pub fn pinning(fingerprint: Fingerprint) -> Self {
         Self { tls: Tls::to_members(TrustAnchor::Pinned(fingerprint), None) }
     }
 
     /// Returns a dialler with the same credentials that connects to agents instead of members.
-    #[must_use]
     pub fn to_agents(&self) -> Self {
         let tls = self.tls.as_ref();
         Self { tls: tls.map(|tls| Tls { config: Arc::clone(&tls.config), name: AGENT_NAME }) }
     }
 
     /// Whether connections are encrypted.
-    #[must_use]
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
@@ -108,7 +102,6 @@ impl Dialler {
     }
 
     /// A channel that connects on first use.
-    #[must_use]
     pub fn channel(&self, endpoint: &Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(Connector(self.tls.clone()))
     }
@@ -244,14 +237,12 @@ fn explain(error: io::Error) -> io::Error {
 }
 
 /// Whether a call failed because one side refused the other's certificate. Retrying is pointless.
-#[must_use]
 pub fn is_certificate_rejected(error: &(dyn std::error::Error + 'static)) -> bool {
     has_io_cause(error, io::ErrorKind::PermissionDenied)
 }
 
 /// Whether the transport failed, so that the call may or may not have taken effect, and can be retried. A connection that
 /// breaks before the reply is reported as `Unknown`, and one that closes before the request is sent as `Cancelled`.
-#[must_use]
 pub fn is_transport_error(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::Unknown => {
@@ -264,7 +255,6 @@ pub fn is_transport_error(status: &Status) -> bool {
 }
 
 /// Whether a call failed because the machine is up but nothing listens on the port.
-#[must_use]
 pub fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
     has_io_cause(error, io::ErrorKind::ConnectionRefused)
 }

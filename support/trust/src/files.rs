@@ -62,15 +62,11 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> Error + '_ {
 }
 
 /// Whether the file exists.
-#[must_use]
 pub fn exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
 /// Reads a file with a secret. Refuses files that others can read or own.
-///
-/// # Errors
-/// See [`enum@Error`].
 pub fn read_private(path: &Path) -> Result<String, Error> {
     let path_text = || path.display().to_string();
     // Symbolic links are allowed, as in mounted Secrets and a shell's <(...): the opened file is checked, not its path.

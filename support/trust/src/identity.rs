@@ -66,7 +66,6 @@ impl KeyAndRequest {
     }
 
     /// The request (PKCS #10, RFC 2986) in DER.
-    #[must_use]
     pub fn request(&self) -> &[u8] {
         &self.request
     }
@@ -146,9 +145,6 @@ impl std::fmt::Debug for Identity {
 
 impl Identity {
     /// Reads key, certificate and authority, in this order.
-    ///
-    /// # Errors
-    /// See [`IdentityError`].
     pub fn from_pem(text: &str) -> Result<Self, IdentityError> {
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
             .map_err(|_| IdentityError::Part("key"))?;
@@ -180,9 +176,6 @@ impl Identity {
     }
 
     /// Reads an identity's file; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// See [`IdentityError`].
     pub fn load(path: &Path) -> Result<Option<Self>, IdentityError> {
         if !files::exists(path) {
             return Ok(None);
@@ -203,32 +196,27 @@ impl Identity {
     }
 
     /// Returns the certificate's subject.
-    #[must_use]
     pub fn subject(&self) -> &Subject {
         &self.0.subject
     }
 
     /// Returns the UID of the identity's cluster.
-    #[must_use]
     pub fn cluster(&self) -> &str {
         &self.0.cluster
     }
 
     /// The cluster's authority.
-    #[must_use]
     pub fn ca(&self) -> &CaCertificate {
         &self.0.ca
     }
 
     /// When the certificate expires.
-    #[must_use]
     pub fn expires(&self) -> SystemTime {
         self.read().expires
     }
 
     /// Returns the time from `now` until renewal is due: after two thirds of the certificate's
     /// lifetime, as for kubelets.
-    #[must_use]
     pub fn renews_in(&self, now: SystemTime) -> Duration {
         let current = self.read();
         let lifetime = current.expires.duration_since(current.valid_from).unwrap_or_default();

@@ -49,7 +49,6 @@ pub struct ListenerLimits {
 
 impl ListenerLimits {
     /// Returns the limits for a gRPC server.
-    #[must_use]
     pub fn grpc() -> Self {
         Self {
             authenticated: 16_384,
@@ -63,7 +62,6 @@ impl ListenerLimits {
     }
 
     /// Returns the limits for a server of HTTP/2 and HTTP/1.1.
-    #[must_use]
     pub fn http() -> Self {
         Self {
             // With HTTP/1.1, each watch takes a connection.
@@ -172,20 +170,17 @@ const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration
 
 impl Listener {
     /// Accepts connections without TLS, for loopback.
-    #[must_use]
     pub fn plain(socket: TcpListener, limits: ListenerLimits) -> Self {
         Self { socket, identity: None, allows_plain: true, limits }
     }
 
     /// Accepts only TLS connections.
-    #[must_use]
     pub fn tls(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
         Self { socket, identity: Some(identity.clone()), allows_plain: false, limits }
     }
 
     /// Accepts connections with and without TLS on one port, for loopback. Services must check
     /// [`Peer::is_tls`].
-    #[must_use]
     pub fn tls_or_plain(socket: TcpListener, identity: &Identity, limits: ListenerLimits) -> Self {
         Self { socket, identity: Some(identity.clone()), allows_plain: true, limits }
     }
@@ -218,7 +213,6 @@ impl Listener {
 
 impl Incoming {
     /// The listener's counters.
-    #[must_use]
     pub fn counts(&self) -> Arc<ConnectionCounts> {
         Arc::clone(&self.counts)
     }

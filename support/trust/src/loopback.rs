@@ -65,7 +65,6 @@ impl Loopback {
     }
 
     /// The authority's certificate, for clients.
-    #[must_use]
     pub fn ca_pem(&self) -> &str {
         &self.ca
     }

@@ -68,13 +68,11 @@ fn is_valid_part(text: &str) -> bool {
 
 impl Subject {
     /// The URI of this subject in a cluster.
-    #[must_use]
     pub fn uri(&self, cluster: &str) -> String {
         format!("muster://{cluster}/{self}")
     }
 
     /// Returns whether the subject is valid in a certificate.
-    #[must_use]
     pub fn is_valid(&self) -> bool {
         match self {
             Self::Member { id } => *id != 0,

@@ -56,7 +56,6 @@ impl Seed {
     ///
     /// # Panics
     /// If the system provides no random numbers.
-    #[must_use]
     pub fn random() -> Self {
         let mut bytes = Zeroizing::new([0; 32]);
         SystemRandom::new().fill(&mut *bytes).expect("the kernel provides random numbers");
@@ -64,13 +63,11 @@ impl Seed {
     }
 
     /// Creates a seed from exactly 32 bytes.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(|bytes| Self(Zeroizing::new(bytes)))
     }
 
     /// The bytes themselves.
-    #[must_use]
     pub fn expose(&self) -> &[u8; 32] {
         &self.0
     }
@@ -104,7 +101,6 @@ impl Secret {
     }
 
     /// The secret itself.
-    #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -171,13 +167,11 @@ fn parts<'a>(
 
 impl JoinToken {
     /// Derives a token from a seed.
-    #[must_use]
     pub fn new(seed: &Seed, ca: Fingerprint) -> Self {
         Self { id: seed.letters("id", ID_LETTERS), secret: Secret::new(seed), ca }
     }
 
     /// Returns whether `text` has the prefix of a join token.
-    #[must_use]
     pub fn has_prefix(text: &str) -> bool {
         text.trim_start().starts_with("mst1.")
     }
@@ -195,31 +189,26 @@ impl JoinToken {
     }
 
     /// The hash that the coordinator stores.
-    #[must_use]
     pub fn hash(&self) -> TokenHash {
         Self::hash_of(&self.id, &self.secret)
     }
 
     /// The hash of a token with this id and secret.
-    #[must_use]
     pub fn hash_of(id: &str, secret: &Secret) -> TokenHash {
         secret.hash(JOIN_PREFIX, id)
     }
 
     /// The whole token, as it is handed out.
-    #[must_use]
     pub fn expose(&self) -> String {
         format!("mst1.{}.{}.{}", self.id, self.secret.expose(), self.ca)
     }
 
     /// Returns the form that clients send to the coordinator: the token without the fingerprint.
-    #[must_use]
     pub fn bearer(&self) -> String {
         format!("mst1.{}.{}", self.id, self.secret.expose())
     }
 
     /// Parses the form that clients send, and returns the ID and the token's hash.
-    #[must_use]
     pub fn parse_bearer(text: &str) -> Option<(String, TokenHash)> {
         let (id, secret) = text.strip_prefix("mst1.")?.split_once('.')?;
         let secret = Secret::parse(secret)?;
@@ -229,13 +218,11 @@ impl JoinToken {
 
 impl UserToken {
     /// Derives a token from a seed. The name must not contain dots.
-    #[must_use]
     pub fn new(name: &str, seed: &Seed, ca: Fingerprint) -> Self {
         Self { name: name.into(), secret: Secret::new(seed), ca }
     }
 
     /// Returns whether `text` has the prefix of a user token.
-    #[must_use]
     pub fn has_prefix(text: &str) -> bool {
         text.trim_start().starts_with("msu1.")
     }
@@ -253,25 +240,21 @@ impl UserToken {
     }
 
     /// The hash that the coordinator stores.
-    #[must_use]
     pub fn hash(&self) -> TokenHash {
         self.secret.hash(USER_PREFIX, &self.name)
     }
 
     /// The whole token, as it is handed out.
-    #[must_use]
     pub fn expose(&self) -> String {
         format!("msu1.{}.{}.{}", self.name, self.secret.expose(), self.ca)
     }
 
     /// Returns the form that clients send to the coordinator: the token without the fingerprint.
-    #[must_use]
     pub fn bearer(&self) -> String {
         format!("msu1.{}.{}", self.name, self.secret.expose())
     }
 
     /// Parses the form that clients send, and returns the name and the token's hash.
-    #[must_use]
     pub fn parse_bearer(text: &str) -> Option<(String, TokenHash)> {
         let (name, secret) = text.strip_prefix("msu1.")?.split_once('.')?;
         let secret = Secret::parse(secret)?;

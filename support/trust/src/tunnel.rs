@@ -45,7 +45,6 @@ pub async fn dial(
 }
 
 /// Whether a connection of a gRPC listener is a tunnel.
-#[must_use]
 pub fn is_tunnel(connection: &Connection) -> bool {
     connection.first == PREFACE
 }

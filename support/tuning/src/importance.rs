@@ -20,7 +20,6 @@ const SUBSTITUTIONS_PER_TRIAL: usize = 8;
 
 /// Returns, for each parameter, the share of the variance of the trials' losses that it accounts for, alone or together with others.
 /// The shares add up to what the model can predict. Returns nothing if the trials do not tell.
-#[must_use]
 pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<String, f64> {
     let trials: Vec<_> = trials.iter().step_by(trials.len().div_ceil(MAX_TRIALS).max(1)).collect();
     let names: BTreeSet<&String> =

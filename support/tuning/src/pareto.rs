@@ -5,14 +5,12 @@
 const AUGMENTATION_WEIGHT: f64 = 0.05;
 
 /// Returns whether a trial is at least as good as another in every objective.
-#[must_use]
 pub fn covers(losses: &[f64], other: &[f64]) -> bool {
     losses.iter().zip(other).all(|(loss, other)| loss <= other)
 }
 
 /// Combines each trial's losses into one, for a single-objective search (ParEGO, Knowles 2006). The
 /// weights change with `turn`, so that the search reaches every part of the Pareto front.
-#[must_use]
 pub fn combine(trials: &[Vec<f64>], turn: u64) -> Vec<f64> {
     let mut worst = vec![0.0_f64; trials.len()];
     let mut sums = vec![0.0; trials.len()];

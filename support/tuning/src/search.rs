@@ -101,13 +101,11 @@ impl Search {
     }
 
     /// Returns the parts of the description that are valid, but do not have the effect that they ask for.
-    #[must_use]
     pub fn warnings(&self) -> &[Problem] {
         &self.warnings
     }
 
     /// Returns the trials from whose checkpoints no running or later trial starts.
-    #[must_use]
     pub fn obsolete_checkpoints<'t>(&self, trials: &'t [Trial]) -> Vec<&'t Trial> {
         match &self.method {
             Method::Population(population) => population.obsolete(trials),
@@ -117,7 +115,6 @@ impl Search {
 
     /// Suggests at most `count` trials. The same arguments give the same result. `trials` must
     /// include all earlier suggestions, in creation order.
-    #[must_use]
     pub fn suggest(&self, seed: u64, trials: &[Trial], count: usize) -> Suggestions {
         let Self { goal, space, method, .. } = self;
         let seed = self.seed.unwrap_or(seed);

@@ -98,7 +98,6 @@ impl Stopping {
 
     /// Returns whether to stop a trial whose report number `last` is not finite. `last_finite` is the
     /// number of the last report that was. A single overflow after good values is tolerated.
-    #[must_use]
     pub fn has_diverged(&self, last: u64, last_finite: Option<u64>) -> bool {
         let (Rule::Median { start, .. } | Rule::Rungs { first: start, .. }) = self.0;
         last >= start && last_finite.is_none_or(|finite| last >= finite + DIVERGED_REPORTS)
@@ -106,7 +105,6 @@ impl Stopping {
 
     /// Returns the first report at which a trial is evaluated and the value that it must reach by
     /// then, if that is known yet.
-    #[must_use]
     pub fn first_bound(&self, goal: Goal, others: &[Curve<'_>]) -> Option<Report> {
         let (Rule::Median { start: number, .. } | Rule::Rungs { first: number, .. }) = self.0;
         let worst = Report { number, value: goal.loss(f64::MAX) };
@@ -115,7 +113,6 @@ impl Stopping {
 
     /// Returns the reason to stop a running trial with these reports (oldest first), if there is
     /// one.
-    #[must_use]
     pub fn should_stop(
         &self,
         goal: Goal,

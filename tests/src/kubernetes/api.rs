@@ -36,7 +36,6 @@ impl Response {
     }
 
     /// Returns the object in the body, or null if there is none.
-    #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_default()
     }
@@ -44,38 +43,32 @@ impl Response {
 
 impl Kubernetes {
     /// Reads an object, a list or a log.
-    #[must_use]
     pub fn get(&self, path: &str) -> Response {
         self.request("GET", path, "application/json", "")
     }
 
     /// Whether `path` can be read.
-    #[must_use]
     pub fn exists(&self, path: &str) -> bool {
         self.get(path).code == 200
     }
 
     /// Returns the items of a list.
-    #[must_use]
     #[track_caller]
     pub fn list(&self, path: &str) -> Vec<Value> {
         self.get(path).ok()["items"].as_array().cloned().unwrap_or_default()
     }
 
     /// Creates an object in a collection.
-    #[must_use]
     pub fn post(&self, path: &str, object: &Value) -> Response {
         self.request("POST", path, "application/json", &object.to_string())
     }
 
     /// Applies a JSON merge patch.
-    #[must_use]
     pub fn patch(&self, path: &str, patch: &Value) -> Response {
         self.request("PATCH", path, "application/merge-patch+json", &patch.to_string())
     }
 
     /// Deletes an object or a collection. Options go in the query.
-    #[must_use]
     pub fn delete(&self, path: &str) -> Response {
         self.request("DELETE", path, "application/json", "")
     }

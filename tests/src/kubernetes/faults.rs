@@ -53,7 +53,6 @@ pub struct FaultProxy {
 
 impl FaultProxy {
     /// Starts a proxy that passes all requests on.
-    #[must_use]
     pub fn start(cluster: &Kubernetes) -> Self {
         cluster.in_network(|| {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");

@@ -32,7 +32,6 @@ pub struct Image {
 impl Image {
     /// Describes an image whose `python` has the environment that Muster maps `name` to, plus
     /// `packages`, which are separated by commas. Builds the environment unless it is cached.
-    #[must_use]
     pub fn python(name: &str, packages: &str) -> Self {
         let data = tempfile::tempdir().expect("a temporary directory");
         let mut build = muster();
@@ -47,7 +46,6 @@ impl Image {
     }
 
     /// Returns the directory with the programs of the Python environment.
-    #[must_use]
     pub fn programs(&self) -> PathBuf {
         self.environment.join("bin")
     }

@@ -17,7 +17,6 @@ pub const OPERATOR_NAMESPACE: &str = "muster-system";
 const IMAGE: &str = concat!("muster-operator:", env!("CARGO_PKG_VERSION"));
 
 /// Returns the path of the operator's Helm chart.
-#[must_use]
 pub fn chart() -> &'static str {
     concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/muster-operator")
 }
@@ -72,7 +71,6 @@ impl Kubernetes {
     }
 
     /// Returns a token of the operator's service account, which the chart has created.
-    #[must_use]
     pub fn operator_token(&self) -> String {
         let create = ["create", "token", "muster-operator", "--namespace", OPERATOR_NAMESPACE];
         self.kubectl(&create).ok().stdout.trim().to_owned()
@@ -80,7 +78,6 @@ impl Kubernetes {
 
     /// Runs the operator as a process beside the node, with the service account of a chart that was
     /// installed with `replicas=0`. `name` names its log.
-    #[must_use]
     pub fn run_operator(&self, name: &str, proxy: Option<&FaultProxy>, flags: &[&str]) -> Process {
         let file = format!("{name}.kubeconfig");
         let config = match proxy {

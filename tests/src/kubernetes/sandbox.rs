@@ -206,7 +206,6 @@ impl Process {
     }
 
     /// Returns what the program has printed.
-    #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }

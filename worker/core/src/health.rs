@@ -48,7 +48,6 @@ struct ProbeState {
 
 impl Health {
     /// Creates the state of a container that has just started.
-    #[must_use]
     pub fn new(probes: Probes, now: Millis) -> Self {
         let initial =
             |probe: &Option<Probe>| ProbeState { passes: probe.is_none(), ..ProbeState::default() };
@@ -64,7 +63,6 @@ impl Health {
 
     /// Like [`Self::new`], for a container that requests may be waiting for. Until it is first ready, it is probed
     /// often, and has as much time as otherwise.
-    #[must_use]
     pub fn eager(probes: Probes, now: Millis) -> Self {
         Self { is_eager: true, ..Self::new(probes, now) }
     }
@@ -81,13 +79,11 @@ impl Health {
     }
 
     /// Whether the container is ready to receive traffic.
-    #[must_use]
     pub fn is_ready(&self) -> bool {
         self.startup.passes && self.readiness.passes
     }
 
     /// Returns when the next probe is due, or `None` if all probes are running.
-    #[must_use]
     pub fn next_due(&self) -> Option<Millis> {
         self.planned().map(|(_, at)| at).min()
     }

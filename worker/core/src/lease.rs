@@ -115,7 +115,6 @@ const MAX_PENDING_HEARTBEATS: usize = 64;
 impl LeaseTracker {
     /// Creates the state of an agent that has just started. `promise` and `members` are the stored
     /// values from its previous run.
-    #[must_use]
     pub fn new(lease: Millis, promise: FencingPromise, members: Vec<String>) -> Self {
         Self {
             lease,
@@ -152,12 +151,10 @@ impl LeaseTracker {
     }
 
     /// Returns the members that are queried for a leader.
-    #[must_use]
     pub fn members(&self) -> &[String] {
         &self.members
     }
 
-    #[must_use]
     pub fn promise(&self) -> FencingPromise {
         self.promise
     }
@@ -241,21 +238,18 @@ impl LeaseTracker {
 
 impl LeaseTracker {
     /// Returns when the newest message that a leader has answered was sent.
-    #[must_use]
     pub fn leader_contact(&self) -> Option<Millis> {
         self.alive_at
     }
 
     /// Returns when the lease expires. Until then, this agent reports to other agents that there is
     /// a leader.
-    #[must_use]
     pub fn lease_expiry(&self) -> Option<Millis> {
         self.alive_at.map(|at| Millis(at.0 + self.lease.0))
     }
 
     /// Returns this agent's answer as a witness. An agent that does not fence cannot rule out a
     /// leader.
-    #[must_use]
     pub fn witness(&self, now: Millis) -> LeaderStatus {
         let is_expired = self.lease_expiry().is_none_or(|until| until <= now);
         match self.promise {
@@ -323,7 +317,6 @@ impl LeaseTracker {
     }
 
     /// Returns the time by which the job's replicas on this node must have stopped.
-    #[must_use]
     pub fn deadline(&self, job: JobId) -> Deadline {
         let fencing_timeout = match self.promise {
             FencingPromise::Unknown => return Deadline::Unchanged,

@@ -26,7 +26,6 @@ pub struct Pulse {
 
 impl Pulse {
     /// Creates the state of a connection that was established at `now`.
-    #[must_use]
     pub fn new(now: Millis) -> Self {
         Self { last_contact: now, pending: None }
     }
@@ -46,13 +45,11 @@ impl Pulse {
     }
 
     /// Whether the shim must kill its replica.
-    #[must_use]
     pub fn is_isolated(&self, now: Millis) -> bool {
         self.has_timed_out(ISOLATION_TIMEOUT, now) && !seeded_bug("ignore_isolation")
     }
 
     /// Whether the watcher may report the replica as silent.
-    #[must_use]
     pub fn is_silent(&self, now: Millis) -> bool {
         self.has_timed_out(SILENCE_TIMEOUT, now)
     }

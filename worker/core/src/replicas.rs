@@ -119,7 +119,6 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -161,7 +160,6 @@ impl Replicas {
     /// Returns the witnesses of a replica: the agents to ask whether there is a leader. A replica
     /// that survives a restart of its gang has none once the gang may have moved, because the
     /// leader then relies on other witnesses.
-    #[must_use]
     pub fn witnesses(&self, id: ReplicaId, fence: Fence) -> &[String] {
         let has_moved = |report: &TrainingReport| {
             matches!(report.survival, Survival::Paused { .. })
@@ -173,13 +171,11 @@ impl Replicas {
     }
 
     /// Whether any replica has not ended.
-    #[must_use]
     pub fn any_live(&self) -> bool {
         self.known.values().any(|replica| !matches!(replica.stage, Stage::Exited(_)))
     }
 
     /// Returns reports of the whole state, for a coordinator that may have missed some.
-    #[must_use]
     pub fn reports(&self) -> Vec<Action> {
         let mut actions = Vec::new();
         for ((id, fence), replica) in &self.known {

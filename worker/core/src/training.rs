@@ -150,13 +150,11 @@ impl Round {
 }
 
 impl Trainers {
-    #[must_use]
     pub fn new(replica: Rank, generation: Generation) -> Self {
         Self { replica, generation, ..Self::default() }
     }
 
     /// Returns the report for the coordinator, or `None` before the first process has connected.
-    #[must_use]
     pub fn report(&self) -> Option<&TrainingReport> {
         (!self.processes.is_empty()).then_some(&self.report)
     }
@@ -432,14 +430,12 @@ impl Trainers {
     }
 
     /// Whether a checkpoint is requested and a process is connected to write it.
-    #[must_use]
     pub fn is_save_requested(&self) -> bool {
         self.order.as_ref().is_some_and(|order| order.request.is_some())
             && self.connected_ranks().next().is_some()
     }
 
     /// Whether a process writes a checkpoint or waits for its barrier.
-    #[must_use]
     pub fn is_saving(&self) -> bool {
         let is_in_block =
             |process: &Process| matches!(process.state, State::Writing(_) | State::Written(_));
@@ -470,7 +466,6 @@ impl Trainers {
     }
 
     /// Whether the report lacks the stacks of the processes.
-    #[must_use]
     pub fn needs_stacks(&self, now: Millis) -> bool {
         self.report.stacks.is_empty() && self.connected_ranks().next().is_some() && self.hangs(now)
     }
@@ -484,7 +479,6 @@ impl Trainers {
     }
 
     /// Returns the next timeout after `now`.
-    #[must_use]
     pub fn deadline(&self, now: Millis) -> Option<Millis> {
         let waits = self.processes.values().flat_map(|process| {
             let background = process.background.and_then(|background| {
@@ -512,7 +506,6 @@ fn add(time: Millis, span: Millis) -> Millis {
 
 /// Truncates a program's text and replaces its control characters, so that it fits on one line of a
 /// message.
-#[must_use]
 pub fn sanitize_text(text: &str) -> String {
     text.chars()
         .take(MAX_TEXT_CHARS)

@@ -17,7 +17,6 @@ impl Cancel {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }

@@ -73,13 +73,11 @@ impl Environment {
 
     /// Returns the registry of the processes that use the environment. It is not pruned until they
     /// exit, even if the current process exits first.
-    #[must_use]
     pub fn users(&self) -> Users {
         Users::of(&self.path, self.lease.state())
     }
 
     /// Returns the folders that its programs need: its own, and that of downloaded Pythons.
-    #[must_use]
     pub fn folders(&self) -> [PathBuf; 2] {
         [self.path.clone(), python_download::folder(self.path.parent().unwrap_or(&self.path))]
     }

@@ -125,7 +125,6 @@ fn unsatisfiable(
 
 impl Error {
     /// The message for the owner of a job with this origin.
-    #[must_use]
     pub fn describe(&self, origin: JobOrigin) -> String {
         match self {
             Self::Unsatisfiable { requirements, python, output } => {
@@ -136,7 +135,6 @@ impl Error {
     }
 
     /// Whether a retry fails in the same way unless somebody changes the job or the machine.
-    #[must_use]
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::NoSpace { .. }

@@ -18,7 +18,6 @@ pub struct ImageReference {
 impl ImageReference {
     /// Parses a reference from a manifest. Never fails: an invalid reference matches no rule, and
     /// manifest validation reports it.
-    #[must_use]
     pub fn parse(text: &str) -> Self {
         let text = text.trim();
         let (rest, digest) = match text.split_once('@') {
@@ -35,19 +34,16 @@ impl ImageReference {
     }
 
     /// Registry (unless it is Docker Hub) and repository.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The tag; `None` where only a digest is given.
-    #[must_use]
     pub fn tag(&self) -> Option<&str> {
         self.tag.as_deref()
     }
 
     /// The digest with its algorithm, such as `sha256:0123…`.
-    #[must_use]
     pub fn digest(&self) -> Option<&str> {
         self.digest.as_deref()
     }

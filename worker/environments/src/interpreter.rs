@@ -35,7 +35,6 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    #[must_use]
     pub fn minor(&self) -> PythonMinor {
         // Only versions that parse get past the probe.
         PythonMinor::parse(&self.version).unwrap_or(PythonMinor::OLDEST)

@@ -41,7 +41,6 @@ pub struct StoredEnvironment {
 
 impl StoredEnvironment {
     /// Returns whether it is leased or has users, which prevents its removal.
-    #[must_use]
     pub fn in_use(&self) -> bool {
         self.held || !self.users.is_empty()
     }

@@ -52,7 +52,6 @@ const HIDDEN_VARIABLES: [&str; 25] = [
 
 impl Machine {
     /// The variables of this process.
-    #[must_use]
     pub fn from_process() -> Self {
         Self::from_variables(std::env::vars_os())
     }
@@ -80,7 +79,6 @@ impl Machine {
     }
 
     /// Returns a variable's value if it is set and not empty.
-    #[must_use]
     pub fn get(&self, name: &str) -> Option<&OsStr> {
         self.variables
             .get(OsStr::new(name))

@@ -70,7 +70,6 @@ enum PythonTemplate {
 
 impl ImageMap {
     /// Returns a map with only the built-in rules.
-    #[must_use]
     pub fn builtin() -> Self {
         let rules = file::parse(BUILTIN, Origin::BuiltIn)
             .expect("the built-in map is valid: a test reads it");
@@ -96,7 +95,6 @@ impl ImageMap {
     }
 
     /// Returns the distinct rule names that `muster.dev/environment` accepts, in rule order.
-    #[must_use]
     pub fn names(&self) -> Vec<&str> {
         let mut names: Vec<&str> = Vec::new();
         for name in self.rules.iter().filter_map(|rule| rule.name.as_deref()) {

@@ -122,7 +122,6 @@ impl ImagePattern {
     }
 
     /// Returns the captured versions if the image matches.
-    #[must_use]
     pub fn matches(&self, image: &ImageReference) -> Option<Captures> {
         self.alternatives.iter().find_map(|alternative| {
             let name: Vec<char> = image.name().chars().collect();
@@ -143,7 +142,6 @@ impl ImagePattern {
     }
 
     /// Returns the names of the pattern's captures.
-    #[must_use]
     pub fn captured(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self
             .alternatives

@@ -17,7 +17,6 @@ pub struct ProcessId {
 
 impl ProcessId {
     /// Returns the process that has this pid now, or `None` if there is none or it is a zombie.
-    #[must_use]
     pub fn of(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The second field is the command in parentheses and may hold anything; the last ')' ends it.
@@ -32,19 +31,16 @@ impl ProcessId {
     }
 
     /// This process.
-    #[must_use]
     pub fn current() -> Self {
         let pid = std::process::id();
         // Without /proc, the pid alone identifies the process.
         Self::of(pid).unwrap_or(Self { pid, start: 0 })
     }
 
-    #[must_use]
     pub fn pid(self) -> u32 {
         self.pid
     }
 
-    #[must_use]
     pub fn is_alive(self) -> bool {
         Self::of(self.pid) == Some(self)
     }

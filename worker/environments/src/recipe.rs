@@ -150,13 +150,11 @@ impl Recipe {
     }
 
     /// Returns the requested packages, including pip, in canonical spelling.
-    #[must_use]
     pub fn requirements(&self) -> &[String] {
         &self.requirements
     }
 
     /// Returns the key, which is equal for equal recipes.
-    #[must_use]
     pub fn key(&self) -> EnvironmentKey {
         // Field order is fixed by the struct, so the JSON is canonical.
         let json = serde_json::to_vec(self).expect("a recipe is strings and a number");
@@ -170,7 +168,6 @@ impl Recipe {
     }
 
     /// Returns the environment's name: its main package, its Python version and the short key.
-    #[must_use]
     pub fn name(&self) -> String {
         let python = self.python.rsplit('-').next().unwrap_or_default();
         let python = python.replace('.', "");
@@ -218,13 +215,11 @@ impl EnvironmentKey {
     }
 
     /// The first 12 digits.
-    #[must_use]
     pub fn short(&self) -> &str {
         self.0.get(..12).unwrap_or(&self.0)
     }
 
     /// All digits.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

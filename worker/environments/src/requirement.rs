@@ -151,13 +151,11 @@ impl Requirement {
     }
 
     /// The package's name: lower case, with single dashes.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns whether the package is installed without its dependencies.
-    #[must_use]
     pub fn skips_dependencies(&self) -> bool {
         self.skips_dependencies
     }
@@ -168,7 +166,6 @@ impl Requirement {
     }
 
     /// Returns the version if it is pinned with `==`.
-    #[must_use]
     pub fn pinned(&self) -> Option<&str> {
         match &self.version {
             Source::Registry(clauses) => clauses
@@ -180,13 +177,11 @@ impl Requirement {
     }
 
     /// Returns whether an environment marker limits it to some machines or Python versions.
-    #[must_use]
     pub fn has_marker(&self) -> bool {
         self.marker.is_some()
     }
 
     /// The names of the placeholders in the versions.
-    #[must_use]
     pub fn placeholders(&self) -> Vec<&str> {
         match &self.version {
             Source::Registry(clauses) => clauses.iter().filter_map(Clause::placeholder).collect(),
@@ -195,7 +190,6 @@ impl Requirement {
     }
 
     /// Replaces the placeholders with the versions captured from a tag.
-    #[must_use]
     pub fn fill(&self, captures: &Captures) -> Self {
         let version = match &self.version {
             Source::Registry(clauses) => Source::Registry(

@@ -62,7 +62,6 @@ pub enum Gpu {
 
 impl EnvironmentSpec {
     /// Returns the packages for a machine, including pip, sorted and without duplicates.
-    #[must_use]
     pub fn packages_for(&self, gpu: &Gpu) -> Vec<Requirement> {
         let chosen = match (gpu, &self.gpu_packages) {
             (Gpu::Cuda { .. }, Some(packages)) => packages,

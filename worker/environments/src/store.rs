@@ -97,14 +97,12 @@ impl EnvironmentStore {
 
     /// Returns the default location of a user's store: `muster/environments` under `$XDG_DATA_HOME`
     /// or `~/.local/share`. Returns `None` without a home directory.
-    #[must_use]
     pub fn default_root(machine: &Machine) -> Option<PathBuf> {
         let data = machine.folder("XDG_DATA_HOME", ".local/share")?;
         Some(data.join("muster/environments"))
     }
 
     /// The store's folder.
-    #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }

@@ -15,7 +15,6 @@ pub struct Version {
 
 impl Version {
     /// Reads `2`, `2.4` or `2.4.1`; `None` for anything else.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let numbers: Option<Vec<u32>> = text
             .split('.')
@@ -29,13 +28,11 @@ impl Version {
     }
 
     /// Returns the number of components.
-    #[must_use]
     pub fn components(&self) -> usize {
         self.numbers.len()
     }
 
     /// Returns the component at `index`, or zero if there is none.
-    #[must_use]
     pub fn component(&self, index: usize) -> u32 {
         self.numbers.get(index).copied().unwrap_or(0)
     }
@@ -91,13 +88,11 @@ impl PythonMinor {
     pub const OLDEST: Self = Self { major: 3, minor: 9 };
 
     /// Reads `3.11` or `3.11.4`. `None` without a minor version, and for Python 2.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Version::parse(text).as_ref().and_then(Self::of)
     }
 
     /// The minor version that a version number belongs to.
-    #[must_use]
     pub fn of(version: &Version) -> Option<Self> {
         (version.components() >= 2 && version.component(0) == 3)
             .then(|| Self { major: 3, minor: version.component(1) })
@@ -126,7 +121,6 @@ pub enum PythonConstraint {
 
 impl PythonConstraint {
     /// Reads `3.11`, `3.11.4`, `>=3.9`, `<3.12` or `>=3.9,<3.12`.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if let Some(minor) = PythonMinor::parse(text.trim()) {
             return Some(Self::Exactly(minor));
@@ -144,7 +138,6 @@ impl PythonConstraint {
     }
 
     /// Returns whether a minor version satisfies the constraint.
-    #[must_use]
     pub fn accepts(&self, minor: PythonMinor) -> bool {
         match *self {
             Self::Exactly(wanted) => wanted == minor,

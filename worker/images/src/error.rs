@@ -109,7 +109,6 @@ pub enum ErrorClass {
 }
 
 impl Error {
-    #[must_use]
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Worker { class, .. } => *class,
@@ -125,7 +124,6 @@ impl Error {
     }
 
     /// Whether a retry fails in the same way unless somebody changes the job or the image.
-    #[must_use]
     pub fn is_permanent(&self) -> bool {
         self.class() == ErrorClass::Permanent
     }

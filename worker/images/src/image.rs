@@ -24,7 +24,6 @@ impl Image {
     /// Returns the image's lock file. The image is not removed while any process holds a shared
     /// flock(2) on it. A process that outlives this value must take the lock before the value
     /// is dropped.
-    #[must_use]
     pub fn lock(&self) -> &Path {
         &self.lock
     }

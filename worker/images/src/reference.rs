@@ -22,7 +22,6 @@ pub struct Reference {
 
 impl Reference {
     /// The host of the registry, with its port where one is given.
-    #[must_use]
     pub fn registry(&self) -> &str {
         &self.registry
     }

@@ -12,7 +12,6 @@ pub(crate) use downloader::Downloader;
 pub(crate) use unpacker::unpack;
 
 /// Runs a worker with the arguments after `image-worker`.
-#[must_use]
 pub fn run(arguments: &[String]) -> ExitCode {
     let result = match arguments {
         [role] if role == "download" => downloader::run(),

@@ -75,7 +75,6 @@ enum Error {
 }
 
 /// Runs the task on standard input, and reports on standard output.
-#[must_use]
 pub fn run() -> ExitCode {
     let (sender, results) = mpsc::channel();
     thread::spawn(move || sender.send(read_task().and_then(execute)));

@@ -75,7 +75,6 @@ pub enum Error {
 }
 
 /// Whether a pod has to pass through [`provide`].
-#[must_use]
 pub fn is_needed(pod: &PodSpec) -> bool {
     pod.models().next().is_some() || pod.containers.iter().any(server::is_unconfigured)
 }

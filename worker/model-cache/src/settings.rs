@@ -55,7 +55,6 @@ type Layer = BTreeMap<String, String>;
 pub(crate) struct Settings(Layer);
 
 /// Selects the agent's variables that apply to fetching models.
-#[must_use]
 pub fn node_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     let own = agent.iter().filter(|(name, _)| NODE_VARIABLES.contains(&name.as_str()));
     own.cloned().chain(network_variables(agent)).collect()

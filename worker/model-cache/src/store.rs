@@ -46,7 +46,6 @@ pub(crate) struct Staging {
 }
 
 impl Store {
-    #[must_use]
     pub fn new(root: PathBuf) -> Self {
         Self { root }
     }

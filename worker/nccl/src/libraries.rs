@@ -54,7 +54,6 @@ impl Libraries {
     ///
     /// NCCL is the first that loads of: the copies in `job_environments`, the one that the dynamic
     /// loader finds, and the copies in the environments below `environments_root`, newest first.
-    #[must_use]
     pub fn load(job_environments: &[PathBuf], environments_root: &Path) -> Self {
         let cuda = load(Path::new(CUDA_FILE), "cuDriverGetVersion", Version::Cuda);
         let mut cached = entries(environments_root);

@@ -37,7 +37,6 @@ pub struct Setup {
 }
 
 /// Runs the check at the address `host`.
-#[must_use]
 pub fn run(host: &str) -> ExitCode {
     let reply = run_check(host).unwrap_or_else(|error| error.ring_reply());
     send(&reply);

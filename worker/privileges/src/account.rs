@@ -42,20 +42,17 @@ pub(crate) struct Credentials {
 
 impl Account {
     /// Returns an account that is in no user database, with a group of the same id.
-    #[must_use]
     pub fn numeric(name: String, id: u32, home: PathBuf) -> Self {
         Self { name, uid: id, gid: id, groups: vec![id], home }
     }
 
     /// Returns an account that no other thread of the machine uses.
-    #[must_use]
     pub fn of_this_thread() -> Self {
         let id = TEMPORARY_IDS.start + gettid().as_raw_pid().cast_unsigned();
         Self::numeric("muster-installer".into(), id, "/nonexistent".into())
     }
 
     /// Returns an account that owns no files.
-    #[must_use]
     pub fn anonymous() -> Self {
         Self::numeric("muster-anonymous".into(), TEMPORARY_IDS.start, "/nonexistent".into())
     }

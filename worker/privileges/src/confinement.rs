@@ -27,7 +27,6 @@ pub struct Confinement {
 
 impl Confinement {
     /// Confines an account to its own rights and `paths`, without GPUs.
-    #[must_use]
     pub fn new(account: Account, paths: Vec<PathBuf>) -> Self {
         Self { account, paths, cards: Vec::new() }
     }

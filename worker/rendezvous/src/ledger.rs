@@ -43,8 +43,6 @@ struct BlobData {
 /// The memory that a blob costs in addition to its bytes: two allocations and its table entries.
 pub(crate) const BLOB_OVERHEAD_BYTES: usize = 128;
 
-// === impl Ledger ===
-
 impl Ledger {
     pub(crate) fn new(limit: usize) -> Self {
         Self(Rc::new(Account { used: Cell::new(0), limit }))
@@ -81,8 +79,6 @@ impl Ledger {
     }
 }
 
-// === impl Charge ===
-
 impl Charge {
     /// Changes the number of bytes that are counted.
     pub(crate) fn resize(&mut self, bytes: usize) {
@@ -99,8 +95,6 @@ impl Drop for Charge {
         self.resize(0);
     }
 }
-
-// === impl Blob ===
 
 impl Blob {
     pub(crate) fn as_slice(&self) -> &[u8] {

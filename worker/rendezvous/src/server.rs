@@ -99,8 +99,6 @@ fn run(setup: Setup, mut reporter: Reporter) {
     reporter.report(Event::Failed { reason });
 }
 
-// === impl ServerHandle ===
-
 impl ServerHandle {
     /// The port that is served.
     pub fn port(&self) -> u16 {
@@ -161,8 +159,6 @@ impl fmt::Debug for ServerHandle {
             .finish()
     }
 }
-
-// === impl Shared ===
 
 impl Shared {
     pub(crate) fn wakeup_fd(&self) -> &OwnedFd {

@@ -66,8 +66,6 @@ struct Caller<'a> {
     replies: &'a mut Replies,
 }
 
-// === impl Session ===
-
 impl Session {
     pub(crate) fn new(id: ConnectionId, address: IpAddr) -> Self {
         Self { id, address, membership: Membership::default(), waiting: false }
@@ -78,8 +76,6 @@ impl Session {
         self.waiting = false;
     }
 }
-
-// === impl Store ===
 
 impl Store {
     pub(crate) fn new(rules: Rules, ledger: Ledger) -> Self {

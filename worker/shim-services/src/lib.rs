@@ -21,7 +21,6 @@ pub use lighthouse::LIGHTHOUSE_SOCKET;
 ///
 /// Call this at the start of `main`, before any thread is started: the shim forks on its main
 /// thread, and its startup time delays every rank.
-#[must_use]
 pub fn run(path: &Path) -> ExitCode {
     if path.is_file() { monitor::run(path) } else { muster_shim::run(path, &network::Clients) }
 }

@@ -7,7 +7,6 @@ use prost::Message;
 const DEFAULT_MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// Encodes a message with its length prefix.
-#[must_use]
 pub fn encode(message: &impl Message) -> Vec<u8> {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(length + 4);
@@ -32,7 +31,6 @@ impl Default for Frames {
 
 impl Frames {
     /// Creates a decoder for messages of at most `max_length` bytes.
-    #[must_use]
     pub fn up_to(max_length: usize) -> Self {
         Self { received: Vec::new(), max_length }
     }

@@ -122,7 +122,6 @@ fn append(path: &Path) -> io::Result<File> {
 }
 
 /// Returns the path of the `n`th rotated file of a log.
-#[must_use]
 pub fn rotated_path(log: &Path, n: u64) -> PathBuf {
     let mut name = log.as_os_str().to_owned();
     name.push(format!(".{n}"));
@@ -130,13 +129,11 @@ pub fn rotated_path(log: &Path, n: u64) -> PathBuf {
 }
 
 /// Returns the path of the file that holds the beginning of a log whose first file was deleted.
-#[must_use]
 pub fn beginning_path(log: &Path) -> PathBuf {
     rotated_path(log, 0)
 }
 
 /// Returns the number of the newest rotated file of a log, or 0 if there is none.
-#[must_use]
 pub fn newest_rotation(log: &Path) -> u64 {
     let (Some(folder), Some(name)) = (log.parent(), log.file_name().and_then(|name| name.to_str()))
     else {
@@ -152,7 +149,6 @@ pub fn newest_rotation(log: &Path) -> u64 {
 }
 
 /// Returns the path of the file that records the last generation of a log that spans several.
-#[must_use]
 pub fn until_file(log: &Path) -> PathBuf {
     log.with_extension("until")
 }

@@ -46,7 +46,6 @@ pub struct Entry {
 impl Entry {
     /// Whether the line comes from `container`. An empty name matches the main container, and
     /// `None` matches any.
-    #[must_use]
     pub fn is_of(&self, container: Option<&str>) -> bool {
         container.is_none_or(|name| self.container.as_deref().unwrap_or_default() == name)
     }
@@ -99,7 +98,6 @@ pub(crate) struct Head<'a> {
 }
 
 /// Parses a line without its newline. `None` if it has another format, such as the torn end of a file.
-#[must_use]
 pub fn parse(line: &[u8]) -> Option<Entry> {
     let (head, text) = split_head(line)?;
     let mut words = head.split(' ');
@@ -136,7 +134,6 @@ fn split_head(line: &[u8]) -> Option<(&str, &[u8])> {
 }
 
 /// Whether the line ends after the text, without parsing all of it.
-#[must_use]
 pub fn is_whole(line: &[u8]) -> bool {
     let tags = line.splitn(4, |byte| *byte == b' ').nth(2);
     tags.is_some_and(|tags| tags.first() == Some(&b'F'))
@@ -149,7 +146,6 @@ impl Stamp {
     }
 
     /// RFC 3339 with nine decimals, in UTC.
-    #[must_use]
     pub fn to_rfc3339(self) -> String {
         let time = jiff::Timestamp::from_nanosecond(self.0.into());
         format!("{:.9}", time.unwrap_or(jiff::Timestamp::MAX))

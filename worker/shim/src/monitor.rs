@@ -82,7 +82,6 @@ pub const EXEC_TASK_PREFIX: &str = "exec-";
 
 /// Returns the name of the file, next to the task file, to which a monitor writes its container's
 /// exit status.
-#[must_use]
 pub fn exit_file(task: &str) -> String {
     format!("{task}.exit")
 }

@@ -73,7 +73,6 @@ pub(super) fn spawn_thread(attempt: impl FnOnce() + Send + 'static) -> io::Resul
 }
 
 /// Returns the last non-empty line of a command's output.
-#[must_use]
 pub fn last_line(text: &str) -> Option<&str> {
     text.lines().rev().map(str::trim).find(|line| !line.is_empty())
 }

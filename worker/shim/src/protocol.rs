@@ -108,7 +108,6 @@ pub fn line<T: Serialize>(body: &T) -> Vec<u8> {
 }
 
 /// Decodes a message; `None` if it is unknown.
-#[must_use]
 pub fn read<T: for<'de> Deserialize<'de>>(line: &[u8]) -> Option<T> {
     serde_json::from_slice::<Line<T>>(line).ok().map(|line| line.body)
 }

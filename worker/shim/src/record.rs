@@ -206,20 +206,17 @@ pub struct ExitRecord {
 
 impl Launch {
     /// The sockets of all engines that run containers of the replica.
-    #[must_use]
     pub fn engines(&self) -> BTreeSet<&Path> {
         let plans = self.containers.iter().filter_map(|plan| plan.engine.as_ref());
         plans.map(|plan| plan.socket.as_path()).collect()
     }
 
     /// The indices of all GPUs of the replica.
-    #[must_use]
     pub fn gpus(&self) -> Vec<u32> {
         self.containers.iter().flat_map(|plan| plan.gpus.iter().copied()).collect()
     }
 
     /// The minor numbers of the cards that have these GPUs.
-    #[must_use]
     pub fn minors(&self, gpus: &[u32]) -> Vec<u32> {
         gpus.iter().filter_map(|gpu| self.cards.get(gpu)).map(|card| card.minor).collect()
     }

@@ -34,7 +34,6 @@ use crate::supervisor::{Supervisor, SupervisorParts};
 ///
 /// Call this at the start of `main`, before any thread is started: the shim forks on its main
 /// thread, and its startup time delays every rank.
-#[must_use]
 pub fn run(directory: &Path, network: &'static dyn Network) -> ExitCode {
     match serve(directory, network) {
         Ok(()) => ExitCode::SUCCESS,

@@ -58,7 +58,6 @@ struct StackCollection {
 
 impl Training {
     /// For a replica that has no copier, and whose processes end with their generation.
-    #[must_use]
     pub fn new(replica: Rank, generation: Generation) -> Self {
         Self {
             trainers: Trainers::new(replica, generation),
@@ -100,7 +99,6 @@ impl Training {
     }
 
     /// Returns when [`Self::poll`] must be called even if no descriptor is readable.
-    #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let next = self.trainers.deadline(self.now);
         let next = next.and_then(|at| self.started.checked_add(Duration::from_millis(at.0)));

@@ -63,7 +63,6 @@ pub struct Invocation {
 
 impl Invocation {
     /// Returns `None` if the arguments need a fresh Python.
-    #[must_use]
     pub fn new(arguments: &[&str], mut variables: BTreeMap<String, String>) -> Option<Self> {
         const UNBUFFERED: &str = "PYTHONUNBUFFERED";
         let mut implied = Vec::new();
@@ -86,7 +85,6 @@ impl Invocation {
     }
 
     /// Returns the description of the call that a server expects.
-    #[must_use]
     pub fn request(&self, pid: i32, python: &Path, directory: &Path) -> Value {
         json!({
             "pid": pid,
@@ -100,7 +98,6 @@ impl Invocation {
 }
 
 /// Whether the replica's main container has the wrapper in its `PATH`.
-#[must_use]
 pub fn is_offered(launch: &Launch) -> bool {
     let mut first_folders =
         launch.containers.iter().filter_map(|plan| plan.toolbox.path_prefix.first());
@@ -124,7 +121,6 @@ enum ServerMessage {
 }
 
 /// Runs Python. `words` are the file with the plan, and Python's arguments.
-#[must_use]
 pub fn run(words: &[OsString]) -> ExitCode {
     start(words).unwrap_or_else(|error| {
         log_error(format_args!("muster warm: {error}"));

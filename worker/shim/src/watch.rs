@@ -37,13 +37,11 @@ struct SignedRequest {
 
 impl WatchRequest {
     /// Returns the line that asks the watcher with this key to watch the replica.
-    #[must_use]
     pub fn sign(self, key: &str) -> Vec<u8> {
         protocol::line(&SignedRequest { signature: self.signature(key), request: self })
     }
 
     /// Parses a line of [`Self::sign`]. Returns `None` unless it was signed with this key.
-    #[must_use]
     pub fn verify(line: &[u8], key: &str) -> Option<Self> {
         let SignedRequest { request, signature } = protocol::read(line)?;
         // Comparing hashes keeps the time of the comparison from revealing the expected bytes.

@@ -39,14 +39,12 @@ pub struct Retention {
 
 impl Retention {
     /// The key of the object that holds the policy.
-    #[must_use]
     pub fn key() -> ObjectKey {
         let resource = "retentionpolicies.muster.dev".to_owned();
         ObjectKey { resource, namespace: String::new(), name: NAME.to_owned() }
     }
 
     /// Reads the `spec` of an accepted RetentionPolicy.
-    #[must_use]
     pub fn of_spec(spec: &Value) -> Self {
         let period = |field: &str| spec[field].as_str().and_then(duration);
         Self {

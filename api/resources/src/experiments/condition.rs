@@ -22,7 +22,6 @@ pub struct Match {
 
 /// Evaluates `path` on a JSON object. Only an object, or the first item of a list, counts as
 /// a match.
-#[must_use]
 pub fn find_match(object: &str, path: &str) -> Option<Match> {
     if path.is_empty() || path.len() > MAX_PATH_BYTES {
         return None;

@@ -3,7 +3,6 @@
 
 /// Converts an RE2 expression for Rust's `regex`: escapes braces that are not repetitions, and `[`
 /// inside a class.
-#[must_use]
 pub fn filter(re2: &str) -> String {
     let mut output = String::new();
     let mut in_class = false;

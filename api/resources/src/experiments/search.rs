@@ -16,7 +16,6 @@ fn text(value: &Value) -> String {
 
 /// Returns the value of an observed metric that the objective's strategy selects, or the latest one
 /// if they are not numbers. A metric that did not end with a value has none.
-#[must_use]
 pub fn metric_value<'o>(objective: &Value, observed: &'o Value) -> Option<&'o str> {
     let strategy = items(&objective["metricStrategies"])
         .iter()
@@ -28,7 +27,6 @@ pub fn metric_value<'o>(objective: &Value, observed: &'o Value) -> Option<&'o st
 }
 
 /// Returns the path at which trials have a folder for checkpoints, given `spec.algorithm`.
-#[must_use]
 pub fn trial_folder(algorithm: &Value) -> Option<&str> {
     let mut settings = items(&algorithm["algorithmSettings"]).iter();
     settings.rfind(|setting| setting["name"] == "suggestion_trial_dir")?["value"].as_str()
@@ -36,7 +34,6 @@ pub fn trial_folder(algorithm: &Value) -> Option<&str> {
 
 /// Builds the search description from an experiment's `spec`. Missing or invalid fields read
 /// as unset.
-#[must_use]
 pub fn description(spec: &Value) -> Description {
     let goal = match spec["objective"]["type"].as_str() {
         Some("maximize") => Goal::Maximize,
@@ -67,7 +64,6 @@ pub fn description(spec: &Value) -> Description {
 }
 
 /// The settings of `algorithm` or `earlyStopping`.
-#[must_use]
 pub fn settings(algorithm: &Value) -> Vec<Setting> {
     let items = items(&algorithm["algorithmSettings"]).iter();
     items.map(|setting| Setting::new(text(&setting["name"]), text(&setting["value"]))).collect()

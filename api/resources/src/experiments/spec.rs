@@ -230,14 +230,12 @@ pub struct TrialSpec {
 
 impl Objective {
     /// Returns the strategy for a metric.
-    #[must_use]
     pub fn strategy(&self, metric: &str) -> StrategyKind {
         let explicit = self.metric_strategies.iter().find(|strategy| strategy.name == metric);
         explicit.map_or_else(|| self.r#type.strategy(), |strategy| strategy.value)
     }
 
     /// Whether a value is better than another.
-    #[must_use]
     pub fn is_better(&self, value: f64, than: f64) -> bool {
         match self.r#type {
             ObjectiveType::Minimize => value < than,
@@ -246,7 +244,6 @@ impl Objective {
     }
 
     /// Whether a value reaches the goal.
-    #[must_use]
     pub fn is_reached(&self, value: f64) -> bool {
         self.goal.is_some_and(|goal| !value.is_nan() && !self.is_better(goal, value))
     }
@@ -254,7 +251,6 @@ impl Objective {
 
 impl ObjectiveType {
     /// Returns the default strategy for this direction.
-    #[must_use]
     pub fn strategy(self) -> StrategyKind {
         match self {
             Self::Minimize => StrategyKind::Min,
@@ -264,7 +260,6 @@ impl ObjectiveType {
 }
 
 /// Returns the additional objectives that an experiment's annotations declare.
-#[must_use]
 pub fn additional_objectives(experiment: &Value) -> Vec<Objective> {
     let ExperimentOptions { minimize, maximize, .. } = ExperimentOptions::of(experiment);
     let directions = [(minimize, ObjectiveType::Minimize), (maximize, ObjectiveType::Maximize)];

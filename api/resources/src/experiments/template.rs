@@ -105,9 +105,6 @@ impl TemplateText<'_> {
 
     /// Renders the job of a trial. The command of the container `in_shell` is split into words as a
     /// shell would split it.
-    ///
-    /// # Errors
-    /// See [`TemplateError`].
     pub fn job(
         &self,
         parameters: &[TrialParameter],

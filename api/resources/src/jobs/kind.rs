@@ -142,7 +142,6 @@ pub(crate) trait Kind: Sync {
 }
 
 /// The `apiVersion` of the newest version of a kind; empty when it is not registered.
-#[must_use]
 pub fn api_version_of(kind: &JobKind) -> &'static str {
     newest(kind).map_or("", |kind| kind.kind_info().api_version)
 }

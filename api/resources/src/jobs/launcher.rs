@@ -94,7 +94,6 @@ pub(crate) fn inspect(argv: &[String]) -> Inspection {
 }
 
 /// Whether a command starts the ranks of its replica itself, as torchrun does.
-#[must_use]
 pub fn is_launcher(command: &[String]) -> bool {
     inspect(command).launcher.is_some()
 }

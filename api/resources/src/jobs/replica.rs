@@ -19,7 +19,6 @@ pub(crate) struct Replica<'g> {
 
 /// Returns a replica's labels: those of its template, overridden by those of its kind. Empty if the
 /// gang has no such rank.
-#[must_use]
 pub fn replica_labels(job: &JobKey, gang: &GangSpec, rank: Rank) -> BTreeMap<String, String> {
     let Some((role, index)) = gang.place(rank) else {
         return BTreeMap::new();
@@ -62,7 +61,6 @@ pub(crate) fn set_label(labels: &mut BTreeMap<String, String>, name: &str, value
 }
 
 /// Labels as a selector: `a=1,b=2`.
-#[must_use]
 pub fn selector(labels: &BTreeMap<String, String>) -> String {
     let terms: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     terms.join(",")

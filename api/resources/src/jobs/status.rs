@@ -68,7 +68,6 @@ pub struct RoleCounts {
 }
 
 /// Renders a job for clients.
-#[must_use]
 pub fn show(job: &JobView<'_>) -> Value {
     let mut object = job.manifest.as_object().cloned().unwrap_or_default();
     object.insert("metadata".into(), Value::Object(metadata(job)));

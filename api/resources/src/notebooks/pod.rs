@@ -46,7 +46,6 @@ pub struct NotebookPod {
 
 impl NotebookPod {
     /// Renders the pod of an admitted notebook.
-    #[must_use]
     pub fn of(notebook: &Value) -> Self {
         let metadata = &notebook["metadata"];
         let namespace = text(&metadata["namespace"]);

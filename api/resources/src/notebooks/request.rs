@@ -26,7 +26,6 @@ pub struct NotebookRequest {
 
 impl NotebookRequest {
     /// Returns the manifest of the notebook.
-    #[must_use]
     pub fn manifest(&self, namespace: &str) -> Value {
         let default_image = if self.gpus > 0 { GPU_IMAGE } else { DEFAULT_IMAGE };
         let mut container = json!({

@@ -63,7 +63,6 @@ pub struct Document {
 
 impl Document {
     /// Describes the document for messages: `document 2 (line 14), PyTorchJob ddp`.
-    #[must_use]
     pub fn describe(&self) -> String {
         let mut text = format!("document {} (line {})", self.place.document, self.place.line);
         if let Some(item) = self.item {

@@ -23,7 +23,6 @@ const POD_STATUS: &[&str] =
 
 impl Resource {
     /// Whether objects can have the field at a path such as `spec.nodeName`. Where Muster has no schema, any field can exist.
-    #[must_use]
     pub fn may_have_field(self, path: &str) -> bool {
         let definition = self.definition();
         let (first, rest) = path.split_once('.').unwrap_or((path, ""));

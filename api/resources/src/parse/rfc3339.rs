@@ -3,13 +3,11 @@
 use muster_model::Timestamp;
 
 /// `2026-11-23T09:35:06Z`; fractions of a second are cut off.
-#[must_use]
 pub fn rfc3339(at: Timestamp) -> String {
     muster_apimachinery::rfc3339(at.0 / 1000)
 }
 
 /// Parses an RFC 3339 time.
-#[must_use]
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     Some(Timestamp(muster_apimachinery::parse_time(text)?.checked_mul(1000)?))
 }

@@ -35,7 +35,6 @@ pub enum PackageError {
 
 impl Package {
     /// Whether a document is a compiled pipeline.
-    #[must_use]
     pub fn is_pipeline(document: &Value) -> bool {
         ["pipelineInfo", "pipeline_info"].iter().any(|name| !document[*name].is_null())
     }

@@ -110,7 +110,6 @@ impl Definition for ResourceQuota {
 }
 
 /// Whether a key of `spec.hard` names something that can be limited.
-#[must_use]
 pub fn is_quota_key(name: &str) -> bool {
     limited(name).is_some()
 }
@@ -128,7 +127,6 @@ pub(crate) fn check_limit(name: &str, value: &Node<'_>, findings: &mut Findings)
 }
 
 /// The rules that the priority class of a job must match to count against an accepted quota.
-#[must_use]
 pub fn class_rules(quota: &Value) -> Vec<Rule> {
     read_class_rules(&Node::root(quota), &mut Findings::default())
 }

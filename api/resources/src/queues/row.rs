@@ -43,7 +43,6 @@ pub struct ResourceRow {
 
 impl QueueRow {
     /// Summarizes queues, each with the namespaces of the LocalQueues that name it.
-    #[must_use]
     pub fn all(queues: &[Value], local_queues: &[Value]) -> Vec<Self> {
         let mut namespaces: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for local in local_queues {
@@ -59,7 +58,6 @@ impl QueueRow {
     }
 
     /// Summarizes a ClusterQueue or a LocalQueue with its status. `namespaces` is left empty.
-    #[must_use]
     pub fn of(queue: &Value) -> Self {
         let member = cluster_queue::read(&Node::root(queue), &mut Findings::default()).member;
         let status = &queue["status"];

@@ -38,7 +38,6 @@ impl Team {
     }
 
     /// The ResourceFlavor, which all teams share, the ClusterQueue and the LocalQueue, in this order.
-    #[must_use]
     pub fn manifests(&self) -> Vec<Value> {
         let local_name = self.local_name.as_deref().unwrap_or(DEFAULT_QUEUE);
         vec![

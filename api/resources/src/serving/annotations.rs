@@ -53,7 +53,6 @@ impl DeploymentMode {
     }
 
     /// The mode's name in a status.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Knative => "Knative",

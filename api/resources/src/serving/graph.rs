@@ -73,7 +73,6 @@ impl Definition for InferenceGraph {
 }
 
 /// Returns the graph of an accepted manifest.
-#[must_use]
 pub fn graph_of(manifest: &Value) -> Graph {
     read(&Node::root(manifest).field("spec"), &mut Findings::default())
 }

@@ -148,7 +148,6 @@ impl<'r> Runtime<'r> {
 impl ServingRuntimes {
     /// Takes the runtimes of the namespace and of the cluster, the newest first. A later one with
     /// the kind and name of an earlier one is skipped, and so are manifests of other kinds.
-    #[must_use]
     pub fn new(manifests: impl IntoIterator<Item = Value>) -> Self {
         let is_runtime = |manifest: &Value| {
             manifest["kind"] == NAMESPACED_KIND || manifest["kind"] == CLUSTER_KIND

@@ -35,7 +35,6 @@ pub enum Unavailable {
 
 impl Unavailable {
     /// Returns the number for a revision with this many replicas.
-    #[must_use]
     pub fn of(self, replicas: u32) -> u32 {
         match self {
             Self::Replicas(count) => count.min(replicas),

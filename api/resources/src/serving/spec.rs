@@ -60,7 +60,6 @@ pub struct Canary {
 
 impl<'m> Service<'m> {
     /// Wraps a manifest.
-    #[must_use]
     pub fn new(manifest: &'m Value) -> Self {
         Self::at(Node::root(manifest))
     }
@@ -82,25 +81,21 @@ impl<'m> Service<'m> {
     }
 
     /// The mode whose defaults apply.
-    #[must_use]
     pub fn mode(&self) -> DeploymentMode {
         DeploymentMode::of(&self.metadata("annotations"))
     }
 
     /// Whether the service is to run no replicas.
-    #[must_use]
     pub fn is_stopped(&self) -> bool {
         annotations::is_on(&self.metadata("annotations"), STOP_ANNOTATION)
     }
 
     /// Whether the latest ready revision has the tag `latest`.
-    #[must_use]
     pub fn tags_latest(&self) -> bool {
         annotations::is_on(&self.metadata("annotations"), TAG_ROUTING)
     }
 
     /// Returns the components that the service has, the predictor first.
-    #[must_use]
     pub fn components(&self) -> Vec<ComponentSpec<'m>> {
         let all = Component::ALL.into_iter().map(|kind| {
             let spec = self.root.field("spec").field(kind.as_str());
@@ -110,7 +105,6 @@ impl<'m> Service<'m> {
     }
 
     /// Returns the entries of `spec.canary`.
-    #[must_use]
     pub fn canaries(&self) -> Vec<Canary> {
         let spec = self.root.field("spec");
         let stable = spec.field("predictor");
@@ -141,7 +135,6 @@ impl Canary {
     }
 
     /// Returns the canary's predictor.
-    #[must_use]
     pub fn component<'m>(&'m self, service: &Service<'m>) -> ComponentSpec<'m> {
         let spec = Node::new(Some(&self.predictor), self.path.clone());
         ComponentSpec { kind: Component::Predictor, service: service.clone(), spec }
@@ -150,13 +143,11 @@ impl Canary {
 
 impl<'m> ComponentSpec<'m> {
     /// Returns `canaryTrafficPercent`, which is 100 if it is not set.
-    #[must_use]
     pub fn percent(&self) -> u32 {
         self.spec.field("canaryTrafficPercent").int().unwrap_or(100).clamp(0, 100) as u32
     }
 
     /// Returns how many replicas an update may stop to make room for the new ones.
-    #[must_use]
     pub fn unavailable(&self) -> Unavailable {
         settings::unavailable(&self.spec.field("deploymentStrategy"), &mut Findings::default())
     }

@@ -25,7 +25,6 @@ impl Component {
     pub const ALL: [Self; 3] = [Self::Predictor, Self::Transformer, Self::Explainer];
 
     /// The name of the component's field in `spec`.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Predictor => "predictor",
@@ -35,7 +34,6 @@ impl Component {
     }
 
     /// The condition that says whether the component answers requests.
-    #[must_use]
     pub fn condition(self) -> ConditionType {
         match self {
             Self::Predictor => ConditionType::PredictorReady,
@@ -77,7 +75,6 @@ pub struct ServiceStatus {
 
 impl ServiceStatus {
     /// Whether the controller has seen this `metadata.generation`, even if the update is still in progress.
-    #[must_use]
     pub fn has_observed(&self, generation: u64) -> bool {
         let latest = self.conditions.get(ConditionType::LatestDeploymentReady);
         latest.and_then(|latest| latest.observed_generation) == Some(generation)
@@ -300,7 +297,6 @@ pub struct Conditions(Vec<Condition>);
 impl Conditions {
     /// Sorts `conditions` and sets their transition times: that of `previous` if the status is
     /// unchanged, and otherwise `now`.
-    #[must_use]
     pub fn following(previous: &Self, mut conditions: Vec<Condition>, now: Timestamp) -> Self {
         conditions.sort_by_key(|condition| condition.kind);
         for condition in &mut conditions {
@@ -313,13 +309,11 @@ impl Conditions {
     }
 
     /// Returns the condition of a type.
-    #[must_use]
     pub fn get(&self, kind: ConditionType) -> Option<&Condition> {
         self.0.iter().find(|condition| condition.kind == kind)
     }
 
     /// Whether the condition of a type exists and holds.
-    #[must_use]
     pub fn is_true(&self, kind: ConditionType) -> bool {
         self.get(kind).is_some_and(|condition| condition.status == ConditionStatus::True)
     }

@@ -40,25 +40,21 @@ pub enum WorldSize<'a> {
 
 impl<'a> PodOptions<'a> {
     /// Reads annotations that are in their [canonical](super::canonical) spelling.
-    #[must_use]
     pub fn new(annotations: &'a BTreeMap<String, String>) -> Self {
         Self(annotations)
     }
 
     /// Whether replicas share a node only if there is no other.
-    #[must_use]
     pub fn spread(self) -> bool {
         self.text(keys::SPREAD) == Some("true")
     }
 
     /// The number that the replica at this position of an array gets, if the pod lists such numbers.
-    #[must_use]
     pub fn array_index(self, position: u32) -> Option<u32> {
         self.text(keys::ARRAY)?.parse::<ArrayIndexes>().ok()?.get(position)
     }
 
     /// How the pod's job was submitted.
-    #[must_use]
     pub fn origin(self) -> JobOrigin {
         match self.text(keys::ORIGIN) {
             Some(JobOrigin::COMMAND_LINE) => JobOrigin::CommandLine,
@@ -67,13 +63,11 @@ impl<'a> PodOptions<'a> {
     }
 
     /// Whether the gang's nodes are checked before it starts.
-    #[must_use]
     pub fn preflight(self) -> bool {
         self.text(keys::PREFLIGHT) == Some("true")
     }
 
     /// What Python has imported when it starts; `None` for a cold start.
-    #[must_use]
     pub fn warm_start(self) -> Option<WarmStart<'a>> {
         match self.text(keys::WARM)?.trim() {
             "" | "false" => None,
@@ -83,7 +77,6 @@ impl<'a> PodOptions<'a> {
     }
 
     /// The environment that replaces the image's.
-    #[must_use]
     pub fn environment(self) -> Option<EnvironmentChoice> {
         match self.text(keys::ENVIRONMENT)?.trim() {
             "" => None,
@@ -94,19 +87,16 @@ impl<'a> PodOptions<'a> {
     }
 
     /// The virtual environment to use with [`EnvironmentChoice::Host`].
-    #[must_use]
     pub fn virtual_environment(self) -> Option<&'a str> {
         self.text(keys::VIRTUAL_ENVIRONMENT)
     }
 
     /// The requirements to add to the environment. The node parses them, because they may name its files.
-    #[must_use]
     pub fn packages(self) -> Option<&'a str> {
         self.text(keys::PACKAGES)
     }
 
     /// Like [`Self::packages`], but ignored if the pod does not run in an environment.
-    #[must_use]
     pub fn process_packages(self) -> Option<&'a str> {
         self.text(keys::PROCESS_PACKAGES)
     }
@@ -117,32 +107,27 @@ impl<'a> PodOptions<'a> {
     }
 
     /// Whether the pod's changes to this volume are its own.
-    #[must_use]
     pub fn is_copy_on_write(self, volume: &str) -> bool {
         let mut names = self.text(keys::COPY_ON_WRITE).into_iter().flat_map(|list| list.split(','));
         names.any(|name| name.trim() == volume)
     }
 
     /// The digest of the folder that was sent for the job.
-    #[must_use]
     pub fn folder(self) -> Option<&'a str> {
         self.text(keys::FOLDER)
     }
 
     /// The uid of the job whose trial folder this pod's starts as a copy of.
-    #[must_use]
     pub fn parent_job(self) -> Option<&'a str> {
         self.text(keys::PARENT_JOB)
     }
 
     /// The name of the container that reports the metrics of a trial.
-    #[must_use]
     pub fn metrics_collector(self) -> Option<&'a str> {
         self.text(keys::METRICS_COLLECTOR)
     }
 
     /// The number of ranks, if the pod is a step of a pipeline.
-    #[must_use]
     pub fn world_size(self) -> Option<WorldSize<'a>> {
         let text = self.text(keys::WORLD_SIZE)?;
         Some(count(text).map_or(WorldSize::Input(text), WorldSize::Ranks))
@@ -245,7 +230,6 @@ pub struct JobOptions<'a> {
 
 impl<'a> JobOptions<'a> {
     /// Reads the annotations of a manifest.
-    #[must_use]
     pub fn of(manifest: &'a Value) -> Self {
         let folder = usable(manifest, keys::FOLDER)
             .map(|text| if text == "send" { Folder::ToSend } else { Folder::Sent(text) });
@@ -256,7 +240,6 @@ impl<'a> JobOptions<'a> {
     }
 
     /// The digest of the folder, if one was sent.
-    #[must_use]
     pub fn sent_folder(self) -> Option<&'a str> {
         match self.folder? {
             Folder::Sent(digest) => Some(digest),
@@ -280,7 +263,6 @@ pub struct ExperimentOptions<'a> {
 
 impl<'a> ExperimentOptions<'a> {
     /// Reads the annotations of a manifest.
-    #[must_use]
     pub fn of(manifest: &'a Value) -> Self {
         let list = |key: &str| -> Vec<&'a str> {
             let items = usable(manifest, key).unwrap_or_default().split(',');

@@ -43,7 +43,6 @@ const SECTIONS: [(&str, &[Scope]); 13] = [
 ];
 
 /// The reference of all keys, in Markdown.
-#[must_use]
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
     for (heading, scopes) in SECTIONS {

@@ -81,7 +81,6 @@ pub struct Key {
 
 impl Key {
     /// The key with this exact name.
-    #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
         KEYS.iter().find(|key| key.name == name)
     }

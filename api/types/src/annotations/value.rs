@@ -102,7 +102,6 @@ impl ValueType {
     }
 
     /// The keywords that a mistyped value may have been meant to be.
-    #[must_use]
     pub fn keywords(self) -> &'static [&'static str] {
         match self {
             Self::Flag | Self::FlagOrModules => &["true", "false"],
@@ -157,7 +156,6 @@ pub(super) fn count(text: &str) -> Option<u32> {
 }
 
 /// Parses a value of the type [`ValueType::Duration`].
-#[must_use]
 pub fn duration(text: &str) -> Option<Millis> {
     const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
     UNITS.into_iter().find_map(|(unit, seconds)| {

@@ -27,13 +27,11 @@ pub struct Priority {
 
 impl SchedulerConfig {
     /// Whether the owner has defined a queue. Until then, the queue names of jobs are ignored.
-    #[must_use]
     pub fn has_queues(&self) -> bool {
         !self.queues.is_empty() || !self.local_queues.is_empty()
     }
 
     /// Whether the owner has defined a class. Until then, the class names of jobs are ignored.
-    #[must_use]
     pub fn has_classes(&self) -> bool {
         !self.priority_classes.is_empty() || !self.workload_priority_classes.is_empty()
     }
@@ -81,7 +79,6 @@ impl SchedulerConfig {
     }
 
     /// The class of pods that name none. Among several defaults the lowest counts, as in Kubernetes.
-    #[must_use]
     pub fn default_class(&self) -> Option<&PriorityClass> {
         let defaults = self.priority_classes.values().filter(|class| class.is_global_default);
         defaults.min_by_key(|class| class.value)
@@ -146,7 +143,6 @@ impl SchedulerConfig {
     }
 
     /// Why a ClusterQueue admits no job.
-    #[must_use]
     pub fn fault(&self, name: &QueueName) -> Option<QueueFault> {
         let Some(queue) = self.queues.get(name) else { return Some(QueueFault::Missing) };
         if queue.stop != StopPolicy::None {
@@ -168,7 +164,6 @@ impl SchedulerConfig {
     }
 
     /// The cycle that the parents of a cohort lead into.
-    #[must_use]
     pub fn cycle_above(&self, cohort: &CohortName) -> Option<Vec<CohortName>> {
         let parent = |name: &&CohortName| self.cohorts.get(*name)?.parent.as_ref();
         // A path that is longer than the number of cohorts has entered a cycle.

@@ -101,7 +101,6 @@ pub enum QueueFault {
 
 impl QueueWait {
     /// The machine-readable name of the reason. It is Kueue's, where Kueue has one.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Self::UnknownQueue { .. } => "UnknownQueue",
@@ -123,7 +122,6 @@ impl QueueWait {
 
 impl QueueFault {
     /// The reason of the ClusterQueue's `Active` condition.
-    #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Self::Missing => "ClusterQueueDoesNotExist",
@@ -241,7 +239,6 @@ impl fmt::Display for QueueWait {
 }
 
 /// Formats thousandths of a resource's base unit. Only shared GPUs have fractions.
-#[must_use]
 pub fn show_amount(resource: &ResourceName, thousandths: u128) -> String {
     let whole = u64::try_from(thousandths / 1000).unwrap_or(u64::MAX);
     match thousandths % 1000 {

@@ -21,7 +21,6 @@ pub const GATEWAY_ROUTE: &str = ":gateway";
 pub const GATEWAY_VARIABLE: &str = "MUSTER_GATEWAY";
 
 /// Returns the path of a notebook, without a trailing slash.
-#[must_use]
 pub fn path(namespace: &str, name: &str) -> String {
     format!("{PATH_PREFIX}{namespace}/{name}")
 }

@@ -25,7 +25,6 @@ pub enum ScaleMetric {
 
 impl ScaleMetric {
     /// Returns the metric with this name in a manifest.
-    #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         match name {
             "concurrency" => Some(Self::Concurrency),
@@ -98,7 +97,6 @@ pub enum InvalidAnnotation {
 
 impl Scaling {
     /// Returns the number of replicas to run, given what the autoscaler has decided, if anything.
-    #[must_use]
     pub fn replicas(&self, decided: Option<u32>) -> u32 {
         decided.unwrap_or(self.initial).min(self.max.unwrap_or(u32::MAX)).max(self.min)
     }

@@ -11,7 +11,6 @@ pub struct Activity(Arc<Mutex<Instant>>);
 
 impl Activity {
     /// Creates a tracker that counts the current time as the last activity.
-    #[must_use]
     pub fn new() -> Self {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
@@ -22,7 +21,6 @@ impl Activity {
     }
 
     /// Returns the time of the last request.
-    #[must_use]
     pub fn last(&self) -> Instant {
         *self.0.lock()
     }

@@ -33,7 +33,6 @@ impl AuthSnapshot {
     }
 
     /// Returns whether any of `changes` can affect a snapshot.
-    #[must_use]
     pub fn depends_on(changes: &Changes) -> bool {
         let is_rbac_object = |key: &ObjectKey| {
             key.resource == "serviceaccounts" || key.resource.ends_with(RBAC_GROUP)
@@ -50,7 +49,6 @@ impl AuthSnapshot {
     }
 
     /// Returns whether a certificate issued to `subject` at `issued_secs` (Unix time) is revoked.
-    #[must_use]
     pub fn is_revoked(&self, subject: &str, issued_secs: i64) -> bool {
         let issued = Timestamp(u64::try_from(issued_secs).unwrap_or(0).saturating_mul(1000));
         self.revoked.get(subject).is_some_and(|before| issued < *before)
@@ -77,13 +75,11 @@ struct CachedSnapshot {
 impl AuthCache {
     /// Creates a cache over `states`. `changes` must be incremented whenever
     /// [`AuthSnapshot::depends_on`] returns true.
-    #[must_use]
     pub fn new(states: watch::Receiver<Arc<State>>, changes: watch::Receiver<u64>) -> Self {
         Self { states, changes, cached: Arc::default() }
     }
 
     /// Returns the latest snapshot.
-    #[must_use]
     pub fn snapshot(&self) -> Arc<AuthSnapshot> {
         let count = *self.changes.borrow();
         let mut cached = self.cached.lock();

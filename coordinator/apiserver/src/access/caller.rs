@@ -89,7 +89,6 @@ pub(super) fn forbidden(message: String) -> Status {
 
 impl Caller {
     /// Returns the name under which the caller owns jobs, or `None` if it is not a user.
-    #[must_use]
     pub fn user_name(&self) -> Option<UserName> {
         match self {
             Self::Owner => Some(UserName(OPERATOR_USER.into())),
@@ -99,7 +98,6 @@ impl Caller {
     }
 
     /// Returns whether the caller has a role in a namespace, or cluster-wide if `namespace` is `None`.
-    #[must_use]
     pub fn has_role(&self, role: AccessRole, namespace: Option<&Namespace>) -> bool {
         match self {
             Self::Owner => true,
@@ -139,7 +137,6 @@ impl Caller {
     }
 
     /// Returns whether the caller has a role in a namespace, which need not exist any more.
-    #[must_use]
     pub fn views(&self, namespace: &str) -> bool {
         match self {
             Self::Owner => true,

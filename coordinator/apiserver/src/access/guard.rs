@@ -39,7 +39,6 @@ fn unauthenticated(message: &'static str) -> Status {
 
 impl Guard {
     /// Creates a guard that checks requests against `auth_cache` and records them in `activity`.
-    #[must_use]
     pub fn new(
         owner_token: Option<String>,
         auth_cache: AuthCache,
@@ -50,7 +49,6 @@ impl Guard {
     }
 
     /// Returns the log in which listeners record the requests that they pass to this guard.
-    #[must_use]
     pub fn audit_log(&self) -> &AuditLog {
         &self.audit_log
     }

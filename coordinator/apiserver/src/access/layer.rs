@@ -33,7 +33,6 @@ pub struct Guarded<S> {
 }
 
 impl AccessLayer {
-    #[must_use]
     pub fn new(guard: Arc<Guard>) -> Self {
         Self(guard)
     }

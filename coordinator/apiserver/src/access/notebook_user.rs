@@ -13,13 +13,11 @@ const PREFIX: &str = "system:notebook:";
 pub const NOTEBOOK_USER_HEADER: &str = "muster-notebook-user";
 
 /// Returns the user name of a notebook.
-#[must_use]
 pub fn notebook_user(namespace: &str, name: &str) -> String {
     format!("{PREFIX}{namespace}:{name}")
 }
 
 /// Returns the peer that stands for a notebook's connection, as if it had a certificate for `user`.
-#[must_use]
 pub fn notebook_peer(user: &str) -> Peer {
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let subject = Some(Subject::User { name: user.to_owned() });

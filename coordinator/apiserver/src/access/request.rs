@@ -55,7 +55,6 @@ impl<'w> AccessRequest<'w> {
     }
 
     /// Returns whether one of the caller's roles or RBAC rules allows the operation.
-    #[must_use]
     pub fn is_allowed(self, caller: &Caller) -> bool {
         let info = self.resource.info();
         let role = self.required_role();

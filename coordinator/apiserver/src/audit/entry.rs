@@ -50,14 +50,12 @@ pub(crate) struct Origin {
 
 impl Entry {
     /// Starts the record of a call to a path such as `/muster.v1.Muster/Apply`.
-    #[must_use]
     pub fn grpc(log: &AuditLog, path: &str, source: Option<IpAddr>) -> Self {
         let method = path.trim_start_matches('/').trim_start_matches("muster.v1.");
         Self::new(log, Api::Grpc, method, source, is_always_recorded(method))
     }
 
     /// Starts the record of an HTTP request. `path` has no query.
-    #[must_use]
     pub fn http(log: &AuditLog, method: &Method, path: &str, source: Option<IpAddr>) -> Self {
         let api = match path.split('/').nth(1) {
             Some("" | "assets" | "web") => Api::Web,

@@ -15,7 +15,6 @@ use super::response::HttpResponse;
 pub(super) const MIN_API_BYTES: u64 = 128 * 1024;
 
 /// Returns whether `Accept-Encoding` lists gzip with a non-zero weight.
-#[must_use]
 pub fn is_accepted(headers: &HeaderMap) -> bool {
     let lists = headers.get_all(header::ACCEPT_ENCODING).into_iter();
     lists.filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(',')).any(|coding| {

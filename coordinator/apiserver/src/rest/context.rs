@@ -75,7 +75,6 @@ impl ReceivedRequest {
     }
 
     /// Returns the path without its query.
-    #[must_use]
     pub fn path(&self) -> &str {
         self.target.split_once('?').map_or(&self.target, |(path, _)| path)
     }

@@ -87,7 +87,6 @@ fn take_removed(keys: &mut KeysByOrigin, batch: &RenderBatch) -> Vec<Key> {
 
 impl Feed {
     /// Creates a feed that has not started yet.
-    #[must_use]
     pub fn new(driver: Driver, hub: Arc<Hub>, waits: Arc<PendingReasons>, cluster: String) -> Self {
         let updates = watch::Sender::new(0);
         Self {

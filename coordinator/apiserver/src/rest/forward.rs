@@ -46,7 +46,6 @@ pub(super) fn leader(context: &RestContext) -> Option<String> {
 }
 
 /// Returns the address to forward a request to, or `None` if this member must handle it.
-#[must_use]
 pub fn destination(context: &RestContext, received: &ReceivedRequest) -> Option<String> {
     leader(context).filter(|_| !received.is_forwarded)
 }

@@ -41,7 +41,6 @@ pub struct ObjectChange {
 
 impl ObjectWatch {
     /// Creates a watch whose first update is a snapshot.
-    #[must_use]
     pub fn new(feed: Arc<Feed>, resource: Resource) -> Self {
         Self { updates: feed.updates(), feed, resource, version: None }
     }

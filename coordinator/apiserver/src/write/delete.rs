@@ -52,9 +52,6 @@ pub enum Propagation {
 impl Writer {
     /// Deletes an object and returns its uid. Finalizers, or ranks that must stop first, can delay
     /// its removal.
-    ///
-    /// # Errors
-    /// See [`WriteError`].
     pub async fn delete(
         &self,
         request: Option<RequestId>,

@@ -96,7 +96,6 @@ pub(super) fn find(
 }
 
 /// Returns an object as clients see it.
-#[must_use]
 pub fn object_at(
     state: &State,
     cluster: &str,

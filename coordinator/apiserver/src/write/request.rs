@@ -24,7 +24,6 @@ pub struct Write {
 
 impl Write {
     /// Returns the namespace of the object and its name, unless the name is yet to be generated.
-    #[must_use]
     pub fn namespace_and_name(&self) -> (&str, Option<&str>) {
         let manifest = match &self.change {
             Change::Create(object) | Change::Replace(object) => object,

@@ -18,7 +18,6 @@ pub(super) struct Suggested {
 
 impl Experiments {
     /// Returns how many more trials an experiment may start now.
-    #[must_use]
     pub fn wanted(state: &State, experiment: &ObjectKey) -> usize {
         let wanted = || {
             let object = state.tables().objects.get(experiment)?;

@@ -28,7 +28,6 @@ pub struct Activity {
 impl Activity {
     /// Reads the items that Jupyter lists at `api/kernels` and `api/terminals`. Its `api/status` is of no use, because an
     /// untouched browser tab keeps that fresh.
-    #[must_use]
     pub fn of(items: &[Value]) -> Self {
         let time = |item: &Value| {
             let seconds = item["last_activity"].as_str()?.get(..19)?;

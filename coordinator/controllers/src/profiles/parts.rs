@@ -103,7 +103,6 @@ fn queue(namespace: &Namespace, gpus: u64) -> impl Iterator<Item = Part> {
 }
 
 /// Returns the RoleBinding, still without subjects, that lists a team's members with a role.
-#[must_use]
 pub fn member_binding(role: AccessRole) -> Value {
     binding(&format!("team-{role}s"), role, &[])
 }

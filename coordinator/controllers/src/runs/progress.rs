@@ -30,7 +30,6 @@ pub struct EarlierAttempt {
 
 impl RunProgress {
     /// Returns the attempts of a task other than its current one, oldest first.
-    #[must_use]
     pub fn earlier_attempts(&self, state: &State, task: &TaskProgress) -> Vec<EarlierAttempt> {
         let run = &*self.uid.0;
         let path = &*task.path;
@@ -47,7 +46,6 @@ impl RunProgress {
 }
 
 /// Returns the progress of a run, or `None` if the run does not exist.
-#[must_use]
 pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
     let object = state.tables().objects.get(key)?;
     let parsed: ParsedRun = object.spec()?;
@@ -67,7 +65,6 @@ pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
 }
 
 /// Returns the spec of the run with this uid, with the macros in its parameters expanded.
-#[must_use]
 pub fn run_spec(state: &State, id: &str) -> Option<RunSpec> {
     let key = state.object_by_uid(&Uid(id.to_owned()))?;
     let object = state.tables().objects.get(key)?;

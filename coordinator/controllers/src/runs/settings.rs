@@ -9,7 +9,6 @@ use super::Runs;
 
 impl Runs {
     /// Returns a value of the Secret that holds a namespace's bucket endpoint and credentials.
-    #[must_use]
     pub fn storage_setting(state: &State, namespace: &str, name: &str) -> Option<String> {
         let key = ObjectKey {
             resource: "secrets".into(),

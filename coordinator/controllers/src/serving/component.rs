@@ -68,8 +68,6 @@ fn author(view: &View<'_>, template: Option<&Template>) -> Option<UserName> {
     editor().or_else(|| view.object.owner.clone())
 }
 
-// === impl Deployment: acting ===
-
 impl<'v> Deployment<'v> {
     /// Creates the revisions that the manifest describes, and decides how many replicas each should have.
     pub(super) fn plan(
@@ -232,8 +230,6 @@ impl<'v> Deployment<'v> {
         self.rollout.advance(&self.goal);
     }
 }
-
-// === impl Deployment: reporting ===
 
 impl Deployment<'_> {
     fn verdict_of(&self, name: &String) -> Verdict {

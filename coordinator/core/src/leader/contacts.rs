@@ -73,17 +73,13 @@ pub(super) struct Contacts {
     last_check: Option<Millis>,
 }
 
-// === impl Contacts: events ===
-
 impl Contacts {
     /// Creates a tracker for leases of the given duration.
-    #[must_use]
     pub(super) fn new(lease: Millis) -> Self {
         Self { lease, present: BTreeMap::new(), absent: BTreeMap::new(), last_check: None }
     }
 
     /// Returns the lease duration.
-    #[must_use]
     pub(super) fn lease(&self) -> Millis {
         self.lease
     }
@@ -174,23 +170,18 @@ impl Contacts {
     }
 }
 
-// === impl Contacts: queries ===
-
 impl Contacts {
     /// Whether a node has a session.
-    #[must_use]
     pub(super) fn is_present(&self, node: NodeId) -> bool {
         self.present.contains_key(&node)
     }
 
     /// Whether a node is known and has no session.
-    #[must_use]
     pub(super) fn is_absent(&self, node: NodeId) -> bool {
         self.absent.contains_key(&node)
     }
 
     /// Returns when the acknowledgement that a heartbeat names was sent, if it is the newest.
-    #[must_use]
     pub(super) fn acknowledged_at(&self, node: NodeId, beat: Heartbeat) -> Option<Millis> {
         let (number, at) = self.present.get(&node)?.last_ack?;
         (beat.heard == Some(number)).then_some(at)
@@ -202,7 +193,6 @@ impl Contacts {
     }
 
     /// Whether any node has no session, so that leases must be checked.
-    #[must_use]
     pub(super) fn any_absent(&self) -> bool {
         !self.absent.is_empty()
     }
@@ -236,7 +226,6 @@ impl Contacts {
     /// Returns when an absent agent must have stopped its replicas of a gang with these witnesses,
     /// if that is known. `cut_off` is the agent's self-fencing timeout, counted from the leader's
     /// last reply.
-    #[must_use]
     pub(super) fn stopped_at(
         &self,
         node: NodeId,

@@ -82,7 +82,6 @@ pub(super) fn authorize(
 }
 
 /// Returns the URL of a link, given a loopback port that leads to a gateway.
-#[must_use]
 pub fn link_url(link: &NotebookLink, port: u16) -> String {
     format!("http://{}:{port}{}", link.host, link.target)
 }
@@ -99,7 +98,6 @@ pub struct NotebookLinks {
 impl NotebookLinks {
     /// Creates links that every member with the same `secret` accepts. `used` is a file of this
     /// member, and `local_port` its gateway's port if that is on loopback.
-    #[must_use]
     pub fn new(secret: &str, used: PathBuf, local_port: Option<u16>) -> Self {
         let master = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
         let key = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&master, b"notebooks").as_ref());
@@ -107,7 +105,6 @@ impl NotebookLinks {
     }
 
     /// Returns the port at which the browser of this coordinator's own user needs no proxy.
-    #[must_use]
     pub fn local_port(&self) -> Option<u16> {
         self.local_port
     }

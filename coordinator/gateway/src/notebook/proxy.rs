@@ -37,7 +37,6 @@ pub struct NotebookProxy {
 
 impl NotebookProxy {
     /// Creates a proxy to the members at the comma-separated addresses or URLs in `servers`.
-    #[must_use]
     pub fn new(servers: &str, credentials: &Credentials) -> Self {
         let dialler = credentials.dialler();
         let client = |url: &str| {

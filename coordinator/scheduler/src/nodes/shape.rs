@@ -77,25 +77,21 @@ impl Layout {
 }
 
 impl Shape {
-    #[must_use]
     pub fn roles(&self) -> &[RoleView] {
         &self.0.spec.roles
     }
 
     /// The request that all roles share.
-    #[must_use]
     pub fn topology(&self) -> Option<&TopologyRequest> {
         self.0.spec.topology.as_ref()
     }
 
     /// The number of ranks, without optional ones.
-    #[must_use]
     pub fn size(&self) -> u32 {
         self.roles().iter().fold(0, |size, role| size.saturating_add(role.replicas))
     }
 
     /// Returns the role of a rank. Ranks beyond the gang's size belong to the last role.
-    #[must_use]
     pub fn role_of(&self, rank: usize) -> RoleIndex {
         let mut end = 0;
         let role = self.roles().iter().position(|role| {
@@ -106,19 +102,16 @@ impl Shape {
     }
 
     /// The thousandths of GPUs that one replica of a role needs.
-    #[must_use]
     pub fn gpu_millis(&self, role: RoleIndex) -> u64 {
         self.need(role.0).gpu_millis
     }
 
     /// Whether the gang or one of its roles must be in one domain.
-    #[must_use]
     pub fn requires_domain(&self) -> bool {
         self.layouts().any(|layout| layout.is_required)
     }
 
     /// A number that no other shape of the same [`super::Nodes`] ever has.
-    #[must_use]
     pub fn id(&self) -> u64 {
         self.0.id
     }

@@ -147,7 +147,6 @@ impl Quotas {
 
     /// A job's roles with the node labels and tolerations of a claim's flavors. A flavor applies to
     /// the roles that request one of its resources.
-    #[must_use]
     pub fn roles<'a>(&self, claim: &Claim, roles: &'a [RoleView]) -> Cow<'a, [RoleView]> {
         self.roles_with(claim.terms.queue, &claim.flavors, roles)
     }
@@ -176,7 +175,6 @@ impl Quotas {
     }
 
     /// The levels of the Topology of a claim's flavors, from the widest to the narrowest, or none.
-    #[must_use]
     pub fn topology_levels(&self, claim: &Claim) -> &[String] {
         let chosen = self.chosen(claim.terms.queue, &claim.flavors);
         let mut flavors = chosen.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
@@ -185,7 +183,6 @@ impl Quotas {
 
     /// The indexes of a job's claims with their fit, in the order in which its queue tries them. A
     /// claim that needs preemption precedes one that fits only if the queue asks for that.
-    #[must_use]
     pub fn ranked(&self, claims: &[Claim]) -> Vec<(usize, Fit)> {
         let mut ranked: Vec<_> = claims.iter().map(|claim| self.fit(claim)).enumerate().collect();
         let Some(queue) = claims.first().and_then(|claim| claim.terms.queue) else { return ranked };

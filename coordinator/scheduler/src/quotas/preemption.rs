@@ -8,7 +8,6 @@ use super::{Claim, QueueId, Quotas, Terms};
 impl Quotas {
     /// Why `preemptor`, which is not charged, may preempt `victim`, which is. The answer depends on
     /// the usage, so release each victim before asking about the next.
-    #[must_use]
     pub fn may_preempt(&self, preemptor: &Claim, victim: &Claim) -> Option<PreemptionCause> {
         let terms = &preemptor.terms;
         let other = &victim.terms;
@@ -37,7 +36,6 @@ impl Quotas {
     /// The last check of a preemption, with all of its victims released. A requeued job preempts only
     /// within its queue's nominal quota. Otherwise a small job could reclaim quota, a large one of
     /// its queue could displace it and borrow, and two queues could do that to each other for ever.
-    #[must_use]
     pub fn may_have_victims(&self, preemptor: &Claim) -> bool {
         !(preemptor.terms.is_requeued && self.would_borrow(preemptor))
     }

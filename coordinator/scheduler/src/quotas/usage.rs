@@ -15,13 +15,11 @@ pub struct PoolUsage<'a> {
 }
 
 impl Quotas {
-    #[must_use]
     pub fn cohort_id(&self, name: &CohortName) -> Option<QueueId> {
         self.forest.cohorts.get(name).copied()
     }
 
     /// What a queue uses of a resource in a flavor, in thousandths of the resource's base unit.
-    #[must_use]
     pub fn usage(&self, queue: QueueId, flavor: &FlavorName, resource: &ResourceName) -> u128 {
         self.forest.pool(resource, flavor).map_or(0, |pool| self.forest.account(queue, pool).usage)
     }

@@ -195,8 +195,6 @@ fn view(id: JobId, job: &JobSpec) -> JobView {
     }
 }
 
-// === impl World: time ===
-
 impl World {
     pub(super) fn new(spec: WorldSpec) -> Self {
         let mut cluster = Cluster::default();
@@ -383,8 +381,6 @@ fn requeue(job: &mut Active) {
         job.done = 0;
     }
 }
-
-// === impl World: actions ===
 
 impl World {
     fn apply(&mut self, action: Action) {

@@ -39,8 +39,6 @@ pub(crate) struct Api {
     context: ApiContext,
 }
 
-// === impl ApiContext ===
-
 impl ApiContext {
     pub(super) async fn read<T>(&self, read: impl FnOnce(&State) -> T) -> Result<T, Status> {
         self.driver.read_linearizable(read).await.map_err(|error| status_of(&error))
@@ -54,8 +52,6 @@ impl ApiContext {
         self.driver.render(render).await.map_err(|error| status_of(&error))
     }
 }
-
-// === impl Api ===
 
 impl Api {
     pub(crate) fn new(context: ApiContext) -> Self {

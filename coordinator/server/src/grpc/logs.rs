@@ -132,8 +132,6 @@ struct JobLogs {
     is_finished: bool,
 }
 
-// === impl Logs ===
-
 impl Logs {
     async fn run(mut self) -> Result<(), Status> {
         let watcher = self.context.hub.watch();

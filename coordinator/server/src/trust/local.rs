@@ -67,13 +67,11 @@ fn https_directory(data: &Path) -> PathBuf {
 
 /// Returns the path of the certificate for the owner of the data directory. It exists only
 /// with TLS.
-#[must_use]
 pub fn operator_path(data: &Path) -> PathBuf {
     trust_directory(data).join(OPERATOR_FILE)
 }
 
 /// Returns the path of the CA certificate that signs the HTTP API's certificate.
-#[must_use]
 pub fn https_authority_path(data: &Path, is_tls: bool) -> PathBuf {
     let directory = if is_tls { trust_directory(data) } else { https_directory(data) };
     directory.join(muster_trust::CA_FILE)

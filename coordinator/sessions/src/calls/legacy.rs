@@ -19,7 +19,6 @@ use crate::location::ReplicaLocation;
 
 impl CallOrder {
     /// Returns the message for the agent that has sent `hello`, if that agent needs one.
-    #[must_use]
     pub fn into_message(self, hello: &wire::Hello) -> Option<ToAgent> {
         match self {
             Self::Ask(question) => Some(ToAgent::Question(question)),

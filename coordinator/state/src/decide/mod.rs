@@ -44,7 +44,6 @@ use crate::training;
 /// Validates a command against the state and returns the reply and the changes to commit.
 ///
 /// This function is total and deterministic, and does not modify the state.
-#[must_use]
 pub fn decide(state: &State, policy: &Policy, command: &Command) -> Decision {
     let mut draft = Draft::new(state, policy, command.at);
     if let Some(record) = command.request.and_then(|request| draft.request(request)) {

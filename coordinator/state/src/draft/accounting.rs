@@ -107,8 +107,6 @@ fn has_independent_replicas(job: &Job) -> bool {
     job.gang.parallelism.is_some() || job.gang.scheduling.array.is_some()
 }
 
-// === impl Ledger: attempts ===
-
 impl<'d> Ledger<'d, '_> {
     /// A gang has one allocation, under its rank 0. Independent replicas have one each.
     fn update_job(&mut self, id: JobId, moves: &[Move]) {
@@ -272,8 +270,6 @@ impl<'d> Ledger<'d, '_> {
         node.and_then(|node| node.label(GPU_TYPE_LABEL)).map_or("unknown", String::as_str)
     }
 }
-
-// === impl Ledger: aging ===
 
 impl Ledger<'_, '_> {
     /// Moves the oldest records into days and the oldest days into months, and drops the months beyond the limit. Rows that

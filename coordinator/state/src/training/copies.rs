@@ -60,7 +60,6 @@ impl Training {
     }
 
     /// Returns the error that is blocking a checkpoint's upload, if any.
-    #[must_use]
     pub fn upload_error(&self, id: CheckpointId) -> Option<&str> {
         let upload =
             self.transfer(Durability::Uploaded).filter(|transfer| transfer.checkpoint.id == id)?;

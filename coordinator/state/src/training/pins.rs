@@ -6,7 +6,6 @@ use muster_model::{Checkpoint, CheckpointId, Severity};
 use super::{Edit, Training};
 
 impl Training {
-    #[must_use]
     pub fn pinned(&self) -> Vec<Pin> {
         let pins_of = |checkpoint: &Checkpoint| -> Vec<Pin> {
             let pin = |name: &String| Pin { name: name.clone(), checkpoint: checkpoint.into() };

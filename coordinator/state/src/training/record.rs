@@ -114,13 +114,11 @@ pub(super) struct Hang {
 
 impl Training {
     /// The checkpoint to resume from.
-    #[must_use]
     pub fn latest(&self) -> Option<&Checkpoint> {
         self.kept.iter().rfind(|checkpoint| checkpoint.damage.is_none())
     }
 
     /// Returns the order that all replicas receive.
-    #[must_use]
     pub fn order(&self) -> TrainingOrder {
         let damage = self.kept.last().and_then(|newest| newest.damage.clone());
         TrainingOrder {

@@ -103,7 +103,6 @@ pub struct Goodput {
 
 impl Span {
     /// When it ended, or else `now`.
-    #[must_use]
     pub fn until(&self, now: Timestamp) -> Timestamp {
         self.end.as_ref().map_or(now, |end| end.at)
     }
@@ -111,7 +110,6 @@ impl Span {
 
 impl Timeline {
     /// The goodput so far. Steps since the latest checkpoint count until they are lost.
-    #[must_use]
     pub fn goodput(&self, now: Timestamp) -> Goodput {
         let held: u64 = self.spans.iter().map(|span| span.until(now).since(span.began).0).sum();
         let counts = |span: &Span| {

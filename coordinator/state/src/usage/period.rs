@@ -18,7 +18,6 @@ pub enum Period {
 
 impl Period {
     /// The start of the period that contains `at`.
-    #[must_use]
     pub fn start(self, at: Timestamp) -> Timestamp {
         let elapsed = match self {
             Self::Hour => at.0 % HOUR,
@@ -31,7 +30,6 @@ impl Period {
     }
 
     /// The start of the period after the one that contains `at`.
-    #[must_use]
     pub fn end(self, at: Timestamp) -> Timestamp {
         let longest = match self {
             Self::Hour => HOUR,

@@ -73,7 +73,6 @@ pub enum EndReason {
 
 impl EndReason {
     /// The name of the reason in reports.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Running => "Running",
@@ -92,13 +91,11 @@ impl EndReason {
 
 impl UsageRecord {
     /// The GPU time over all types.
-    #[must_use]
     pub fn gpu_millis(&self) -> u64 {
         self.gpus.values().map(|used| used.gpu_millis).fold(0, u64::saturating_add)
     }
 
     /// How long the attempt has waited in line.
-    #[must_use]
     pub fn wait(&self) -> Option<Millis> {
         self.queued.map(|queued| self.start.since(queued))
     }
@@ -152,7 +149,6 @@ pub struct Allocation {
 
 impl Allocation {
     /// The usage up to `now`.
-    #[must_use]
     pub fn record_at(&self, now: Timestamp) -> UsageRecord {
         let mut record = self.record.clone();
         let elapsed = u128::from(now.since(record.end).0);
@@ -167,7 +163,6 @@ impl Allocation {
     }
 
     /// What the attempt holds now.
-    #[must_use]
     pub fn rate(&self) -> UsageRate {
         let milli_gpus = self.milli_gpus.values().copied().fold(0, u64::saturating_add);
         UsageRate { milli_gpus, milli_cpus: self.milli_cpus }

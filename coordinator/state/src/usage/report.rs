@@ -58,7 +58,6 @@ impl State {
     }
 
     /// Sums the usage within the query's time.
-    #[must_use]
     pub fn usage_report(
         &self,
         query: UsageQuery<'_>,
@@ -93,7 +92,6 @@ impl State {
     }
 
     /// The number of attempts within the query's time that are only known from summaries.
-    #[must_use]
     pub fn summarized_attempts(&self, query: UsageQuery<'_>) -> u64 {
         let summaries = self.usage_summaries(query);
         let parts = summaries.filter_map(|(_, summary)| summary.part(query.since, query.until));

@@ -24,8 +24,6 @@ pub struct SnapshotReader {
     ended: bool,
 }
 
-// === impl SnapshotReader ===
-
 impl SnapshotReader {
     pub(super) fn open(path: &Path, cluster: ClusterId) -> Result<Self, Error> {
         let file = File::open(path).map_err(Error::io("open", path))?;
@@ -54,7 +52,6 @@ impl SnapshotReader {
     }
 
     /// Returns the snapshot's position and metadata.
-    #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }

@@ -28,8 +28,6 @@ pub struct SnapshotWriter {
     finished: bool,
 }
 
-// === impl SnapshotWriter ===
-
 impl SnapshotWriter {
     pub(super) fn begin(snapshots: Snapshots, meta: &SnapshotMeta) -> Result<Self, Error> {
         if meta.meta.len() > MAX_META_BYTES {

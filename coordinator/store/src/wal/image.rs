@@ -26,8 +26,6 @@ pub(crate) struct Terms {
     runs: Vec<(Index, Term)>,
 }
 
-// === impl Image ===
-
 impl Image {
     /// An empty log. `headless`: earlier segments were deleted.
     pub(crate) fn new(headless: bool) -> Self {
@@ -104,8 +102,6 @@ impl Image {
         Ok(())
     }
 }
-
-// === impl Terms ===
 
 impl Terms {
     pub(crate) fn of(image: &Image) -> Self {

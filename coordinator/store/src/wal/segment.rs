@@ -40,8 +40,6 @@ pub(crate) struct Head {
     pub(crate) first_batch: u64,
 }
 
-// === impl Head ===
-
 impl Head {
     pub(crate) fn to_bytes(self) -> [u8; HEAD_BYTES] {
         let mut bytes = [0; HEAD_BYTES];

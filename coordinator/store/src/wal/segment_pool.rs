@@ -55,8 +55,6 @@ struct Pool {
     stopping: bool,
 }
 
-// === impl SegmentPool ===
-
 impl SegmentPool {
     /// Reuses the spare segments of an earlier process, and starts to create the missing ones.
     pub(crate) fn start(dir: &Path, segment_bytes: u64) -> Result<Self, Error> {
@@ -140,16 +138,12 @@ impl Drop for SegmentPool {
     }
 }
 
-// === impl Pool ===
-
 impl Pool {
     fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
 }
-
-// === impl Shared ===
 
 const LOCK_NOT_POISONED: &str = "nothing that holds this lock panics";
 

@@ -30,8 +30,6 @@ pub(crate) enum Mismatch {
     Other(String),
 }
 
-// === impl History ===
-
 impl Default for History {
     fn default() -> Self {
         Self {

@@ -28,8 +28,6 @@ struct Power {
     image: PathBuf,
 }
 
-// === impl Power ===
-
 impl Power {
     /// Builds the library. Prints a message and returns `None` if there is no C compiler.
     fn new() -> Option<Self> {

@@ -46,8 +46,6 @@ pub(crate) struct WriterOptions<'a> {
     pub(crate) environment: Vec<(&'static str, String)>,
 }
 
-// === impl Writer ===
-
 impl Writer {
     pub(crate) fn start(settings: &WriterOptions<'_>) -> Self {
         let scratch = tempfile::tempdir().expect("a temporary directory");
@@ -85,8 +83,6 @@ impl Writer {
         self.child.wait().expect("it ends").success()
     }
 }
-
-// === impl Said ===
 
 impl Event {
     fn write(self, out: &mut impl Write) -> io::Result<()> {

@@ -110,7 +110,6 @@ impl NodeCaches {
     }
 
     /// Measures the caches. Blocks.
-    #[must_use]
     pub fn usage(&self) -> Vec<BudgetUsage> {
         let measure = |kind: &CacheKind| CacheUsage {
             name: kind.name(),

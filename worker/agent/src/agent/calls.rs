@@ -61,8 +61,6 @@ pub(super) struct Responder {
     client: Client,
 }
 
-// === impl Calls ===
-
 impl Calls {
     pub(super) fn new(
         runtime: Arc<dyn Runtime>,
@@ -156,8 +154,6 @@ impl Calls {
         });
     }
 }
-
-// === impl Responder ===
 
 impl Responder {
     /// Sends `outputs` to the caller, and returns what the caller sends.

@@ -42,7 +42,6 @@ pub struct Containers {
 impl Containers {
     /// Uses the engine at the socket `named`, or else the first well-known socket that accepts
     /// connections. `variables` is the agent's environment.
-    #[must_use]
     pub fn new(
         runtime: RuntimeChoice,
         named: Option<PathBuf>,

@@ -148,13 +148,8 @@ pub struct Agent {
     all_reduces: Arc<AllReduces>,
 }
 
-// === impl Agent ===
-
 impl Agent {
     /// Detects the machine's resources, opens the runtime and adopts running replicas.
-    ///
-    /// # Errors
-    /// See [`enum@Error`].
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
         let address = config.announced_address()?;
         let xid_changes = value_of(&config.variables, "MUSTER_FATAL_XIDS").unwrap_or_default();

@@ -41,7 +41,6 @@ pub enum Error {
 /// Returns the GPU target for which environments are built. It is [`Gpu::None`] unless at least one
 /// detected GPU is offered to replicas: capacity overrides can hide real GPUs or declare GPUs that
 /// do not exist.
-#[must_use]
 pub fn gpu_target(machine: &Machine) -> Gpu {
     let offered = machine.gpu_indices();
     if !machine.gpus.iter().any(|gpu| offered.contains(&gpu.index)) {

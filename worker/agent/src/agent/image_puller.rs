@@ -33,7 +33,6 @@ pub(super) const RATE_LIMIT_BACKOFF: Backoff =
     Backoff::new(Duration::from_secs(20), Duration::from_secs(300));
 
 /// Returns the directory of the image store, which is next to that of the environments.
-#[must_use]
 pub fn images_folder(environments: &Path) -> PathBuf {
     environments.with_file_name("images")
 }
@@ -70,7 +69,6 @@ pub struct ImagePuller {
 
 impl ImagePuller {
     /// Uses the store at `root`, which is created on first use.
-    #[must_use]
     pub fn new(root: PathBuf, registries: Registries) -> Self {
         Self { root, registries, credentials: None, isolates_users: false, failed: Arc::default() }
     }

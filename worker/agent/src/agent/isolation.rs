@@ -34,7 +34,6 @@ pub enum Error {
 }
 
 /// Whether this process has the privileges that isolating users takes.
-#[must_use]
 pub fn is_possible() -> bool {
     // The root of a user namespace lacks the ids that are reserved for namespaces.
     let ids = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
@@ -43,7 +42,6 @@ pub fn is_possible() -> bool {
 }
 
 /// Whether an agent has used the directory `agent`, but never with isolation.
-#[must_use]
 pub fn was_used_without(agent: &Path) -> bool {
     agent.join("replicas").exists() && !agent.join(ACCOUNTS_DIR).exists()
 }

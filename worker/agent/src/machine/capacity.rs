@@ -53,13 +53,11 @@ pub struct Machine {
 
 impl Machine {
     /// Returns the CPU capacity in thousandths of a core.
-    #[must_use]
     pub fn millicores(&self) -> u64 {
         self.capacity.get(&ResourceName::cpu())
     }
 
     /// Returns the indices of the GPUs that may be allocated, of all resources.
-    #[must_use]
     pub fn gpu_indices(&self) -> Vec<u32> {
         self.offered_gpus().into_values().flatten().collect()
     }
@@ -148,7 +146,6 @@ const MIN_FREE_BYTES: u64 = 1 << 30;
 
 /// Whether the file system of the data directory is almost full. `was_full` is the previous result.
 /// Returns `None` if the file system cannot be queried.
-#[must_use]
 pub fn is_disk_full(data: &Path, was_full: bool) -> Option<bool> {
     let stat = rustix::fs::statvfs(data).ok()?;
     let total = stat.f_blocks.saturating_mul(stat.f_frsize);

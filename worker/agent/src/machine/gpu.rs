@@ -31,7 +31,6 @@ pub struct Gpu {
 
 impl Gpu {
     /// Whether this is a MIG slice. CUDA identifies slices only by UUID.
-    #[must_use]
     pub fn is_slice(&self) -> bool {
         self.index != self.card
     }

@@ -35,7 +35,6 @@ pub struct Overrides(Vec<(ResourceName, u64)>);
 
 impl Overrides {
     /// Returns `detected` with the overrides applied.
-    #[must_use]
     pub fn apply(&self, mut detected: Resources) -> Resources {
         for (name, amount) in &self.0 {
             detected.set(name.clone(), *amount);

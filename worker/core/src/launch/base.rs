@@ -104,19 +104,16 @@ const NETWORK_VARIABLES: &[&str] = &[
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Selects the agent's variables that every container may see.
-#[must_use]
 pub fn portable_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     pick(agent, PORTABLE_VARIABLES)
 }
 
 /// Selects the agent's variables that only containers in the host environment may see.
-#[must_use]
 pub fn host_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     pick(agent, HOST_VARIABLES)
 }
 
 /// Selects the agent's variables for proxies, network interfaces and collective libraries.
-#[must_use]
 pub fn network_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     pick(agent, NETWORK_VARIABLES)
 }
@@ -134,7 +131,6 @@ fn pick(agent: &[(String, String)], allowed: &[&str]) -> Vec<(String, String)> {
 }
 
 /// Returns the `PATH` of a container: the environment's directories, then the agent's.
-#[must_use]
 pub fn path_of(prefix: &[String], agent_path: Option<&str>) -> String {
     let rest = agent_path.filter(|path| !path.is_empty()).unwrap_or(DEFAULT_PATH);
     let mut parts: Vec<&str> = prefix.iter().map(String::as_str).collect();

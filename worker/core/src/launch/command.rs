@@ -48,7 +48,6 @@ pub fn command_and_args(
 /// Returns the paths to try for `program`, in order. A name with a slash is resolved against
 /// `directory`. Any other is looked up in each entry of `path`, where an empty entry means
 /// `directory`, as in a shell.
-#[must_use]
 pub fn candidates(program: &str, path: &str, directory: &str) -> Vec<String> {
     let within = |folder: &str| match folder {
         "" => directory.to_owned(),
@@ -81,7 +80,6 @@ pub enum StartDirectory {
 
 /// Returns the working directory of a container: its `workingDir`, resolved against the submit
 /// directory if relative, or else the submit directory.
-#[must_use]
 pub fn start_directory(container: &ContainerSpec, submit_dir: Option<&str>) -> StartDirectory {
     let named = container.working_dir.as_deref().filter(|dir| !dir.is_empty());
     match (named, submit_dir) {

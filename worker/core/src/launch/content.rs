@@ -51,7 +51,6 @@ pub(super) fn text(datum: &Datum) -> Option<String> {
 
 /// Returns the registry credentials of the pod's pull secrets, each in the format that `docker
 /// login` writes.
-#[must_use]
 pub fn logins(spec: &LaunchSpec) -> Vec<String> {
     let secrets = spec.role.pod.pull_secrets.iter();
     let entries = secrets.filter_map(|name| {

@@ -109,7 +109,6 @@ pub struct Inputs<'a> {
 }
 
 /// The value of a variable in a composed environment.
-#[must_use]
 pub fn value_of<'e>(environment: &'e [(String, String)], name: &str) -> Option<&'e str> {
     let found = environment.iter().find(|(key, _)| key == name);
     found.map(|(_, value)| value.as_str())
@@ -242,7 +241,6 @@ fn set_injected_variables(
 
 /// Fills in a template of the job kind for this replica. Values that need an open generation are
 /// empty before it opens.
-#[must_use]
 pub fn fill(template: &Template, inputs: &Inputs<'_>) -> String {
     let roster = Roster {
         roles: inputs.opened.map_or(&[], |opened| &opened.peers),

@@ -6,7 +6,6 @@
 //! values are not expanded again.
 
 /// Expands the references in `text`. `value_of` returns `None` for an unknown name.
-#[must_use]
 pub fn expand<'v>(text: &str, value_of: impl Fn(&str) -> Option<&'v str>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

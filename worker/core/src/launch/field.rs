@@ -12,7 +12,6 @@ const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 ///
 /// The labels are those that the coordinator sends: of the template, and of the job's kind. The index of a pod among
 /// those of its Job is an annotation, too.
-#[must_use]
 pub fn field_value(path: &str, spec: &LaunchSpec, node: &NodeFacts) -> Option<String> {
     Some(match path {
         "metadata.name" => spec.name.clone(),

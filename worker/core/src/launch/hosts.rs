@@ -13,7 +13,6 @@ const DOMAIN_SUFFIXES: [&str; 4] = ["", ".<ns>", ".<ns>.svc", ".<ns>.svc.cluster
 
 /// Returns the entries for an open generation. If the generation does not list its peers, only rank
 /// 0 and the replica itself, at `own_address`, are included.
-#[must_use]
 pub fn hosts(spec: &LaunchSpec, own_address: &str, opened: &GenerationContext) -> String {
     let name =
         |role: &RoleNaming, index| role.naming.replica_name(&spec.job.name, &role.role, index);
@@ -50,7 +49,6 @@ fn write(text: &mut String, spec: &LaunchSpec, address: &str, name: &str) {
 
 /// Returns a replica name that the manifest mentions in a command, an argument or a variable. Such
 /// a job depends on the names resolving.
-#[must_use]
 pub fn mentioned_replica(spec: &LaunchSpec) -> Option<String> {
     let texts = texts(&spec.role.pod);
     spec.naming.iter().find_map(|role| {

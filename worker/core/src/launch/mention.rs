@@ -15,7 +15,6 @@ pub(super) fn texts(pod: &PodSpec) -> Vec<&str> {
 }
 
 /// Whether a command, an argument or a variable contains `wanted`.
-#[must_use]
 pub fn mentions(pod: &PodSpec, wanted: &str) -> bool {
     texts(pod).into_iter().any(|text| text.contains(wanted))
 }

@@ -7,7 +7,6 @@ use muster_model::{LaunchSpec, ResourceName};
 /// The share is the main container's cpu request, else its limit, else an equal part of the node's
 /// cores (`node_millicores`) among the replicas of the gang on that node. Fractions are rounded down: one
 /// thread too many costs more than one too few.
-#[must_use]
 pub fn threads(spec: &LaunchSpec, node_millicores: u64) -> u64 {
     let main = spec.role.pod.main_container();
     let share = [&main.requests, &main.limits]

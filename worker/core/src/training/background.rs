@@ -90,7 +90,6 @@ impl Trainers {
     }
 
     /// Whether a process finishes a checkpoint in the background.
-    #[must_use]
     pub fn is_saving_in_background(&self) -> bool {
         self.processes.values().any(|process| process.background.is_some())
     }

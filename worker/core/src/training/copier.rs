@@ -37,7 +37,6 @@ pub struct CopierReport {
 
 impl Trainers {
     /// Returns the order for the copier on the node with this address.
-    #[must_use]
     pub fn copier_order(&self, address: &str) -> Option<CopierOrder> {
         let order = self.order.as_ref()?;
         let restores =
@@ -71,7 +70,6 @@ impl Trainers {
     }
 
     /// Whether the gang has an upload to finish, or this replica's copier has to tidy up after one.
-    #[must_use]
     pub fn is_uploading(&self) -> bool {
         self.order.as_ref().is_some_and(|order| {
             let needs_cleanup = |copier: &CopierReport| copier.tidied < order.copies.uploaded;

@@ -52,13 +52,11 @@ impl Trainers {
     }
 
     /// While the replica is pausing, returns the time at which it must be stopped instead.
-    #[must_use]
     pub fn pause_deadline(&self) -> Option<Millis> {
         self.pause_by.filter(|_| !self.is_paused() && !self.is_stopping)
     }
 
     /// Whether all processes have paused, and that is yet to be reported.
-    #[must_use]
     pub fn have_paused(&self) -> bool {
         let paused = self.processes.values().filter(|process| process.state == State::Paused);
         self.pause_deadline().is_some() && paused.count() == self.local_size.max(1) as usize

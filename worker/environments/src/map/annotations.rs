@@ -62,7 +62,6 @@ pub enum Error {
 
 impl Error {
     /// The message for the owner of a job with this origin.
-    #[must_use]
     pub fn describe(&self, origin: JobOrigin) -> String {
         match (self, origin) {
             (Self::Packages(errors), JobOrigin::CommandLine) => {

@@ -101,16 +101,12 @@ const MIN_BUFFER_GROWTH: usize = 4 << 10;
 /// A value of at least this length keeps the buffer that it was read into.
 const ZERO_COPY_THRESHOLD: usize = 32 << 10;
 
-// === impl Desk ===
-
 impl Context {
     pub(super) fn new(store: Store, ledger: Ledger) -> Self {
         let read_buffer = Vec::with_capacity(READ_BUFFER_BYTES);
         Self { store, ledger, replies: Replies::default(), requests: 0, read_buffer }
     }
 }
-
-// === impl Connection ===
 
 impl Connection {
     pub(super) fn new(socket: OwnedFd, id: ConnectionId, peer: IpAddr, ledger: &Ledger) -> Self {
@@ -344,8 +340,6 @@ impl Connection {
     }
 }
 
-// === impl Input ===
-
 impl Input {
     /// Stores the beginning of a request.
     fn keep(&mut self, bytes: &[u8], ledger: &Ledger) -> Result<(), CloseReason> {
@@ -372,8 +366,6 @@ impl Input {
         Ok(())
     }
 }
-
-// === impl Output ===
 
 impl Output {
     fn new(replies: Replies, ledger: &Ledger) -> Result<Self, CloseReason> {

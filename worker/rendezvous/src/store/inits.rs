@@ -122,8 +122,6 @@ const GROUP_PREFIX: &[u8] = b"default_pg/";
 const ATTEMPT_PREFIX: &[u8] = b"worker/attempt_";
 const SIGNAL_KEYS: [&[u8]; 2] = [b"/exception_dump", b"/remote_error"];
 
-// === impl Membership ===
-
 impl Membership {
     /// Records the client's process.
     pub(crate) fn identify(&mut self, process: Process) {
@@ -144,8 +142,6 @@ impl Membership {
         self.space
     }
 }
-
-// === impl Inits ===
 
 impl Inits {
     pub(crate) fn new(rules: Rules) -> Self {
@@ -246,8 +242,6 @@ impl Inits {
         self.last.0
     }
 }
-
-// === impl Round ===
 
 impl Round {
     fn new(space: SpaceId) -> Self {

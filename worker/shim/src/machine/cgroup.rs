@@ -61,7 +61,6 @@ struct Tree {
 }
 
 /// Returns the file that counts the out-of-memory kills in the control group of a process.
-#[must_use]
 pub fn memory_events(pid: i32) -> Option<PathBuf> {
     let mounts = mounts::of(pid);
     let v1 = mounts.iter().find(|mount| mount.controls("memory"));
@@ -79,7 +78,6 @@ pub struct Cgroups {
 impl Cgroups {
     /// Finds the usable trees and creates the agent's directories in them. `agent` must be unique
     /// on the host.
-    #[must_use]
     pub fn open(options: &Options, agent: &str) -> Self {
         if options.disabled {
             return Self::default();
@@ -110,7 +108,6 @@ impl Cgroups {
     }
 
     /// Returns a warning if CPU or memory limits are not enforced.
-    #[must_use]
     pub fn missing_limits(&self) -> Option<String> {
         let any = |wanted: fn(TreeKind) -> bool| self.trees.iter().any(|tree| wanted(tree.kind));
         let cpu = any(|kind| matches!(kind, TreeKind::Cpu | TreeKind::Unified { cpu: true, .. }));
@@ -144,7 +141,6 @@ impl Cgroups {
     }
 
     /// Returns the groups of a replica, whether they exist or not.
-    #[must_use]
     pub fn named(&self, replica: &str) -> Groups {
         let tree = |tree: &Tree| Tree { kind: tree.kind, dir: tree.dir.join(replica) };
         Groups::new(self.trees.iter().map(tree).collect())
@@ -159,7 +155,6 @@ impl Cgroups {
     }
 
     /// The names of all replicas that have groups, in any tree.
-    #[must_use]
     pub fn replicas(&self) -> Vec<String> {
         let mut names: Vec<String> = self
             .trees
@@ -280,7 +275,6 @@ fn move_to_leaf_group(parent: &Path) -> io::Result<()> {
 }
 
 /// Returns the smallest CPU quota of the agent's group and its ancestors, in millicores.
-#[must_use]
 pub fn own_cpu_quota() -> Option<u64> {
     let v2 = |dir: &Path| {
         let text = fs::read_to_string(dir.join("cpu.max")).ok()?;
@@ -299,7 +293,6 @@ fn millicores(quota: u64, period: u64) -> Option<u64> {
 }
 
 /// Returns the smallest memory limit of the agent's group and its ancestors, in bytes.
-#[must_use]
 pub fn own_memory_limit() -> Option<u64> {
     let v2 = |dir: &Path| read_number(&dir.join("memory.max"));
     let v1 = |dir: &Path| read_number(&dir.join("memory.limit_in_bytes"));

@@ -5,7 +5,6 @@ use muster_model::Millis;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Milliseconds since the machine was booted (`CLOCK_BOOTTIME`, clock_gettime(2)).
-#[must_use]
 pub fn since_boot() -> Millis {
     let now = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);

@@ -49,7 +49,6 @@ fn stat(pid: i32) -> Option<Stat> {
 
 /// Returns the start time of a process in clock ticks since boot, or `None` if it does not exist or
 /// is a zombie.
-#[must_use]
 pub fn start_ticks(pid: i32) -> Option<u64> {
     stat(pid).filter(|stat| stat.state != 'Z').map(|stat| stat.started)
 }
@@ -69,7 +68,6 @@ pub struct Process {
 }
 
 /// All descendants of a process that are not zombies, parents first.
-#[must_use]
 pub fn descendants(ancestor: i32) -> Vec<Process> {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
     for pid in pids().filter_map(Pid::from_raw) {
@@ -91,7 +89,6 @@ pub fn descendants(ancestor: i32) -> Vec<Process> {
 
 /// Whether a process is a worker of a PyTorch `DataLoader`, which names itself. Its death makes the training fail, so
 /// a signal that asks the training to save must not reach it. It exits with its parent.
-#[must_use]
 pub fn is_data_loader_worker(process: &Process) -> bool {
     let name = fs::read(format!("/proc/{}/comm", process.pid.as_raw_pid()));
     name.is_ok_and(|name| name == b"pt_data_worker\n")
@@ -122,7 +119,6 @@ pub struct ProcessUsage {
 }
 
 /// Returns the resource usage of each of `ancestors`, including its descendants.
-#[must_use]
 pub fn usage(ancestors: &[i32]) -> Vec<ProcessUsage> {
     let stats: BTreeMap<i32, Stat> = pids().filter_map(|pid| Some((pid, stat(pid)?))).collect();
     let mut sums = vec![(0, 0); ancestors.len()];
@@ -146,14 +142,12 @@ pub fn usage(ancestors: &[i32]) -> Vec<ProcessUsage> {
 }
 
 /// Converts clock ticks to a duration.
-#[must_use]
 pub fn ticks_to_duration(ticks: u64) -> Duration {
     Duration::from_millis(ticks * 1000 / clock_ticks_per_second().max(1))
 }
 
 /// Returns the pids of the processes whose standard input is a pipe that another of them writes its
 /// output to.
-#[must_use]
 pub fn readers(processes: &[Process]) -> BTreeSet<i32> {
     let pipe = |process: &Process, descriptor: u8| -> Option<PathBuf> {
         let path = format!("/proc/{}/fd/{descriptor}", process.pid.as_raw_pid());
@@ -191,7 +185,6 @@ pub fn kill_marked(marker: &str) -> usize {
 }
 
 /// Whether a user runs a process with the marker in its environment.
-#[must_use]
 pub fn is_user_of(marker: &str, user: u32) -> bool {
     let wanted = format!("{MARKER_VARIABLE}={marker}");
     let is_theirs =

@@ -67,7 +67,6 @@ pub(super) fn directory(
 }
 
 /// Whether a path is on a network file system.
-#[must_use]
 pub fn is_shared(path: &Path) -> bool {
     // The numbers have 32 bits, in a field whose width and sign differ between machines.
     statfs(path).is_ok_and(|found| SHARED_FILE_SYSTEMS.contains(&(found.f_type as u32)))

@@ -32,7 +32,6 @@ pub enum Request {
 
 impl Request {
     /// The bytes to send.
-    #[must_use]
     pub fn encode(self) -> [u8; 3] {
         let (kind, port) = match self {
             Self::Connect(port) => (b'C', port),

@@ -30,14 +30,12 @@ static SHIPPED: LazyLock<Runtimes> = LazyLock::new(|| {
 
 impl Runtimes {
     /// Returns the built-in runtimes, which are all `ClusterTrainingRuntime`s.
-    #[must_use]
     pub fn shipped() -> Self {
         SHIPPED.clone()
     }
 
     /// Returns the built-in runtimes plus `manifests`, which override those of the same name.
     /// Manifests that are not named runtimes are skipped.
-    #[must_use]
     pub fn with(manifests: impl IntoIterator<Item = Value>) -> Self {
         let mut extra = manifests.into_iter().filter_map(keyed).peekable();
         if extra.peek().is_none() {
@@ -72,7 +70,6 @@ impl Runtimes {
     }
 
     /// Whether a manifest is that of a runtime.
-    #[must_use]
     pub fn is_runtime(manifest: &Value) -> bool {
         [CLUSTER, NAMESPACED].iter().any(|kind| manifest["kind"] == **kind)
     }

@@ -25,7 +25,6 @@ pub struct LogQuery {
 
 impl LogQuery {
     /// Selects the whole log of the newest generation, without following it.
-    #[must_use]
     pub fn whole(job: Uid, short_name: impl Into<String>) -> Self {
         Self {
             job,

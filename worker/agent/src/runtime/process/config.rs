@@ -56,7 +56,6 @@ pub struct ShimCommand {
 impl ShimCommand {
     /// Runs `muster shim` from the currently running executable, even if the file has since been
     /// replaced.
-    #[must_use]
     pub fn own() -> Self {
         Self { program: "/proc/self/exe".into(), arguments: vec!["shim".into()] }
     }
@@ -67,7 +66,6 @@ impl Config {
     ///
     /// `environment` is the agent's environment. Replicas inherit the variables listed by
     /// [`portable_variables`] and [`host_variables`].
-    #[must_use]
     pub fn new(
         data: PathBuf,
         name: &str,

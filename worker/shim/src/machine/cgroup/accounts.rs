@@ -22,7 +22,6 @@ pub(super) fn is_replica(name: &str) -> bool {
 
 impl Cgroups {
     /// Returns the groups of an account, whether they exist or not.
-    #[must_use]
     pub fn of_account(&self, uid: u32) -> Self {
         let tree = |tree: &Tree| match tree.kind {
             TreeKind::Unified { .. } => {
@@ -34,7 +33,6 @@ impl Cgroups {
     }
 
     /// Returns the groups of all accounts that have some.
-    #[must_use]
     pub fn accounts(&self) -> Vec<Self> {
         let uid = |dir: PathBuf| -> Option<u32> {
             dir.file_name()?.to_str()?.strip_prefix(ACCOUNT_PREFIX)?.parse().ok()

@@ -31,7 +31,6 @@ pub struct Limits {
 
 impl Limits {
     /// The limits of a container's specification.
-    #[must_use]
     pub fn of(container: &ContainerSpec) -> Self {
         Self {
             cpu_request: container.requests.get(&ResourceName::cpu()),
@@ -52,13 +51,11 @@ impl Limits {
     }
 
     /// Whether CPU or memory is limited.
-    #[must_use]
     pub fn limits_anything(&self) -> bool {
         self.cpu_limit > 0 || self.memory_limit > 0
     }
 
     /// The v1 weight: 1024 for a whole core, as Kubernetes converts it.
-    #[must_use]
     pub fn shares(self) -> u64 {
         (self.cpu_request * 1024 / 1000).clamp(2, 262_144)
     }
@@ -69,7 +66,6 @@ impl Limits {
     }
 
     /// The cpu quota in microseconds, of a period of [`CPU_PERIOD_MICROS`].
-    #[must_use]
     pub fn quota(self) -> u64 {
         (self.cpu_limit * CPU_PERIOD_MICROS / 1000).max(MIN_CPU_QUOTA_MICROS)
     }
@@ -154,7 +150,6 @@ impl Groups {
     }
 
     /// How a process joins a container's groups.
-    #[must_use]
     pub fn join(&self, index: usize) -> Join {
         let mut join = Join::default();
         for tree in &self.trees {
@@ -170,7 +165,6 @@ impl Groups {
     }
 
     /// Returns how many processes of a container the OOM killer has killed.
-    #[must_use]
     pub fn oom_kills(&self, index: usize) -> u64 {
         let count = |tree: &Tree| {
             let dir = container_dir(&tree.dir, index);
@@ -209,7 +203,6 @@ impl Groups {
     }
 
     /// Whether the groups have no members.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.trees.iter().all(|tree| members(&tree.dir).is_empty())
     }
@@ -231,7 +224,6 @@ impl Groups {
 }
 
 /// Parses the OOM kill count from `memory.events` or `memory.oom_control`.
-#[must_use]
 pub fn oom_kills(text: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
     line?.trim().parse().ok()
