@@ -102,11 +102,6 @@ impl Outcome {
     }
 
     /// Fails the test unless the command succeeded.
-    #[allow(
-        clippy::must_use_candidate,
-        clippy::return_self_not_must_use,
-        reason = "often only the check counts"
-    )]
     #[track_caller]
     pub fn ok(self) -> Self {
         assert_eq!(self.code, 0, "the command failed: {self:#?}");

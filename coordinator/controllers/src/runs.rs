@@ -159,7 +159,7 @@ impl Controller for Runs {
             let wake = Some(view.now.plus(STOP_POLL_INTERVAL));
             return Outcome { wake, ..Outcome::default() };
         }
-        let deadline = if !status.overdue { deadline } else { None };
+        let deadline = if status.overdue { None } else { deadline };
         let run = describe_run(view.key, view.object, &parsed, &status);
         let max_cache_age = spec.max_cache_age_seconds.map(|age| Millis(age.saturating_mul(1000)));
         match plan(view, pipeline, &run, max_cache_age, &mut status) {

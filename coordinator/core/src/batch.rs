@@ -54,7 +54,7 @@ impl<R> Batch<R> {
         }
         while batch.replies.len() < MAX_COMMANDS && bytes < MAX_BATCH_BYTES {
             let Some(QueuedCommand { request, body, reply }) = queue.pop_front() else { break };
-            let request = if !seeded_bug("forget_requests") { request } else { None };
+            let request = if seeded_bug("forget_requests") { None } else { request };
             let command = Command { request, at: now, body };
             let (outcome, size) = batch.add(state, policy, index, &command);
             bytes += size;

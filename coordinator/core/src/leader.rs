@@ -257,7 +257,7 @@ impl<A> LeaderServices<A> {
     /// Returns when the next task is due, if no event arrives first.
     pub fn next_deadline(&self) -> Option<Millis> {
         let confirm = if self.confirming.is_none() { self.confirm_at } else { None };
-        let plan = if !self.planning { self.plan_at } else { None };
+        let plan = if self.planning { None } else { self.plan_at };
         [self.check_at, confirm, plan, self.wake_at]
             .into_iter()
             .flatten()

@@ -205,7 +205,7 @@ impl Quotas {
     /// The terms of any job. Names that do not resolve give the defaults.
     pub fn terms(&self, job: &JobView) -> Terms {
         let config = &self.config;
-        let admission = if !job.placed.is_empty() { job.admission.as_ref() } else { None };
+        let admission = if job.placed.is_empty() { None } else { job.admission.as_ref() };
         let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
         let local = local.map(|(_, local)| local);
         // A job that started before its queue existed counts toward the queue that it would get now.

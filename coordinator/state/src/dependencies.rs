@@ -89,7 +89,7 @@ fn refresh(draft: &mut Draft<'_>, id: JobId, known: &BTreeMap<Dependency, Depend
     let states = job.gang.scheduling.dependencies.iter().map(|dependency| {
         let known = known.get(dependency).copied().unwrap_or(DependencyState::Missing);
         let other =
-            if !dependency.is_met_by(known) { resolve(draft, job, dependency) } else { None };
+            if dependency.is_met_by(known) { None } else { resolve(draft, job, dependency) };
         other.map_or(known, |other| state_of(draft, other))
     });
     let status = JobStatus { dependencies: states.collect(), ..draft.expect_status(id).clone() };

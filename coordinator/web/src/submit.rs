@@ -174,7 +174,7 @@ fn preview(caller: &Caller, summary: &WriteSummary) -> Value {
             Action::Bind(placement) | Action::Extend(placement) => Some(placement.job) == job,
             _ => false,
         });
-        let wait = if !starts { job.and_then(|job| outlook.get(&job)) } else { None };
+        let wait = if starts { None } else { job.and_then(|job| outlook.get(&job)) };
         json!({
             "kind": object.resource.info().kind,
             "namespace": object.namespace,

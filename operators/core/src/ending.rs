@@ -39,7 +39,7 @@ pub(crate) fn announce(seen: &Observation<'_>, end: &End) -> Action {
 /// Stops and removes what the job's end calls for, and writes its final status.
 pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Outcome) {
     let Phase::Ended { end, is_clean } = &ledger.phase else { return };
-    let plan = if !is_clean { seen.plan.and_then(|plan| plan.as_ref().ok()) } else { None };
+    let plan = if is_clean { None } else { seen.plan.and_then(|plan| plan.as_ref().ok()) };
     let policy = plan.map(|plan| plan.gang.run_policy.clean_pod_policy).unwrap_or_default();
     let has_succeeded = *end == End::Succeeded;
     // The status counts the pods, so it comes before their deletion.

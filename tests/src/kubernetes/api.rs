@@ -28,7 +28,6 @@ pub struct Response {
 
 impl Response {
     /// Fails the test unless the request succeeded, and returns the object in the body.
-    #[allow(clippy::must_use_candidate, reason = "often only the check counts")]
     #[track_caller]
     pub fn ok(self) -> Value {
         assert!((200..300).contains(&self.code), "the request failed: {self:?}");

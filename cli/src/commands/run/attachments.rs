@@ -96,7 +96,7 @@ impl Attachments {
             pod["containers"][0]["volumeMounts"] = mounts.into();
         }
         let own_secret =
-            if !self.secret_variables.is_empty() { Some(&self.own_secret) } else { None };
+            if self.secret_variables.is_empty() { None } else { Some(&self.own_secret) };
         let secrets = self.secrets.iter().chain(own_secret);
         let sources: Vec<Value> =
             secrets.map(|name| json!({"secretRef": {"name": name}})).collect();

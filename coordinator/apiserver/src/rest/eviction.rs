@@ -30,7 +30,7 @@ pub(super) async fn create(
     let success =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
     // A pod that has not been placed needs no eviction.
-    let node = if !dry_run { pod.object["spec"]["nodeName"].as_str() } else { None };
+    let node = if dry_run { None } else { pod.object["spec"]["nodeName"].as_str() };
     let Some(node) = node else { return Ok(response::json(201, &success)) };
     let Some(replica) = pod.replica else {
         delete_pod(context, request, &pod.object, grace_of(options)).await?;
