@@ -195,14 +195,14 @@ fn channel(
     } else {
         (CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL)
     };
-    let dialler = credentials.dialler();
-    let endpoint = dialler
+    let dialer = credentials.dialer();
+    let endpoint = dialer
         .endpoint(authority)
         .map_err(|_| invalid_address())?
         .connect_timeout(connect_timeout)
         .http2_keep_alive_interval(keep_alive)
         .keep_alive_timeout(keep_alive);
-    Ok(dialler.channel(&endpoint))
+    Ok(dialer.channel(&endpoint))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::jobs::trainjob::Runtimes;
 use crate::jobs::update;
 use crate::metadata;
 use crate::object::{self, AdmittedObject};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::{Findings, Warning};
 use crate::parse::unknown_kind::UnknownKind;
 use crate::queues::scheduling::{self, group};
@@ -170,7 +170,11 @@ impl Resource {
                 let mut findings = Findings::default();
                 let mut old = stored.clone();
                 old["status"] = status.clone();
-                self.definition().check_change(&Node::root(&old), &Node::root(new), &mut findings);
+                self.definition().check_change(
+                    &JsonCursor::root(&old),
+                    &JsonCursor::root(new),
+                    &mut findings,
+                );
                 findings.finish().err().unwrap_or_default()
             }
         };
@@ -231,7 +235,7 @@ pub(crate) fn admit_job(
 ) -> Result<Admitted, Rejection> {
     let mut findings = Findings::on(platform);
     let kind_info = kind.kind_info();
-    let root = Node::root(manifest);
+    let root = JsonCursor::root(manifest);
     let metadata =
         metadata::read(&root.field("metadata"), resource.definition(), context, &mut findings);
     schema::check_manifest(
@@ -243,7 +247,7 @@ pub(crate) fn admit_job(
     // The stored manifest stays as it was written. Only a well-formed one can be added to.
     let with_defaults = (!context.pod_defaults.is_empty() && findings.errors() == 0)
         .then(|| crate::pods::pod_default::apply(manifest, &context.pod_defaults, &mut findings));
-    let root = with_defaults.as_ref().map_or(root, Node::root);
+    let root = with_defaults.as_ref().map_or(root, JsonCursor::root);
     let spec = root.field("spec");
     if !spec.is_set() {
         findings.required(spec.path(), "describe the job");

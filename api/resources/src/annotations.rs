@@ -8,7 +8,7 @@ mod tests;
 
 use muster_model::annotations::{KEYS, Key, LAUNCHER, PREFIX, Scope};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::document::shorten;
 use crate::parse::findings::Findings;
 use crate::parse::suggest::nearest;
@@ -20,7 +20,7 @@ pub(crate) const POD_TEMPLATE: &[Scope] = &[Scope::PodTemplate, Scope::Replica];
 const MAX_SHOWN_CHARS: usize = 80;
 
 /// Checks the `muster.dev/` keys in the `metadata` of an object or a template that has these scopes.
-pub(crate) fn check(metadata: &Node<'_>, scopes: &[Scope], findings: &mut Findings) {
+pub(crate) fn check(metadata: &JsonCursor<'_>, scopes: &[Scope], findings: &mut Findings) {
     for (name, value) in metadata.field("annotations").entries() {
         let warning = match Key::find(name) {
             Some(key) if findings.is_on_kubernetes() && key.name != LAUNCHER => {
@@ -44,7 +44,7 @@ pub(crate) fn check(metadata: &Node<'_>, scopes: &[Scope], findings: &mut Findin
 }
 
 /// Checks what `kfp-kubernetes` adds to the pods of a pipeline's steps, anywhere below a platform spec.
-pub(crate) fn check_pipeline_steps(platform: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_pipeline_steps(platform: &JsonCursor<'_>, findings: &mut Findings) {
     for (name, value) in platform.entries() {
         match name {
             "podMetadata" | "pod_metadata" => check(&value, POD_TEMPLATE, findings),

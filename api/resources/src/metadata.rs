@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::admit::AdmitContext;
 use crate::annotations;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::syntax::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value};
 use crate::resource::Definition;
@@ -50,7 +50,7 @@ pub(crate) struct Metadata {
 
 /// Reads `metadata`.
 pub(crate) fn read(
-    node: &Node<'_>,
+    node: &JsonCursor<'_>,
     definition: &dyn Definition,
     context: &AdmitContext,
     findings: &mut Findings,
@@ -94,7 +94,11 @@ pub(crate) fn describe(stored: &Value) -> String {
     }
 }
 
-fn name_of(node: &Node<'_>, context: &AdmitContext, findings: &mut Findings) -> Option<String> {
+fn name_of(
+    node: &JsonCursor<'_>,
+    context: &AdmitContext,
+    findings: &mut Findings,
+) -> Option<String> {
     if let Some(name) = node.field("name").nonempty() {
         return Some(name.to_owned());
     }
@@ -112,7 +116,7 @@ fn name_of(node: &Node<'_>, context: &AdmitContext, findings: &mut Findings) -> 
     None
 }
 
-fn stored(node: &Node<'_>, name: &str, namespace: Option<&Namespace>) -> Map<String, Value> {
+fn stored(node: &JsonCursor<'_>, name: &str, namespace: Option<&Namespace>) -> Map<String, Value> {
     // Name and namespace first, so that a stored manifest reads like a written one.
     let mut stored = Map::new();
     stored.insert("name".into(), name.into());
@@ -152,7 +156,7 @@ impl Metadata {
 }
 
 /// Requires complete owner references; otherwise the owner could never be found.
-fn check_owners(owners: &Node<'_>, findings: &mut Findings) {
+fn check_owners(owners: &JsonCursor<'_>, findings: &mut Findings) {
     for owner in owners.items() {
         for field in ["apiVersion", "kind", "name", "uid"] {
             let field = owner.field(field);
@@ -164,7 +168,7 @@ fn check_owners(owners: &Node<'_>, findings: &mut Findings) {
 }
 
 /// Checks keys and values of labels, or of a node selector.
-pub(crate) fn check_labels(labels: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_labels(labels: &JsonCursor<'_>, findings: &mut Findings) {
     for (key, value) in labels.entries() {
         if !is_label_key(key) {
             findings.invalid(value.path(), key, LABEL_KEY);
@@ -176,7 +180,11 @@ pub(crate) fn check_labels(labels: &Node<'_>, findings: &mut Findings) {
 }
 
 /// Checks the annotations in `metadata`: their keys, their size, and those that Muster defines.
-pub(crate) fn check_annotations(metadata: &Node<'_>, scopes: &[Scope], findings: &mut Findings) {
+pub(crate) fn check_annotations(
+    metadata: &JsonCursor<'_>,
+    scopes: &[Scope],
+    findings: &mut Findings,
+) {
     annotations::check(metadata, scopes, findings);
     let annotations = metadata.field("annotations");
     let mut size = 0;

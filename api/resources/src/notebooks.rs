@@ -15,7 +15,7 @@ use serde_json::Value;
 pub use self::pod::{DEFAULT_IMAGE, GPU_IMAGE, HOME_DIR, NotebookPod, SERVER_COMMAND};
 pub use self::request::NotebookRequest;
 use crate::object::ObjectView;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::PodRules;
 use crate::resource::{Definition, InvalidName};
@@ -88,7 +88,7 @@ impl Definition for Notebook {
         label.ok_or_else(|| InvalidName::Dns(NameError::Label(name.to_owned())))
     }
 
-    fn check(&self, notebook: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, notebook: &JsonCursor<'_>, findings: &mut Findings) {
         let template = notebook.field("spec").field("template");
         let spec = template.field("spec");
         if spec.field("containers").items().next().is_none() {
@@ -139,7 +139,7 @@ pub fn request_headers(annotation: &str) -> Option<BTreeMap<String, String>> {
     (headers.keys().all(is_name) && headers.values().all(is_value)).then_some(headers)
 }
 
-fn check_routing(annotations: &Node<'_>, findings: &mut Findings) {
+fn check_routing(annotations: &JsonCursor<'_>, findings: &mut Findings) {
     let headers = annotations.field(REQUEST_HEADERS);
     if let Some(text) = headers.nonempty().filter(|text| request_headers(text).is_none()) {
         let advice =

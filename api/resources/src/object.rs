@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::admit::{AdmitContext, Rejection};
 use crate::metadata;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::{Findings, Warning};
 use crate::parse::rfc3339::rfc3339;
 use crate::registry::Resource;
@@ -68,7 +68,7 @@ pub(crate) fn admit(
     let info = resource.info();
     let definition = resource.definition();
     let mut findings = Findings::default();
-    let root = Node::root(manifest);
+    let root = JsonCursor::root(manifest);
     let metadata = metadata::read(&root.field("metadata"), definition, context, &mut findings);
     if resource.job().is_none() {
         let spec = definition.spec().map(|spec| used("spec", Type::Object(spec)));

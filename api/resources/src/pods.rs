@@ -27,7 +27,7 @@ use muster_model::{
 
 use crate::annotations::POD_TEMPLATE;
 use crate::metadata::{check_annotations, check_labels};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Kubernetes' default of `terminationGracePeriodSeconds`.
@@ -60,7 +60,7 @@ impl PodRules {
 }
 
 /// Reads the `template` of a replica spec.
-pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings) -> PodSpec {
+pub(crate) fn read(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findings) -> PodSpec {
     if findings.is_on_kubernetes() {
         crate::annotations::check(&template.field("metadata"), POD_TEMPLATE, findings);
         find_main(&template.field("spec"), rules, findings);
@@ -68,7 +68,7 @@ pub(crate) fn read(template: &Node<'_>, rules: PodRules, findings: &mut Findings
     findings.on_muster_only(|findings| read_fields(template, rules, findings))
 }
 
-fn read_fields(template: &Node<'_>, rules: PodRules, findings: &mut Findings) -> PodSpec {
+fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findings) -> PodSpec {
     let metadata = template.field("metadata");
     check_labels(&metadata.field("labels"), findings);
     check_annotations(&metadata, POD_TEMPLATE, findings);
@@ -83,8 +83,8 @@ fn read_fields(template: &Node<'_>, rules: PodRules, findings: &mut Findings) ->
     let container_nodes: Vec<_> = items_of("containers").chain(sidecars).collect();
     let security = spec.field("securityContext");
     let security = security::read(&security, &SecurityContext::default(), findings);
-    let mut read_all = |nodes: &[Node<'_>]| -> Vec<_> {
-        let read = |node: &Node<'_>| {
+    let mut read_all = |nodes: &[JsonCursor<'_>]| -> Vec<_> {
+        let read = |node: &JsonCursor<'_>| {
             let mut container = container::read(node, &spec, &names, findings);
             container.security =
                 security::read(&node.field("securityContext"), &security, findings);
@@ -132,9 +132,10 @@ fn read_fields(template: &Node<'_>, rules: PodRules, findings: &mut Findings) ->
     pod
 }
 
-fn pull_secrets(list: &Node<'_>, findings: &mut Findings) -> Vec<String> {
-    let name =
-        |item: Node<'_>| projected::object(SourceKind::Secret, &item.field("name"), findings).name;
+fn pull_secrets(list: &JsonCursor<'_>, findings: &mut Findings) -> Vec<String> {
+    let name = |item: JsonCursor<'_>| {
+        projected::object(SourceKind::Secret, &item.field("name"), findings).name
+    };
     list.items().map(name).collect()
 }
 
@@ -149,7 +150,7 @@ fn add_defaults(main: &mut ContainerSpec, rules: PodRules) {
     }
 }
 
-fn check_container_names(spec: &Node<'_>, findings: &mut Findings) {
+fn check_container_names(spec: &JsonCursor<'_>, findings: &mut Findings) {
     let mut names = BTreeSet::new();
     for list in ["initContainers", "containers"].map(|field| spec.field(field)) {
         if list.items().nth(MAX_CONTAINERS).is_some() {
@@ -169,7 +170,7 @@ fn check_container_names(spec: &Node<'_>, findings: &mut Findings) {
 }
 
 /// The index of the main container; 0 when there is none, which is an error.
-fn find_main(spec: &Node<'_>, rules: PodRules, findings: &mut Findings) -> usize {
+fn find_main(spec: &JsonCursor<'_>, rules: PodRules, findings: &mut Findings) -> usize {
     let containers = spec.field("containers");
     if containers.items().next().is_none() {
         findings.required(containers.path(), "name at least one container");
@@ -190,7 +191,7 @@ fn find_main(spec: &Node<'_>, rules: PodRules, findings: &mut Findings) -> usize
 
 /// Whether an init container is a sidecar. Sidecars become regular containers, because an agent
 /// would wait forever for them to exit.
-fn is_sidecar(init: &Node<'_>, findings: &mut Findings) -> bool {
+fn is_sidecar(init: &JsonCursor<'_>, findings: &mut Findings) -> bool {
     let policy = init.field("restartPolicy");
     match policy.nonempty() {
         None => false,
@@ -210,7 +211,7 @@ fn is_sidecar(init: &Node<'_>, findings: &mut Findings) -> bool {
     }
 }
 
-fn grace_period(field: &Node<'_>) -> Millis {
+fn grace_period(field: &JsonCursor<'_>) -> Millis {
     // Like an API server, treat a negative value as one second.
     let seconds = field.int().unwrap_or(DEFAULT_GRACE_SECONDS);
     Millis::from_secs(u64::try_from(seconds).unwrap_or(1))

@@ -29,7 +29,7 @@ use muster_model::ObjectKey;
 use muster_model::queues::{CohortName, FlavorName, QueueName, SchedulerConfig};
 use serde_json::Value;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::registry::Resource;
 
@@ -119,7 +119,7 @@ pub fn config_of(manifests: &[Value]) -> SchedulerConfig {
 }
 
 fn apply(config: &mut SchedulerConfig, key: &ObjectKey, manifest: Option<&Value>) -> bool {
-    let object = manifest.map(Node::root);
+    let object = manifest.map(JsonCursor::root);
     let name = key.name.clone();
     let object = object.as_ref();
     let findings = &mut Findings::default();
@@ -160,7 +160,7 @@ fn apply(config: &mut SchedulerConfig, key: &ObjectKey, manifest: Option<&Value>
             set(&mut config.namespace_labels, name, labels.filter(|labels| !labels.is_empty()))
         }
         SETTINGS => {
-            settings::read(object.unwrap_or(&Node::root(&Value::Null)), config, findings);
+            settings::read(object.unwrap_or(&JsonCursor::root(&Value::Null)), config, findings);
             true
         }
         _ => false,
@@ -178,7 +178,7 @@ fn set<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>)
 }
 
 /// Reads a field whose value is one of several words. The first is the default.
-fn choice<T: Copy>(field: &Node<'_>, words: &[(&str, T)], findings: &mut Findings) -> T {
+fn choice<T: Copy>(field: &JsonCursor<'_>, words: &[(&str, T)], findings: &mut Findings) -> T {
     let Some(text) = field.nonempty() else { return words[0].1 };
     words.iter().find(|(word, _)| *word == text).map(|(_, value)| *value).unwrap_or_else(|| {
         let supported: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
@@ -188,7 +188,7 @@ fn choice<T: Copy>(field: &Node<'_>, words: &[(&str, T)], findings: &mut Finding
 }
 
 /// Reads a field that names another object.
-fn reference(field: &Node<'_>, findings: &mut Findings) -> Option<String> {
+fn reference(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<String> {
     let name = field.nonempty()?;
     if !muster_model::is_dns1123_subdomain(name) {
         findings.invalid(field.path(), name, crate::resource::InvalidName::Subdomain.to_string());

@@ -15,7 +15,7 @@ use crate::action::Action;
 use crate::admit::AdmitContext;
 use crate::jobs::kind::Kind;
 use crate::object::ObjectView;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::{Field, Object};
 
@@ -63,10 +63,10 @@ pub(crate) trait Definition: Sync {
     }
 
     /// Validates what the schema cannot express.
-    fn check(&self, _object: &Node<'_>, _to: &mut Findings) {}
+    fn check(&self, _object: &JsonCursor<'_>, _to: &mut Findings) {}
 
     /// Like [`Self::check`], for validation that needs the admission context.
-    fn check_in(&self, object: &Node<'_>, _context: &AdmitContext, findings: &mut Findings) {
+    fn check_in(&self, object: &JsonCursor<'_>, _context: &AdmitContext, findings: &mut Findings) {
         self.check(object, findings);
     }
 
@@ -93,7 +93,7 @@ pub(crate) trait Definition: Sync {
 
     /// Rejects changes of immutable fields. Both objects are in stored form, and the old one
     /// includes its status.
-    fn check_change(&self, _old: &Node<'_>, _new: &Node<'_>, _to: &mut Findings) {}
+    fn check_change(&self, _old: &JsonCursor<'_>, _new: &JsonCursor<'_>, _to: &mut Findings) {}
 
     /// Converts an accepted object, whose status is already removed, to its stored form.
     fn normalize(&self, _object: &mut Value) {}

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use http::uri::PathAndQuery;
-use muster_trust::Dialler;
+use muster_trust::Dialer;
 use tonic::client::Grpc;
 use tonic::transport::Channel;
 
@@ -25,8 +25,8 @@ pub(super) struct Client(Channel);
 
 impl Client {
     /// Connects to the member at HOST:PORT in the same way as Muster's clients.
-    pub(super) fn new(dialler: &Dialler, address: &str) -> Self {
-        Self(dialler.channel(&dialler.endpoint(address).expect("an address")))
+    pub(super) fn new(dialer: &Dialer, address: &str) -> Self {
+        Self(dialer.channel(&dialer.endpoint(address).expect("an address")))
     }
 
     /// Puts a value and waits until it is committed. Failures are retried for as long as Muster's

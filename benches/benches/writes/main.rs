@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 use muster_benches::{Etcd, Keys, Samples, cpu_times, describe_machine, is_measurement, rounds};
 use muster_client::{Client, Credentials, api};
 use muster_tests::{Instance, Job, Members};
-use muster_trust::{Authority, Dialler, Identity, KeyAndRequest, Subject, key_and_certificates};
+use muster_trust::{Authority, Dialer, Identity, KeyAndRequest, Subject, key_and_certificates};
 
 mod kv;
 
@@ -159,7 +159,7 @@ fn print(what: &str, load: Load, totals: &Totals) {
 
 /// Creates etcd's certificate, and a dialler that verifies it as Muster's clients verify their
 /// members.
-fn keys(folder: &std::path::Path) -> (Keys, Dialler) {
+fn keys(folder: &std::path::Path) -> (Keys, Dialer) {
     let now = SystemTime::now();
     let authority = Authority::create("bench", now).expect("randomness");
     let key_request = KeyAndRequest::new().expect("randomness");
@@ -174,7 +174,7 @@ fn keys(folder: &std::path::Path) -> (Keys, Dialler) {
     let keys = Keys { certificate: folder.join("etcd.crt"), key: folder.join("etcd.key") };
     std::fs::write(&keys.certificate, certificates).expect("room");
     std::fs::write(&keys.key, key).expect("room");
-    (keys, Dialler::trusting(ca))
+    (keys, Dialer::trusting(ca))
 }
 
 /// Returns the credentials of a member's owner.
@@ -207,14 +207,14 @@ fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
         let credentials = owner(&members.instances[0], is_tls);
         Client::new(&leader.own_server(), credentials).expect("an address")
     };
-    let (secure, dialler) = keys(folder.path());
-    let (keys, dialler) = if is_tls { (Some(secure), dialler) } else { (None, Dialler::plain()) };
+    let (secure, dialer) = keys(folder.path());
+    let (keys, dialer) = if is_tls { (Some(secure), dialer) } else { (None, Dialer::plain()) };
     let etcd = is_measurement().then(|| Etcd::start_with(keys)).and_then(|started| {
         let absent =
             |reason| eprintln!("skipped: etcd: {reason} (apt install etcd-server etcd-client)");
         started.map_err(absent).ok()
     });
-    let comparison = Comparison { runtime, transport, etcd, dialler };
+    let comparison = Comparison { runtime, transport, etcd, dialer };
     // Submit jobs last, because a hundred thousand of them would slow down the small changes.
     for load in Load::ALL {
         let label = || Label { client: client(), node: Arc::clone(&node) };
@@ -231,18 +231,18 @@ struct Comparison<'a> {
     runtime: &'a tokio::runtime::Runtime,
     transport: &'a str,
     etcd: Option<Etcd>,
-    dialler: Dialler,
+    dialer: Dialer,
 }
 
 impl Comparison<'_> {
     fn run<W: Writer>(&self, load: Load, what: &str, connect: impl Fn() -> W) {
-        let Self { runtime, transport, etcd, dialler } = self;
+        let Self { runtime, transport, etcd, dialer } = self;
         let mut puts = Totals::default();
         let mut writes = Totals::default();
         for _ in 0..rounds(ROUND_COUNT) {
             if let Some(etcd) = etcd {
                 let address = etcd.leader_address();
-                let put = || Put(kv::Client::new(dialler, &address));
+                let put = || Put(kv::Client::new(dialer, &address));
                 runtime.block_on(async { measure(load.writers(put), "etcd", &mut puts).await });
             }
             let writers = || load.writers(&connect);

@@ -474,9 +474,9 @@ fn report(
 }
 
 impl Ended {
-    fn exit_code(&self, is_that_of_program: bool) -> u8 {
+    fn exit_code(&self, uses_program_code: bool) -> u8 {
         match self {
-            Self::Failed(summary) if is_that_of_program && summary.exit_code > 0 => {
+            Self::Failed(summary) if uses_program_code && summary.exit_code > 0 => {
                 u8::try_from(summary.exit_code).unwrap_or(EXIT_JOB_FAILED)
             }
             Self::Succeeded(_) => 0,

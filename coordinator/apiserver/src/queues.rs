@@ -11,7 +11,7 @@ use muster_kinds::queues::{
 };
 use muster_model::queues::{FlavorName, QueueName, SchedulerConfig};
 use muster_model::{JobId, ObjectKey, ResourceName};
-use muster_scheduler::quotas::{Claim, Quotas};
+use muster_scheduler::quotas::{QuotaClaim, Quotas};
 use muster_state::State;
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ struct CountedJob {
     /// Its ClusterQueue and its LocalQueue.
     queues: Vec<ObjectKey>,
     /// What it holds, or `None` if it waits.
-    claim: Option<Claim>,
+    claim: Option<QuotaClaim>,
 }
 
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::model_in_path;
-use crate::balancer::{Admission, Balancer, Lease, Place, Rules};
+use crate::balancer::{Admission, Balancer, Place, ReplicaPermit, Rules};
 use crate::batcher::Batcher;
 use crate::body::{Body, Observer};
 use crate::call::{Call, Purpose};
@@ -79,7 +79,7 @@ pub(crate) struct Backend {
     balancer: Arc<Balancer<Pool>>,
 }
 
-impl Observer for Lease<Pool> {}
+impl Observer for ReplicaPermit<Pool> {}
 
 impl Backend {
     /// Creates a backend, which needs a [`Backend::refresh`] before it is used.
@@ -230,7 +230,7 @@ impl Backend {
         arrived: Instant,
         place: Place,
         limit: Millis,
-    ) -> Result<Lease<Pool>, Refusal> {
+    ) -> Result<ReplicaPermit<Pool>, Refusal> {
         let (is_first, grant) = match self.balancer.acquire(arrived, place)? {
             Admission::Granted(lease) => return Ok(lease),
             Admission::Queued { is_first, grant } => (is_first, grant),
@@ -255,7 +255,7 @@ impl Backend {
         }
     }
 
-    fn suspend(&self, gateway: &Gateway, lease: Lease<Pool>, span: Duration) {
+    fn suspend(&self, gateway: &Gateway, lease: ReplicaPermit<Pool>, span: Duration) {
         let until = Instant::now() + span.max(MIN_SUSPENSION);
         lease.suspend(until);
         let balancer = Arc::clone(&self.balancer);

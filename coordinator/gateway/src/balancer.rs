@@ -45,7 +45,7 @@ struct Waiter<R> {
     sender: oneshot::Sender<Grant<R>>,
 }
 
-type Grant<R> = Result<Lease<R>, Refusal>;
+type Grant<R> = Result<ReplicaPermit<R>, Refusal>;
 
 /// Where a request enters the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(crate) enum Place {
 
 /// The result of [`Balancer::acquire`].
 pub(crate) enum Admission<R> {
-    Granted(Lease<R>),
+    Granted(ReplicaPermit<R>),
     Queued {
         /// Whether no other request waits.
         is_first: bool,
@@ -66,7 +66,7 @@ pub(crate) enum Admission<R> {
 }
 
 /// The right to send one request to a replica, until it is dropped.
-pub(crate) struct Lease<R> {
+pub(crate) struct ReplicaPermit<R> {
     balancer: Arc<Balancer<R>>,
     replica: Arc<R>,
     /// The replica's requests in flight when this one was added.
@@ -98,7 +98,7 @@ impl<R> Queue<R> {
         balancer: &Arc<Balancer<R>>,
         arrived: Instant,
         now: Instant,
-    ) -> Option<Lease<R>> {
+    ) -> Option<ReplicaPermit<R>> {
         let has_room = |slot: &Slot<R>| match slot.suspended_until {
             Some(until) => until <= now && slot.in_flight == 0,
             None => slot.in_flight < self.rules.concurrency.unwrap_or(slot.limit.get()),
@@ -110,7 +110,7 @@ impl<R> Queue<R> {
         self.turn = index + 1;
         let slot = &mut self.slots[index];
         slot.in_flight += 1;
-        Some(Lease {
+        Some(ReplicaPermit {
             balancer: Arc::clone(balancer),
             replica: Arc::clone(&slot.replica),
             depth: slot.in_flight,
@@ -225,7 +225,7 @@ impl<R> Balancer<R> {
     }
 }
 
-impl<R> Lease<R> {
+impl<R> ReplicaPermit<R> {
     pub(crate) fn replica(&self) -> &Arc<R> {
         &self.replica
     }
@@ -252,7 +252,7 @@ impl<R> Lease<R> {
     }
 }
 
-impl<R> Drop for Lease<R> {
+impl<R> Drop for ReplicaPermit<R> {
     fn drop(&mut self) {
         self.balancer.change(|queue| {
             let is_wasted = !self.is_settled
@@ -281,7 +281,7 @@ mod tests {
         balancer
     }
 
-    fn granted(balancer: &Arc<Balancer<char>>) -> Lease<char> {
+    fn granted(balancer: &Arc<Balancer<char>>) -> ReplicaPermit<char> {
         match balancer.acquire(Instant::now(), Place::Back) {
             Ok(Admission::Granted(lease)) => lease,
             _ => panic!("a replica has room"),

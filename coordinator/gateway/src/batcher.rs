@@ -34,11 +34,11 @@ pub(crate) struct Batcher(Mutex<HashMap<String, Arc<Batch>>>);
 
 #[derive(Default)]
 struct Batch {
-    members: Mutex<Vec<Member>>,
+    members: Mutex<Vec<BatchedRequest>>,
     is_full: Notify,
 }
 
-struct Member {
+struct BatchedRequest {
     instances: Instances,
     /// `None` tells the request to go to a replica by itself.
     reply: oneshot::Sender<Result<Option<String>, Refusal>>,
@@ -82,7 +82,7 @@ pub(crate) async fn join(
         return Ok(None);
     };
     let (reply, replied) = oneshot::channel();
-    add(gateway, backend, batching, &call.target, Member { instances, reply });
+    add(gateway, backend, batching, &call.target, BatchedRequest { instances, reply });
     let json = replied.await.unwrap_or(Ok(None))?;
     Ok(json.map(|json| json_response(StatusCode::OK, json)))
 }
@@ -92,7 +92,7 @@ fn add(
     backend: &Arc<Backend>,
     batching: Batching,
     target: &PathAndQuery,
-    member: Member,
+    member: BatchedRequest,
 ) {
     let mut open = backend.batcher.0.lock();
     let batch = Arc::clone(open.entry(target.to_string()).or_insert_with(|| {
@@ -122,7 +122,12 @@ fn add(
     }
 }
 
-async fn run(gateway: &Gateway, backend: &Backend, target: PathAndQuery, mut members: Vec<Member>) {
+async fn run(
+    gateway: &Gateway,
+    backend: &Backend,
+    target: PathAndQuery,
+    mut members: Vec<BatchedRequest>,
+) {
     members.retain(|member| !member.reply.is_closed());
     if members.is_empty() {
         return;

@@ -18,7 +18,7 @@ use crate::egress::{AllowedHost, Egress};
 use crate::leader::Scaler;
 use crate::metrics::Meters;
 use crate::notebook::NotebookLinks;
-use crate::pool::{Dialer, Pool};
+use crate::pool::{Pool, ReplicaDialer};
 use crate::relay::Relays;
 use crate::report;
 use crate::table::Table;
@@ -50,7 +50,7 @@ pub struct Gateway {
     pub(crate) api: RestContext,
     pub(crate) links: NotebookLinks,
     pub(crate) api_connections: mpsc::Sender<UpstreamConnection>,
-    pub(crate) dialer: Dialer,
+    pub(crate) dialer: ReplicaDialer,
     pub(crate) meters: Meters,
     pub(crate) scaler: Scaler,
     pub(crate) table: RwLock<Table>,
@@ -78,7 +78,7 @@ impl Gateway {
             member,
             url,
             driver: api.driver.clone(),
-            dialer: Dialer { tunnels, peers: api.dial.clone(), tasks: api.tasks.clone() },
+            dialer: ReplicaDialer { tunnels, peers: api.dial.clone(), tasks: api.tasks.clone() },
             api,
             links,
             api_connections,

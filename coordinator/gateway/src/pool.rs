@@ -54,13 +54,13 @@ pub(crate) enum Destination {
 }
 
 /// Opens connections.
-pub(crate) struct Dialer {
+pub(crate) struct ReplicaDialer {
     pub(crate) tunnels: Tunnels,
     pub(crate) peers: PeerDialer,
     pub(crate) tasks: Tasks,
 }
 
-impl Dialer {
+impl ReplicaDialer {
     async fn open(&self, to: &Destination, is_grpc: bool) -> Result<Link, Failure> {
         let open = async {
             let stream: Link = match to {
@@ -166,7 +166,7 @@ impl Pool {
 
     pub(crate) async fn send(
         self: &Arc<Self>,
-        dialer: &Dialer,
+        dialer: &ReplicaDialer,
         call: &mut Call,
     ) -> Result<Response<Body>, Failure> {
         let is_http2 = match self.destination {
@@ -198,7 +198,7 @@ impl Pool {
 
     async fn exclusive_connection(
         &self,
-        dialer: &Dialer,
+        dialer: &ReplicaDialer,
         may_reuse: bool,
     ) -> Result<http1::SendRequest<Body>, Failure> {
         if !may_reuse {
@@ -224,7 +224,7 @@ impl Pool {
 
     async fn shared_connection(
         &self,
-        dialer: &Dialer,
+        dialer: &ReplicaDialer,
         is_grpc: bool,
         may_reuse: bool,
     ) -> Result<http2::SendRequest<Body>, Failure> {

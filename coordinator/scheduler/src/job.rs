@@ -8,7 +8,7 @@ use muster_model::{Demand, JobView, Millis, PlacedReplica, RoleIndex, Timestamp,
 use crate::line::{Class, Entry, Position, Seniority};
 use crate::nodes::{FOREVER, Nodes, Shape};
 use crate::policy::TIME_SLICE;
-use crate::quotas::{Claim, Quotas, Request, Terms};
+use crate::quotas::{QueueAssignment, QuotaClaim, Quotas, Request};
 use crate::stored::StoredView;
 use crate::users::{UserId, Users};
 
@@ -22,7 +22,7 @@ pub(crate) struct Job {
     pub(crate) core_size: usize,
     pub(crate) is_array: bool,
     /// What `view.placed` takes from the quotas.
-    pub(crate) held: Option<Claim>,
+    pub(crate) held: Option<QuotaClaim>,
     pub(crate) need: Need,
     /// The replicas that the gang had before it lost its placement.
     pub(crate) former: Box<[PlacedReplica]>,
@@ -42,7 +42,7 @@ pub(crate) enum Need {
 #[derive(Debug)]
 pub(crate) struct Waiter {
     /// One claim for each choice of flavors. There is at least one.
-    pub(crate) claims: Vec<Claim>,
+    pub(crate) claims: Vec<QuotaClaim>,
     /// The shape for each claim.
     pub(crate) shapes: Vec<Shape>,
     pub(crate) position: Position,
@@ -50,7 +50,7 @@ pub(crate) struct Waiter {
 
 #[derive(Debug)]
 pub(crate) struct Resize {
-    pub(crate) claim: Claim,
+    pub(crate) claim: QuotaClaim,
     pub(crate) shape: Shape,
 }
 
@@ -109,7 +109,7 @@ impl Job {
     }
 
     /// When the job reaches its time limit if it is placed at `start`.
-    pub(crate) fn end(&self, terms: &Terms, start: Timestamp) -> Timestamp {
+    pub(crate) fn end(&self, terms: &QueueAssignment, start: Timestamp) -> Timestamp {
         let used = if self.is_array { Millis(0) } else { self.view.earlier_run_time };
         remaining_time(self.view.time_limit, used, terms)
             .map_or(FOREVER, |remaining| start.plus(remaining))
@@ -142,7 +142,7 @@ impl Job {
 }
 
 impl Waiter {
-    pub(crate) fn terms(&self) -> &Terms {
+    pub(crate) fn terms(&self) -> &QueueAssignment {
         &self.claims[0].terms
     }
 
@@ -181,12 +181,20 @@ fn core_size(view: &JobView, shape: &Shape) -> usize {
     }
 }
 
-fn remaining_time(own_limit: Option<Millis>, used: Millis, terms: &Terms) -> Option<Millis> {
+fn remaining_time(
+    own_limit: Option<Millis>,
+    used: Millis,
+    terms: &QueueAssignment,
+) -> Option<Millis> {
     let limit = own_limit.into_iter().chain(terms.time_limit).min()?;
     Some(Millis(limit.0.saturating_sub(used.0)))
 }
 
-fn claims(view: &JobView, held: Option<&Claim>, quotas: &Quotas) -> Result<Vec<Claim>, QueueWait> {
+fn claims(
+    view: &JobView,
+    held: Option<&QuotaClaim>,
+    quotas: &Quotas,
+) -> Result<Vec<QuotaClaim>, QueueWait> {
     let claims = quotas.claims(view)?;
     // All indexes of an array run under one admission.
     Ok(held.map_or(claims, |held| vec![quotas.part(held, &Request::of_roles(&view.roles))]))
@@ -195,7 +203,7 @@ fn claims(view: &JobView, held: Option<&Claim>, quotas: &Quotas) -> Result<Vec<C
 /// The shape with the node rules and topology of a claim's flavors.
 pub(crate) fn flavored_shape(
     shape: &Shape,
-    claim: &Claim,
+    claim: &QuotaClaim,
     nodes: &mut Nodes,
     quotas: &Quotas,
 ) -> Shape {
@@ -210,7 +218,7 @@ fn position(
     view: &JobView,
     user: UserId,
     shape: &Shape,
-    terms: &Terms,
+    terms: &QueueAssignment,
     quotas: &Quotas,
 ) -> Position {
     let is_array = is_array(view);

@@ -79,18 +79,18 @@ pub struct Mark {
 
 #[derive(Debug)]
 enum Change {
-    Replica { row: usize, shape: Shape, role: RoleIndex, shared_gpu: Option<u16>, step: Step },
+    Replica { row: usize, shape: Shape, role: RoleIndex, shared_gpu: Option<u16>, step: Occupancy },
     Hold { row: usize },
 }
 
 /// Whether a replica comes or goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum Occupancy {
     Take,
     Release,
 }
 
-impl Step {
+impl Occupancy {
     fn apply(self, total: u64, amount: u64) -> u64 {
         match self {
             Self::Take => total.saturating_add(amount),
@@ -163,12 +163,12 @@ impl Nodes {
 
     /// Counts a replica on a node, even if the node is unknown or has no room for it.
     pub fn take(&mut self, shape: &Shape, role: RoleIndex, slot: Slot) {
-        self.change(shape, role, slot, Step::Take);
+        self.change(shape, role, slot, Occupancy::Take);
     }
 
     /// Reverses [`Self::take`].
     pub fn release(&mut self, shape: &Shape, role: RoleIndex, slot: Slot) {
-        self.change(shape, role, slot, Step::Release);
+        self.change(shape, role, slot, Occupancy::Release);
     }
 
     /// Takes the slots of all ranks of a gang.
@@ -306,7 +306,7 @@ impl Nodes {
         self.domains.get(labels).of(*self.row_of.get(&node)?)
     }
 
-    fn change(&mut self, shape: &Shape, role: RoleIndex, slot: Slot, step: Step) {
+    fn change(&mut self, shape: &Shape, role: RoleIndex, slot: Slot, step: Occupancy) {
         let row = self.row_for(slot.node);
         let shared_gpu = slot.shared_gpu;
         self.rows[row].change(shape.need(role.0), shared_gpu, step);

@@ -1,6 +1,6 @@
 //! Queues, their quotas, priority classes and the limits of users.
 //!
-//! [`Quotas::claims`] turns a waiting job into one [`Claim`] for each choice of flavors. A claim
+//! [`Quotas::claims`] turns a waiting job into one [`QuotaClaim`] for each choice of flavors. A claim
 //! depends only on the job and the configuration, so it can be kept until either changes. Usage is
 //! the sum of the claims that were charged. This module knows nothing of nodes.
 
@@ -47,7 +47,7 @@ struct Held {
 
 /// What a job's names resolve to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
+pub struct QueueAssignment {
     pub queue: Option<QueueId>,
     /// The root of the queue's tree. Only jobs with the same root compete for quota.
     pub root: Option<QueueId>,
@@ -79,8 +79,8 @@ pub struct Request {
 
 /// What a job would take, or takes, from its queue and from its user's limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
-    pub terms: Terms,
+pub struct QuotaClaim {
+    pub terms: QueueAssignment,
     /// For each resource group of the queue, the index of the flavor.
     flavors: Vec<usize>,
     amounts: Vec<(Pool, Amount)>,
@@ -163,7 +163,7 @@ impl Quotas {
         self.queues.binary_search_by(|(other, _)| other.cmp(name)).ok().map(QueueId)
     }
 
-    /// The name of the queue of [`Terms::queue`].
+    /// The name of the queue of [`QueueAssignment::queue`].
     pub fn queue_name(&self, id: QueueId) -> &QueueName {
         &self.queues[id.0].0
     }
@@ -181,7 +181,7 @@ impl Quotas {
     ///
     /// # Errors
     /// Why the job cannot start until it or the configuration changes.
-    pub fn claims(&self, job: &JobView) -> Result<Vec<Claim>, QueueWait> {
+    pub fn claims(&self, job: &JobView) -> Result<Vec<QuotaClaim>, QueueWait> {
         let name = self.config.open_queue(&job.policy, &job.namespace)?;
         self.config.priority(&job.policy, &job.namespace, &job.user)?;
         self.config.time_limit(name, job.time_limit)?;
@@ -203,7 +203,7 @@ impl Quotas {
     }
 
     /// The terms of any job. Names that do not resolve give the defaults.
-    pub fn terms(&self, job: &JobView) -> Terms {
+    pub fn terms(&self, job: &JobView) -> QueueAssignment {
         let config = &self.config;
         let admission = if job.placed.is_empty() { None } else { job.admission.as_ref() };
         let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
@@ -217,7 +217,7 @@ impl Quotas {
         let mut stops =
             local.map(|local| local.stop).into_iter().chain(definition.map(|queue| queue.stop));
         let name = queue.map(|id| self.queue_name(id));
-        Terms {
+        QueueAssignment {
             queue,
             root: queue.map(|id| self.forest.root(id)),
             // A running job keeps its priority when its class is deleted.
@@ -244,32 +244,36 @@ impl Quotas {
 
     /// The claim of the replicas that a job holds. `node_labels` are those of its last replica's
     /// node. They choose the flavors if the job's admission does not.
-    pub fn held(&self, job: &JobView, node_labels: Option<&BTreeMap<String, String>>) -> Claim {
+    pub fn held(
+        &self,
+        job: &JobView,
+        node_labels: Option<&BTreeMap<String, String>>,
+    ) -> QuotaClaim {
         let terms = self.terms(job);
         let flavors = self.held_flavors(terms.queue, job.admission.as_ref(), node_labels);
         self.claim(terms, flavors, &Request::of_placed(job))
     }
 
     /// The claim of the room that is held for a job under this admission.
-    pub fn nominated(&self, job: &JobView, admission: &Admission, request: &Request) -> Claim {
+    pub fn nominated(&self, job: &JobView, admission: &Admission, request: &Request) -> QuotaClaim {
         let terms = self.terms(job);
         let flavors = self.held_flavors(terms.queue, Some(admission), None);
         self.claim(terms, flavors, request)
     }
 
     /// The claim of the same job and flavors at another size.
-    pub fn resized(&self, claim: &Claim, request: &Request) -> Claim {
+    pub fn resized(&self, claim: &QuotaClaim, request: &Request) -> QuotaClaim {
         self.claim(claim.terms.clone(), claim.flavors.clone(), request)
     }
 
     /// The claim of replicas that a running job gains or loses. It does not count as a job.
-    pub fn part(&self, claim: &Claim, request: &Request) -> Claim {
+    pub fn part(&self, claim: &QuotaClaim, request: &Request) -> QuotaClaim {
         let mut part = self.resized(claim, request);
         part.held.jobs = 0;
         part
     }
 
-    fn claim(&self, terms: Terms, flavors: Vec<usize>, request: &Request) -> Claim {
+    fn claim(&self, terms: QueueAssignment, flavors: Vec<usize>, request: &Request) -> QuotaClaim {
         let mut amounts = Vec::new();
         for quotas in self.chosen(terms.queue, &flavors) {
             for resource in quotas.quotas.keys() {
@@ -279,11 +283,11 @@ impl Quotas {
             }
         }
         let held = Held { milli_gpus: request.milli_gpus, jobs: request.replicas.min(1) };
-        Claim { terms, flavors, amounts, held }
+        QuotaClaim { terms, flavors, amounts, held }
     }
 
     /// What the state records of a claim.
-    pub fn admission(&self, claim: &Claim) -> Admission {
+    pub fn admission(&self, claim: &QuotaClaim) -> Admission {
         let names = |&(pool, _): &(Pool, Amount)| {
             (self.forest.resources[pool.resource].clone(), self.forest.flavors[pool.flavor].clone())
         };
@@ -302,18 +306,18 @@ impl Quotas {
     }
 
     /// Adds a claim to the usage, whether or not it fits.
-    pub fn charge(&mut self, claim: &Claim) {
+    pub fn charge(&mut self, claim: &QuotaClaim) {
         self.change(claim, Amount::saturating_add, u64::wrapping_add);
     }
 
     /// Undoes [`Self::charge`].
-    pub fn release(&mut self, claim: &Claim) {
+    pub fn release(&mut self, claim: &QuotaClaim) {
         self.change(claim, Amount::saturating_sub, u64::wrapping_sub);
     }
 
     fn change(
         &mut self,
-        claim: &Claim,
+        claim: &QuotaClaim,
         apply_to_queue: fn(Amount, Amount) -> Amount,
         apply_to_user: fn(u64, u64) -> u64,
     ) {
@@ -345,7 +349,7 @@ impl Quotas {
     }
 
     /// Whether a claim that is not charged could be charged now.
-    pub fn fit(&self, claim: &Claim) -> Fit {
+    pub fn fit(&self, claim: &QuotaClaim) -> Fit {
         if self.user_excess(claim, true).is_some() {
             Fit::UserLimit
         } else if self.shortage(claim, Forest::available).is_some() {
@@ -358,7 +362,7 @@ impl Quotas {
     }
 
     /// Why a claim cannot be charged now.
-    pub fn explain(&self, claim: &Claim) -> Option<Wait> {
+    pub fn explain(&self, claim: &QuotaClaim) -> Option<Wait> {
         let quota_in_use = || {
             let (pool, needs, available) = self.shortage(claim, Forest::available)?;
             Some(QueueWait::QuotaInUse {
@@ -373,7 +377,7 @@ impl Quotas {
     }
 
     /// Why a claim could not be charged even if nothing else were.
-    fn excess(&self, claim: &Claim) -> Option<QueueWait> {
+    fn excess(&self, claim: &QuotaClaim) -> Option<QueueWait> {
         self.user_excess(claim, false).or_else(|| {
             let (pool, needs, max) = self.shortage(claim, Forest::capacity)?;
             Some(QueueWait::ExceedsQuota {
@@ -389,7 +393,7 @@ impl Quotas {
     /// The first pool of which a claim needs more than there is room for, with both amounts.
     fn shortage(
         &self,
-        claim: &Claim,
+        claim: &QuotaClaim,
         room: fn(&Forest, QueueId, Pool) -> Amount,
     ) -> Option<(Pool, Amount, Amount)> {
         let queue = claim.terms.queue?;
@@ -400,7 +404,7 @@ impl Quotas {
         rooms.into_iter().find(|(_, needs, room)| needs > room)
     }
 
-    fn user_excess(&self, claim: &Claim, counts_usage: bool) -> Option<QueueWait> {
+    fn user_excess(&self, claim: &QuotaClaim, counts_usage: bool) -> Option<QueueWait> {
         self.user_limits(claim.terms.queue).find_map(|(scope, limits)| {
             let users = if counts_usage { self.users.get(&scope) } else { None };
             let held = users.and_then(|users| users.get(&claim.terms.user));
@@ -419,12 +423,12 @@ impl Quotas {
     }
 
     /// Whether a claim that is not charged would take its queue above the nominal quota.
-    pub fn would_borrow(&self, claim: &Claim) -> bool {
+    pub fn would_borrow(&self, claim: &QuotaClaim) -> bool {
         claim.terms.queue.is_some_and(|id| self.forest.would_borrow(id, id, &claim.amounts))
     }
 
     /// Whether the queue of a charged claim is above its nominal quota in a pool that the claim uses.
-    pub fn is_borrowing(&self, claim: &Claim) -> bool {
+    pub fn is_borrowing(&self, claim: &QuotaClaim) -> bool {
         claim.terms.queue.is_some_and(|id| {
             claim.amounts.iter().any(|&(pool, _)| self.forest.would_borrow(id, id, &[(pool, 0)]))
         })
@@ -432,7 +436,7 @@ impl Quotas {
 
     /// The place of a claim that is not charged among the claims of other queues. Those that need
     /// not borrow go first. With fair sharing, those that end up with the lowest share go next.
-    pub fn precedence(&self, claim: &Claim) -> Precedence {
+    pub fn precedence(&self, claim: &QuotaClaim) -> Precedence {
         let mut levels = [0; PRECEDENCE_LEVELS];
         let Some(queue) = claim.terms.queue else {
             return Precedence(levels);

@@ -27,7 +27,7 @@ use crate::line::Class;
 use crate::nodes::{Mark, Nodes, Shape};
 use crate::order::{Order, Turn, Turns};
 use crate::policy::DEFAULT_MIN_RUN_TIME;
-use crate::quotas::{Claim, Fit, Precedence, QueueId, Quotas};
+use crate::quotas::{Fit, Precedence, QueueId, QuotaClaim, Quotas};
 
 /// Limit for the starts of one round. The next round follows at once.
 const MAX_STARTS: usize = 512;
@@ -115,7 +115,7 @@ pub(crate) struct Round<'c> {
 struct Grant<'c> {
     job: &'c Job,
     shape: &'c Shape,
-    claim: Claim,
+    claim: QuotaClaim,
     replicas: Vec<(RoleIndex, Slot)>,
     is_start: bool,
 }
@@ -142,7 +142,7 @@ impl<'c> Candidate<'c> {
         self.job.view.id
     }
 
-    fn claim(&self) -> &'c Claim {
+    fn claim(&self) -> &'c QuotaClaim {
         &self.waiter.claims[self.choice]
     }
 
@@ -347,7 +347,7 @@ impl<'c> Round<'c> {
     }
 
     /// An array counts as one job toward its user's limit, however many of its indexes start.
-    fn claim_to_charge(&self, job: &Job, waiter: &Waiter, choice: usize) -> Claim {
+    fn claim_to_charge(&self, job: &Job, waiter: &Waiter, choice: usize) -> QuotaClaim {
         let claim = &waiter.claims[choice];
         if self.served.get(&job.view.id).is_some_and(|served| served.starts > 0) {
             self.quotas.part(claim, &job.request([RoleIndex(0)].into_iter()))

@@ -36,14 +36,14 @@ impl PeerDialer {
     /// # Errors
     /// When the address is invalid.
     pub fn connection(&self, address: &str) -> Result<Connection, AddressError> {
-        let dialler = self.credentials.dialler();
-        let endpoint = dialler
+        let dialer = self.credentials.dialer();
+        let endpoint = dialer
             .endpoint(address)?
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_INTERVAL)
             .keep_alive_while_idle(true);
-        Ok(InterceptedService::new(dialler.channel(&endpoint), self.credentials.clone()))
+        Ok(InterceptedService::new(dialer.channel(&endpoint), self.credentials.clone()))
     }
 
     /// Returns a `Peers` client for the member at `HOST:PORT`, which connects on first use.

@@ -90,11 +90,11 @@ impl WebProxy {
 
     fn add_members(&self, list: &str) {
         let mut members = self.members();
-        let dialler = self.credentials.dialler();
+        let dialer = self.credentials.dialer();
         for url in list.split(',') {
             let address = url.trim().trim_end_matches('/').rsplit('/').next().unwrap_or_default();
             if members.iter().all(|member| member.address != address)
-                && let Ok(endpoint) = dialler.endpoint(address)
+                && let Ok(endpoint) = dialer.endpoint(address)
             {
                 let endpoint = endpoint
                     .connect_timeout(MEMBER_TIMEOUT)
@@ -102,7 +102,7 @@ impl WebProxy {
                     .keep_alive_timeout(MEMBER_TIMEOUT);
                 members.push_back(Member {
                     address: address.into(),
-                    channel: dialler.channel(&endpoint),
+                    channel: dialer.channel(&endpoint),
                 });
             }
         }

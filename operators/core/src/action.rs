@@ -11,7 +11,7 @@ use crate::ledger::Ledger;
 use crate::nodes::Nodes;
 use crate::plan::{InvalidJob, Plan};
 use crate::pod::Pod;
-use crate::turns::{Claim, Turns};
+use crate::turns::{TurnPosition, Turns};
 
 /// What the operator knows about a job.
 #[derive(Debug, Clone, Copy)]
@@ -133,7 +133,7 @@ pub struct Outcome {
     /// The actions in order. Neighboring actions on pods may run concurrently.
     pub actions: Vec<Action>,
     /// The job's entry in [`Turns`].
-    pub claim: Option<Claim>,
+    pub claim: Option<TurnPosition>,
     /// When to reconcile again if nothing changes.
     pub wake: Option<Timestamp>,
 }

@@ -43,4 +43,4 @@ pub use pod_group::VOLCANO;
 pub use pod_template::JOB_NAME_LABEL;
 pub use reconcile::reconcile;
 pub use settings::Settings;
-pub use turns::{Claim, Turns};
+pub use turns::{TurnPosition, Turns};

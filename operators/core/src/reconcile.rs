@@ -13,7 +13,7 @@ use crate::nodes::NodeFault;
 use crate::plan::Plan;
 use crate::pod::{Pod, PodPhase};
 use crate::pod_group::Placement;
-use crate::turns::Claim;
+use crate::turns::TurnPosition;
 
 /// How long a job that is about to fail waits for its ranks to stop, since one of them may turn out to be the cause.
 const MAX_VERDICT_DELAY: Millis = Millis(10_000);
@@ -315,8 +315,8 @@ impl<'a> Reconciler<'a> {
         self.plan.placement == Placement::InTurns && self.plan.gang.size() > 1
     }
 
-    fn waiting_claim(&self) -> Claim {
-        Claim::Waiting { has_yielded: self.ledger.has_yielded, since: self.ledger.since }
+    fn waiting_claim(&self) -> TurnPosition {
+        TurnPosition::Waiting { has_yielded: self.ledger.has_yielded, since: self.ledger.since }
     }
 
     fn while_creating(&mut self, gang: &Gang<'a>) -> Next {

@@ -9,7 +9,7 @@ use muster_model::{Timestamp, Uid};
 
 /// A gang's place in line. Smaller claims come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Claim {
+pub enum TurnPosition {
     /// The gang is released, and some of its pods have no node yet.
     Placing,
     /// All pods wait behind their gate. Gangs that did not fit before come last.
@@ -19,13 +19,13 @@ pub enum Claim {
 /// The claims of all jobs.
 #[derive(Debug, Clone, Default)]
 pub struct Turns {
-    claims: BTreeMap<Uid, Claim>,
-    line: BTreeSet<(Claim, Uid)>,
+    claims: BTreeMap<Uid, TurnPosition>,
+    line: BTreeSet<(TurnPosition, Uid)>,
 }
 
 impl Turns {
     /// Sets a job's claim, and returns the other jobs that must be reconciled because of it.
-    pub fn set(&mut self, job: &Uid, claim: Option<Claim>) -> Vec<Uid> {
+    pub fn set(&mut self, job: &Uid, claim: Option<TurnPosition>) -> Vec<Uid> {
         let old = match claim {
             Some(claim) => self.claims.insert(job.clone(), claim),
             None => self.claims.remove(job),
@@ -37,13 +37,14 @@ impl Turns {
             self.line.remove(&(old, job.clone()));
         }
         self.line.extend(claim.map(|claim| (claim, job.clone())));
-        let placing = self.line.iter().take_while(|(claim, _)| *claim == Claim::Placing).count();
+        let placing =
+            self.line.iter().take_while(|(claim, _)| *claim == TurnPosition::Placing).count();
         let front = self.line.iter().take(placing + 1).map(|(_, uid)| uid);
         front.filter(|uid| *uid != job).cloned().collect()
     }
 
     /// Whether a job with this claim is ahead of all others.
-    pub(crate) fn is_next(&self, job: &Uid, claim: Claim) -> bool {
+    pub(crate) fn is_next(&self, job: &Uid, claim: TurnPosition) -> bool {
         let first = self.line.iter().find(|(_, uid)| uid != job);
         first.is_none_or(|(other, uid)| (claim, job) < (*other, uid))
     }

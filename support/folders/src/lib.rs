@@ -27,7 +27,7 @@ pub use muster_blobs::Digest;
 pub use parts::PartReceiver;
 pub use scan::{Additions, Limits, Scan};
 pub use serve::FolderSource;
-pub use store::{Lease, Store};
+pub use store::{CacheLock, Store};
 
 #[cfg(test)]
 mod tests;

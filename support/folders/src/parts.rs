@@ -11,7 +11,7 @@ use muster_proto::v1 as wire;
 
 use crate::content::Part;
 use crate::error::Error;
-use crate::store::{Lease, Store};
+use crate::store::{CacheLock, Store};
 
 /// The maximum payload of a message.
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
@@ -69,7 +69,7 @@ impl PartSender {
 pub struct PartReceiver {
     store: Store,
     current: Option<IncompletePart>,
-    _lease: Lease,
+    _lease: CacheLock,
 }
 
 struct IncompletePart {

@@ -31,7 +31,7 @@ pub struct Store {
 
 /// Prevents eviction from the store while it is held.
 #[derive(Debug)]
-pub struct Lease(#[allow(dead_code, reason = "it is the lock")] File);
+pub struct CacheLock(#[allow(dead_code, reason = "it is the lock")] File);
 
 impl Store {
     /// Opens a store, creating its directories if needed.
@@ -74,10 +74,10 @@ impl Store {
     ///
     /// # Errors
     /// When the store cannot be locked.
-    pub fn lease(&self) -> Result<Lease, Error> {
+    pub fn lease(&self) -> Result<CacheLock, Error> {
         let file = self.lock()?;
         file.lock_shared().map_err(Error::io(&self.root))?;
-        Ok(Lease(file))
+        Ok(CacheLock(file))
     }
 
     /// Returns the list of a folder, or `None` if it is missing or does not match its digest.

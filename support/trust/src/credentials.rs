@@ -5,13 +5,13 @@ use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
 use crate::certificate::{CaCertificate, Fingerprint};
-use crate::dial::Dialler;
+use crate::dial::Dialer;
 use crate::identity::Identity;
 
 /// A client's token or certificate, and how it connects; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Credentials {
-    dialler: Dialler,
+    dialer: Dialer,
     bearer: Option<MetadataValue<Ascii>>,
 }
 
@@ -25,27 +25,27 @@ fn header(token: &str) -> Option<MetadataValue<Ascii>> {
 impl Credentials {
     /// Uses a token without TLS, for loopback. Returns `None` if it contains invalid characters.
     pub fn plain(token: &str) -> Option<Self> {
-        Some(Self { dialler: Dialler::plain(), bearer: Some(header(token)?) })
+        Some(Self { dialer: Dialer::plain(), bearer: Some(header(token)?) })
     }
 
     /// Authenticates with a client certificate.
     pub fn identity(identity: &Identity) -> Self {
-        Self { dialler: Dialler::with_identity(identity), bearer: None }
+        Self { dialer: Dialer::with_identity(identity), bearer: None }
     }
 
     /// Authenticates with a token, and trusts members whose certificates this authority has signed.
     pub fn bearer(token: &str, ca: &CaCertificate) -> Option<Self> {
-        Some(Self { dialler: Dialler::trusting(ca), bearer: Some(header(token)?) })
+        Some(Self { dialer: Dialer::trusting(ca), bearer: Some(header(token)?) })
     }
 
     /// Authenticates with a token, and trusts members whose authority has this fingerprint.
     pub fn pinned(token: &str, fingerprint: Fingerprint) -> Option<Self> {
-        Some(Self { dialler: Dialler::pinning(fingerprint), bearer: Some(header(token)?) })
+        Some(Self { dialer: Dialer::pinning(fingerprint), bearer: Some(header(token)?) })
     }
 
     /// Returns the dialler that connects with these credentials.
-    pub fn dialler(&self) -> &Dialler {
-        &self.dialler
+    pub fn dialer(&self) -> &Dialer {
+        &self.dialer
     }
 
     /// The token to present, or an empty string.
@@ -56,7 +56,7 @@ impl Credentials {
 
     /// The scheme of server addresses.
     pub fn scheme(&self) -> &'static str {
-        if self.dialler.is_tls() { "https" } else { "http" }
+        if self.dialer.is_tls() { "https" } else { "http" }
     }
 }
 

@@ -37,7 +37,7 @@ pub struct AddressError(pub String);
 
 /// Makes connections; cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Dialler {
+pub struct Dialer {
     tls: Option<Tls>,
 }
 
@@ -54,7 +54,7 @@ impl Tls {
     }
 }
 
-impl Dialler {
+impl Dialer {
     /// Connects without TLS, for loopback.
     pub fn plain() -> Self {
         Self { tls: None }

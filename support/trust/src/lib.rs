@@ -6,7 +6,7 @@
 //! - [`JoinToken`], [`UserToken`]: handed out to machines and users; both pin the authority.
 //! - [`Listener`]: accepts connections with TLS 1.3 or without, and limits them.
 //! - [`Credentials`]: how a client authenticates.
-//! - [`Dialler`]: makes connections, and checks the server's certificate.
+//! - [`Dialer`]: makes connections, and checks the server's certificate.
 //! - [`Group`]: processes of a job that share a key.
 //!
 //! One crypto provider: rustls with ring.
@@ -32,7 +32,7 @@ pub use certificate::{CaCertificate, Error as CertificateError, Fingerprint};
 pub use connection::{Connection, Peer};
 pub use credentials::Credentials;
 pub use dial::{
-    AGENT_NAME, AddressError, Dialler, SERVER_NAME, is_certificate_rejected, is_refused,
+    AGENT_NAME, AddressError, Dialer, SERVER_NAME, is_certificate_rejected, is_refused,
     is_transport_error,
 };
 pub use files::{Error as FileError, exists, read_private, write_private};

@@ -36,7 +36,7 @@ pub async fn dial(
 ) -> io::Result<Stream> {
     let first = [PREFACE.to_vec(), frame(&credentials.token().to_owned())?, frame(hello)?].concat();
     let connect = async {
-        let mut stream = credentials.dialler().connect(address).await?;
+        let mut stream = credentials.dialer().connect(address).await?;
         stream.write_all(&first).await?;
         stream.flush().await?;
         Ok::<_, io::Error>(stream)

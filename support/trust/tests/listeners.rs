@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use muster_trust::{
-    Authority, Dialler, Fingerprint, Identity, Incoming, KeyAndRequest, Listener, ListenerLimits,
+    Authority, Dialer, Fingerprint, Identity, Incoming, KeyAndRequest, Listener, ListenerLimits,
     Subject,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -70,23 +70,23 @@ async fn open(identity: Option<&Identity>, limits: ListenerLimits) -> (SocketAdd
 }
 
 /// Connects as gRPC does; an error says why it was refused.
-async fn dial(dialler: &Dialler, address: SocketAddr) -> Result<Channel, String> {
-    dial_for(Duration::from_millis(300), dialler, address).await
+async fn dial(dialer: &Dialer, address: SocketAddr) -> Result<Channel, String> {
+    dial_for(Duration::from_millis(300), dialer, address).await
 }
 
 /// Waits until a connection is refused, and returns the reason.
-async fn refusal(dialler: &Dialler, address: SocketAddr) -> String {
-    dial_for(Duration::from_secs(20), dialler, address).await.expect_err("it is refused")
+async fn refusal(dialer: &Dialer, address: SocketAddr) -> String {
+    dial_for(Duration::from_secs(20), dialer, address).await.expect_err("it is refused")
 }
 
 /// Connects. A connection that is not refused in time counts as accepted.
 async fn dial_for(
     timeout: Duration,
-    dialler: &Dialler,
+    dialer: &Dialer,
     address: SocketAddr,
 ) -> Result<Channel, String> {
-    let endpoint = dialler.endpoint(&address.to_string()).unwrap();
-    let mut channel = dialler.channel(&endpoint.connect_timeout(Duration::from_secs(5)));
+    let endpoint = dialer.endpoint(&address.to_string()).unwrap();
+    let mut channel = dialer.channel(&endpoint.connect_timeout(Duration::from_secs(5)));
     let ready = std::future::poll_fn(|context| {
         tower_service::Service::<http::Request<tonic::body::Body>>::poll_ready(
             &mut channel,
@@ -119,12 +119,12 @@ async fn both_sides_are_authenticated() {
     let authority = authority("c");
     let (address, mut incoming) =
         open(Some(&identity(&authority, &member())), ListenerLimits::grpc()).await;
-    for (dialler, subject) in [
-        (Dialler::with_identity(&identity(&authority, &agent())), Some(agent())),
-        (Dialler::trusting(authority.certificate()), None),
-        (Dialler::pinning(authority.certificate().fingerprint()), None),
+    for (dialer, subject) in [
+        (Dialer::with_identity(&identity(&authority, &agent())), Some(agent())),
+        (Dialer::trusting(authority.certificate()), None),
+        (Dialer::pinning(authority.certificate().fingerprint()), None),
     ] {
-        let _channel = dial(&dialler, address).await.unwrap();
+        let _channel = dial(&dialer, address).await.unwrap();
         let connection = incoming.next().await.unwrap();
         assert_eq!((connection.connect_info().subject, connection.peer().is_tls), (subject, true));
     }
@@ -134,7 +134,7 @@ async fn both_sides_are_authenticated() {
 async fn agents_serve_agents_and_members_cannot_act_as_one() {
     let authority = authority("c");
     let own = identity(&authority, &agent());
-    let to_agents = Dialler::with_identity(&own).to_agents();
+    let to_agents = Dialer::with_identity(&own).to_agents();
     let (address, mut incoming) = open(Some(&own), ListenerLimits::grpc()).await;
     let _channel = dial(&to_agents, address).await.unwrap();
     assert_eq!(incoming.next().await.unwrap().connect_info().subject, Some(agent()));
@@ -148,29 +148,29 @@ async fn other_clusters_and_impostors_are_refused_by_both_sides() {
     let ours = authority("c");
     let theirs = authority("c");
     let (address, incoming) = open(Some(&identity(&ours, &member())), ListenerLimits::grpc()).await;
-    let refused = |dialler: Dialler| async move { refusal(&dialler, address).await };
-    let other = refused(Dialler::with_identity(&identity(&theirs, &agent()))).await;
+    let refused = |dialer: Dialer| async move { refusal(&dialer, address).await };
+    let other = refused(Dialer::with_identity(&identity(&theirs, &agent()))).await;
     assert!(other.contains("another cluster"), "{other}");
-    let pinned = refused(Dialler::pinning(Fingerprint::of(b"x"))).await;
+    let pinned = refused(Dialer::pinning(Fingerprint::of(b"x"))).await;
     assert!(pinned.contains("another cluster"), "{pinned}");
     // An agent's certificate does not make it a coordinator.
     let (impostor, _open) = open(Some(&identity(&ours, &agent())), ListenerLimits::grpc()).await;
-    let reason = refusal(&Dialler::trusting(ours.certificate()), impostor).await;
+    let reason = refusal(&Dialer::trusting(ours.certificate()), impostor).await;
     assert!(reason.contains("not a member"), "{reason}");
     // An expired certificate, on either side.
     let past = SystemTime::now() - HOUR * 3;
     let (expired, _also) =
         open(Some(&identity_at(&ours, &member(), past)), ListenerLimits::grpc()).await;
-    let reason = refusal(&Dialler::trusting(ours.certificate()), expired).await;
+    let reason = refusal(&Dialer::trusting(ours.certificate()), expired).await;
     assert!(reason.contains("expired"), "{reason}");
-    let late = Dialler::with_identity(&identity_at(&ours, &agent(), past));
+    let late = Dialer::with_identity(&identity_at(&ours, &agent(), past));
     let reason = refusal(&late, address).await;
     assert!(reason.contains("expired"), "{reason}");
     // No TLS at all, from either side.
     let (plain, OpenListener { incoming: unserved, _driven }) =
         open(None, ListenerLimits::grpc()).await;
     drop(unserved);
-    let reason = refusal(&Dialler::trusting(ours.certificate()), plain).await;
+    let reason = refusal(&Dialer::trusting(ours.certificate()), plain).await;
     assert!(reason.contains("does not use TLS"), "{reason}");
     let counts = incoming.counts();
     assert!(counts.failed() >= 2, "{counts:?}");
@@ -182,7 +182,7 @@ async fn a_certificate_for_another_cluster_is_refused_even_with_the_same_authori
     let text = (ours.certificate().pem(), ours.key_pem().to_owned());
     let theirs = Authority::from_pem("d", &text.0, &text.1).unwrap();
     let (address, incoming) = open(Some(&identity(&ours, &member())), ListenerLimits::grpc()).await;
-    let other_client = Dialler::with_identity(&identity(&theirs, &agent()));
+    let other_client = Dialer::with_identity(&identity(&theirs, &agent()));
     refusal(&other_client, address).await;
     assert_eq!(incoming.counts().failed(), 1);
 }
@@ -193,12 +193,12 @@ async fn a_renewed_certificate_is_used_for_new_connections_and_open_ones_continu
     let soon = identity_at(&authority, &member(), SystemTime::now() - HOUR * 2);
     assert_eq!(soon.renews_in(SystemTime::now()), Duration::ZERO);
     let (address, mut incoming) = open(Some(&soon), ListenerLimits::grpc()).await;
-    let dialler = Dialler::with_identity(&identity(&authority, &agent()));
-    refusal(&dialler, address).await;
+    let dialer = Dialer::with_identity(&identity(&authority, &agent()));
+    refusal(&dialer, address).await;
     let new = identity(&authority, &member());
     soon.replace(&new).unwrap();
     assert_eq!(soon.expires(), new.expires());
-    let _first = dial(&dialler, address).await.unwrap();
+    let _first = dial(&dialer, address).await.unwrap();
     let mut connection = incoming.next().await.unwrap();
     soon.replace(&identity(&authority, &member())).unwrap();
     let mut preface = [0; 24];
@@ -229,16 +229,16 @@ async fn silent_connections_delay_nobody_and_are_closed() {
         silent.push(TcpStream::connect(address).await.unwrap());
     }
     let _agent =
-        dial(&Dialler::with_identity(&identity(&authority, &agent())), address).await.unwrap();
+        dial(&Dialer::with_identity(&identity(&authority, &agent())), address).await.unwrap();
     let authenticated = incoming.next().await.unwrap();
     // The limit allows one anonymous client; clients with a certificate are still accepted.
-    let trusting = Dialler::trusting(authority.certificate());
+    let trusting = Dialer::trusting(authority.certificate());
     let _stranger = dial(&trusting, address).await.unwrap();
     let other_client = incoming.next().await.unwrap();
     refusal(&trusting, address).await;
     assert_eq!(incoming.counts().over_limit(), 1);
     let _second =
-        dial(&Dialler::with_identity(&identity(&authority, &agent())), address).await.unwrap();
+        dial(&Dialer::with_identity(&identity(&authority, &agent())), address).await.unwrap();
     drop((authenticated, other_client));
     // Silent connections are closed.
     let mut byte = [0];
@@ -260,7 +260,7 @@ async fn a_listener_without_tls_waits_for_the_first_bytes_too() {
     slow.write_all(b"PRI * HT").await.unwrap();
     let mut byte = [0];
     assert_eq!(slow.read(&mut byte).await.unwrap_or(0), 0, "closed");
-    let _channel = dial(&Dialler::plain(), address).await.unwrap();
+    let _channel = dial(&Dialer::plain(), address).await.unwrap();
     assert_eq!(incoming.next().await.unwrap().peer().subject, None);
 }
 

@@ -51,7 +51,7 @@ struct Layer {
     /// One entry for each earlier layer.
     skips: Vec<Skip>,
     /// The step that chooses the operation, and the step that takes the operation as input.
-    steps: [Step; 2],
+    steps: [LstmStep; 2],
 }
 
 struct Skip {
@@ -61,7 +61,7 @@ struct Skip {
 }
 
 /// One step of the LSTM.
-struct Step {
+struct LstmStep {
     /// The input, concatenated with the previous step's output.
     input: Vec<f32>,
     /// The input, forget and output gates, followed by the candidate cell values.
@@ -83,7 +83,7 @@ fn sigmoid(x: f32) -> f32 {
     0.5 + 0.5 * tanh(0.5 * x)
 }
 
-impl Step {
+impl LstmStep {
     fn new(weights: &Weights, input: &[f32], last: Option<&Self>) -> Self {
         let size = input.len();
         let zeros = vec![0.0; size];
@@ -167,7 +167,7 @@ impl<'p> Controller<'p> {
         let mut input = self.start.row(0).to_vec();
         for _ in 0..config.layers {
             let last = layers.last().map(|layer| &layer.steps[1]);
-            let first = Step::new(&self.cell, &input, last);
+            let first = LstmStep::new(&self.cell, &input, last);
             let logits = self.operation.output(&first.output);
             let logits: Vec<f32> = logits.into_iter().map(|value| config.logit(value)).collect();
             let max_logit = logits.iter().copied().fold(f32::MIN, f32::max);
@@ -176,7 +176,7 @@ impl<'p> Controller<'p> {
             let sum: f32 = probabilities.iter().sum();
             probabilities.iter_mut().for_each(|probability| *probability /= sum);
             let operation = choose(&probabilities);
-            let second = Step::new(&self.cell, self.embedding.row(operation), Some(&first));
+            let second = LstmStep::new(&self.cell, self.embedding.row(operation), Some(&first));
             let current = self.current.output(&second.output);
             let skip = |earlier: &Vec<f32>| {
                 let hidden = earlier.iter().zip(&current).map(|(a, b)| tanh(a + b));

@@ -9,7 +9,7 @@ use crate::layer::Layer;
 use crate::marker::Marker;
 use crate::python_download;
 use crate::recipe::EnvironmentKey;
-use crate::usage::Lease;
+use crate::usage::CacheLock;
 use crate::users::Users;
 
 /// A built environment. It is not pruned while a clone of this value exists. For processes that may
@@ -33,7 +33,7 @@ pub struct Environment {
     pub notices: Vec<String>,
     /// Whether this call built it.
     pub built_now: bool,
-    lease: Arc<Lease>,
+    lease: Arc<CacheLock>,
 }
 
 impl Environment {
@@ -41,7 +41,7 @@ impl Environment {
         path: PathBuf,
         marker: Marker,
         variables: &BTreeMap<String, String>,
-        lease: Lease,
+        lease: CacheLock,
     ) -> Self {
         lease.state().touch();
         let mut all_variables = variables.clone();

@@ -1,6 +1,6 @@
 //! Tracks which processes use an environment and when it was last used.
 //!
-//! Two things protect an environment from pruning. A [`Lease`] is a shared flock that covers the
+//! Two things protect an environment from pruning. A [`CacheLock`] is a shared flock that covers the
 //! time between `ensure` and the start of the processes. A user record names a process and protects
 //! the environment until that process exits, even across a restart of the agent, which a replica's
 //! shim outlives. Records of dead processes are ignored, and removed when the users are listed.
@@ -22,7 +22,7 @@ pub(crate) struct EnvironmentState {
 
 /// A shared lock that protects an environment from removal.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct CacheLock {
     file: File,
     state: EnvironmentState,
 }
@@ -54,10 +54,10 @@ impl EnvironmentState {
     }
 
     /// Takes a lease, waiting for a removal that is under way.
-    pub(crate) fn lease(&self) -> Result<Lease, Error> {
+    pub(crate) fn lease(&self) -> Result<CacheLock, Error> {
         let (path, file) = self.open_lock()?;
         file.lock_shared().map_err(Error::io("lock", &path))?;
-        Ok(Lease { file, state: self.clone() })
+        Ok(CacheLock { file, state: self.clone() })
     }
 
     /// Takes the exclusive lock, which blocks new leases. Returns `None` if a lease exists.
@@ -132,13 +132,13 @@ impl EnvironmentState {
     }
 }
 
-impl Lease {
+impl CacheLock {
     pub(crate) fn state(&self) -> &EnvironmentState {
         &self.state
     }
 }
 
-impl Drop for Lease {
+impl Drop for CacheLock {
     fn drop(&mut self) {
         self.state.touch();
         // A child that another thread is starting right now may hold a copy of the descriptor for

@@ -25,7 +25,7 @@ pub use child::TaskError;
 pub use fetcher::run;
 pub use provide::{Error, Node, Provided, is_needed, provide};
 pub use settings::node_variables;
-pub use store::{Lease, Store};
+pub use store::{CacheLock, Store};
 
 /// The subcommand of `muster` that calls [`run`].
 pub const COMMAND: &str = "fetch-model";

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use crate::store::{Lease, Store};
+use crate::store::{CacheLock, Store};
 
 const ARCHIVE_FILE: &str = "files.tar";
 const CHUNK_BYTES: usize = 1 << 20;
@@ -65,7 +65,7 @@ impl Write for ChunkWriter {
     }
 }
 
-fn archive(lease: Lease) -> Chunks {
+fn archive(lease: CacheLock) -> Chunks {
     let (chunks, receiver) = mpsc::channel(4);
     // After an error the digest is missing, which tells the receiver.
     std::thread::spawn(move || -> Option<()> {

@@ -17,7 +17,7 @@ use crate::fetcher::is_archive;
 use crate::peers;
 use crate::server::{self, Request};
 use crate::settings::{DEFAULT_HUB, EMULATOR_VARIABLE, ENDPOINT_VARIABLE, Settings};
-use crate::store::{Lease, Staging, Store};
+use crate::store::{CacheLock, Staging, Store};
 use crate::task::{Destination, Listing, Remote, Task};
 
 /// A smaller model comes faster from its source than by way of another node.
@@ -52,7 +52,7 @@ pub struct Provided {
     /// The folders of the cache that its account must reach.
     pub paths: Vec<PathBuf>,
     /// They must be kept until the replica's directory exists.
-    pub leases: Vec<Lease>,
+    pub leases: Vec<CacheLock>,
     /// Warnings for the owner.
     pub notices: Vec<String>,
     /// Whether the cache has a new model.
@@ -249,7 +249,7 @@ impl<'a> Provider<'a> {
         &mut self,
         remote: &Remote,
         revision: Digest,
-    ) -> Result<(Digest, Lease), TaskError> {
+    ) -> Result<(Digest, CacheLock), TaskError> {
         let store = self.node.store;
         let temporary = Confinement::new(Account::of_this_thread(), Vec::new());
         let account = self.node.isolates_users.then_some(temporary);
@@ -310,7 +310,7 @@ impl<'a> Provider<'a> {
         result
     }
 
-    fn use_cached(&mut self, key: Digest, lease: Lease) -> Result<Located, TaskError> {
+    fn use_cached(&mut self, key: Digest, lease: CacheLock) -> Result<Located, TaskError> {
         self.node.store.register(key, self.node.replica)?;
         let path = lease.files.clone();
         self.provided.paths.push(path.clone());

@@ -33,7 +33,7 @@ pub struct Store {
 
 /// Keeps a model in the cache until its replica's directory exists.
 #[derive(Debug)]
-pub struct Lease {
+pub struct CacheLock {
     pub(crate) files: PathBuf,
     _lock: File,
 }
@@ -67,11 +67,11 @@ impl Store {
     }
 
     /// Returns a model if it is in the cache.
-    pub(crate) fn lease(&self, key: Digest) -> Option<Lease> {
+    pub(crate) fn lease(&self, key: Digest) -> Option<CacheLock> {
         let lock = File::open(self.entry(key)).ok()?;
         lock.lock_shared().ok()?;
         let files = self.entry(key).join(FILES_DIR);
-        is_at(&lock, &self.entry(key)).then_some(Lease { files, _lock: lock })
+        is_at(&lock, &self.entry(key)).then_some(CacheLock { files, _lock: lock })
     }
 
     /// Keeps a leased model as long as the directory `replica` exists.
@@ -121,7 +121,7 @@ impl Store {
     }
 
     /// Moves a fetched model into the cache.
-    pub(crate) fn commit(&self, staging: &Staging, key: Digest) -> io::Result<Lease> {
+    pub(crate) fn commit(&self, staging: &Staging, key: Digest) -> io::Result<CacheLock> {
         let entry = staging.entry();
         create_private(&entry.join(USERS_DIR))?;
         create_private(&self.path("entries"))?;
@@ -130,7 +130,7 @@ impl Store {
         let lock = File::open(&entry)?;
         lock.lock_shared()?;
         match fs::rename(&entry, self.entry(key)) {
-            Ok(()) => Ok(Lease { files: self.entry(key).join(FILES_DIR), _lock: lock }),
+            Ok(()) => Ok(CacheLock { files: self.entry(key).join(FILES_DIR), _lock: lock }),
             Err(error) => self.lease(key).ok_or(error),
         }
     }

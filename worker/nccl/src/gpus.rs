@@ -17,12 +17,12 @@ const FAULT_GRACE: Duration = Duration::from_secs(1);
 
 /// The GPUs that have passed an all-reduce among themselves.
 pub(crate) struct Gpus {
-    members: Vec<Member>,
+    members: Vec<Participant>,
     pub(crate) nccl_id: Vec<u8>,
     pub(crate) nccl_version: u32,
 }
 
-struct Member {
+struct Participant {
     /// The index by which `nvidia-smi` knows the GPU.
     index: u32,
     gpu: &'static mut Gpu,
@@ -63,13 +63,13 @@ impl Gpus {
     }
 }
 
-fn open_all(indices: &[u32], notes: &mut Vec<String>) -> Result<Vec<Member>, Error> {
+fn open_all(indices: &[u32], notes: &mut Vec<String>) -> Result<Vec<Participant>, Error> {
     let threads: Vec<_> =
         (0..indices.len()).map(|ordinal| thread::spawn(move || Gpu::open(ordinal))).collect();
     let mut members = Vec::new();
     for (&index, thread) in indices.iter().zip(threads) {
         match thread.join().unwrap_or(Err(Error::MissingFunction)) {
-            Ok(gpu) => members.push(Member { index, gpu }),
+            Ok(gpu) => members.push(Participant { index, gpu }),
             Err(error) if error.is_hardware_fault() => {
                 return Err(Error::Gpu { index, source: Box::new(error) });
             }
@@ -82,18 +82,18 @@ fn open_all(indices: &[u32], notes: &mut Vec<String>) -> Result<Vec<Member>, Err
 /// Calls `work` with each GPU and its position, and returns the results by index. After an error
 /// the other threads are abandoned, because they wait for the failed one forever.
 fn on_each<T: Send + 'static>(
-    members: Vec<Member>,
+    members: Vec<Participant>,
     work: impl Fn(&mut Gpu, u32) -> Result<T, Error> + Clone + Send + 'static,
-) -> Result<Vec<(Member, T)>, Error> {
+) -> Result<Vec<(Participant, T)>, Error> {
     let count = members.len();
     let (sender, outcomes) = mpsc::sync_channel(count);
     for (position, member) in (0..).zip(members) {
         let sender = sender.clone();
         let work = work.clone();
         thread::spawn(move || {
-            let Member { index, gpu } = member;
+            let Participant { index, gpu } = member;
             let outcome = match work(gpu, position) {
-                Ok(result) => Ok((Member { index, gpu }, result)),
+                Ok(result) => Ok((Participant { index, gpu }, result)),
                 Err(error) => Err(Error::Gpu { index, source: Box::new(error) }),
             };
             // The send fails only if another GPU has failed.

@@ -74,7 +74,7 @@ pub(super) struct Started {
 
 /// The step at which a start failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum SpawnStage {
     /// Creating the process or a pipe.
     Fork,
     /// Joining the control groups.
@@ -89,20 +89,20 @@ pub(super) enum Step {
     Execute,
 }
 
-impl Step {
+impl SpawnStage {
     const ALL: [Self; 6] =
         [Self::Fork, Self::Join, Self::Namespace, Self::Directory, Self::User, Self::Execute];
 }
 
-type SpawnError = (Step, io::Error);
+type SpawnError = (SpawnStage, io::Error);
 
 /// Starts a process.
 ///
 /// Call it on the shim's main thread: the child dies with the thread that forked it.
 pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
-    let fork = |error| (Step::Fork, error);
-    let program = Exec::new(options).map_err(|error| (Step::Execute, error))?;
-    let join = |error| (Step::Join, error);
+    let fork = |error| (SpawnStage::Fork, error);
+    let program = Exec::new(options).map_err(|error| (SpawnStage::Execute, error))?;
+    let join = |error| (SpawnStage::Join, error);
     let files: Result<Vec<File>, _> =
         options.join.files.iter().map(|file| File::options().write(true).open(file)).collect();
     let files = files.map_err(join)?;
@@ -146,7 +146,7 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
         program,
     };
     let guard = options.pid_namespace.map(PidNamespace::enter).transpose();
-    let guard = guard.map_err(|error| (Step::Namespace, error))?;
+    let guard = guard.map_err(|error| (SpawnStage::Namespace, error))?;
     let mut forked = child.fork(group.as_ref());
     let procs_file;
     if let (Some(unified), Err(error)) = (&options.join.unified, &forked)
@@ -201,7 +201,7 @@ fn read_failure(mut error_pipe: PipeReader) -> Option<SpawnError> {
     let mut report = [0; 5];
     error_pipe.read_exact(&mut report).ok()?;
     let [step, errno @ ..] = report;
-    let step = Step::ALL.get(usize::from(step)).copied().unwrap_or(Step::Fork);
+    let step = SpawnStage::ALL.get(usize::from(step)).copied().unwrap_or(SpawnStage::Fork);
     Some((step, io::Error::from_raw_os_error(i32::from_ne_bytes(errno))))
 }
 
@@ -361,37 +361,37 @@ impl Child {
         }
     }
 
-    fn prepare(&self) -> Result<(), Step> {
+    fn prepare(&self) -> Result<(), SpawnStage> {
         // SAFETY: setsid(2) takes no memory. It fails only for a group leader, which a fresh child is not.
         unsafe { libc::setsid() };
         self.die_with_parent()?;
         default_signals();
         for (target, source) in (0..).zip(self.stdio) {
             // SAFETY: both are descriptors of this process; the copy survives the exec.
-            check(Step::Fork, unsafe { libc::dup2(source, target) } >= 0)?;
+            check(SpawnStage::Fork, unsafe { libc::dup2(source, target) } >= 0)?;
         }
         if self.has_terminal {
             // SAFETY: the request takes a number. The child leads a session that has no terminal yet.
             let done = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
-            check(Step::Fork, done == 0)?;
+            check(SpawnStage::Fork, done == 0)?;
         }
         for fd in &self.join {
             // SAFETY: one byte of static memory is written to a descriptor that the parent holds open.
             let written = unsafe { libc::write(*fd, b"0".as_ptr().cast(), 1) };
-            check(Step::Join, written == 1)?;
+            check(SpawnStage::Join, written == 1)?;
         }
         if let Some(namespace) = self.namespace {
             // SAFETY: setns(2) takes a descriptor, which the parent holds open. The child has one thread.
             let done = unsafe { libc::setns(namespace, libc::CLONE_NEWNS) };
-            check(Step::Namespace, done == 0)?;
+            check(SpawnStage::Namespace, done == 0)?;
         }
         // SAFETY: the path is a NUL-terminated string that `self` owns.
         let done = unsafe { libc::chdir(self.program.directory.as_ptr()) };
-        check(Step::Directory, done == 0)?;
+        check(SpawnStage::Directory, done == 0)?;
         self.user.as_ref().map_or(Ok(()), |user| self.become_user(user))
     }
 
-    fn become_user(&self, user: &User) -> Result<(), Step> {
+    fn become_user(&self, user: &User) -> Result<(), SpawnStage> {
         let uid = user.uid;
         let gid = user.gid;
         for capability in (0..64).filter(|capability| CONTAINER_CAPABILITIES >> capability & 1 == 0)
@@ -405,16 +405,16 @@ impl Child {
                 && libc::syscall(libc::SYS_setresgid, gid, gid, gid) == 0
                 && libc::syscall(libc::SYS_setresuid, uid, uid, uid) == 0
         };
-        check(Step::User, done)?;
+        check(SpawnStage::User, done)?;
         // SAFETY: prctl(2) with this option takes a number.
         let done = unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
-        check(Step::User, done == 0)?;
+        check(SpawnStage::User, done == 0)?;
         // The kernel clears the parent-death signal when the user changes.
         self.die_with_parent()
     }
 
     /// Returns only if the program cannot be executed.
-    fn execute(&self) -> Step {
+    fn execute(&self) -> SpawnStage {
         let environment = self.program.environment.pointers.as_ptr();
         // SAFETY: strings are NUL-terminated and lists end with a null; `self` owns all of it.
         unsafe {
@@ -425,20 +425,20 @@ impl Child {
                 libc::execve(SHELL_PATH.as_ptr(), arguments, environment);
             }
         }
-        Step::Execute
+        SpawnStage::Execute
     }
 
-    fn die_with_parent(&self) -> Result<(), Step> {
+    fn die_with_parent(&self) -> Result<(), SpawnStage> {
         // SAFETY: prctl(2) with this option takes a number.
         let set = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
         // SAFETY: getppid(2) takes nothing and cannot fail.
         let parent = unsafe { libc::getppid() };
         // If the shim died before the call above, no signal will come.
-        check(Step::Fork, set == 0 && parent == self.parent)
+        check(SpawnStage::Fork, set == 0 && parent == self.parent)
     }
 }
 
-fn check(step: Step, succeeded: bool) -> Result<(), Step> {
+fn check(step: SpawnStage, succeeded: bool) -> Result<(), SpawnStage> {
     if succeeded { Ok(()) } else { Err(step) }
 }
 

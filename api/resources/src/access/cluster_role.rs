@@ -7,7 +7,7 @@ use muster_apimachinery::{Column, ResourceInfo};
 use serde_json::{Value, json};
 
 use crate::access::role;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::registry::Resource;
 use crate::resource::{Access, Definition, InvalidName};
@@ -47,7 +47,7 @@ impl Definition for ClusterRole {
         role::check_name(name)
     }
 
-    fn check(&self, cluster_role: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, cluster_role: &JsonCursor<'_>, findings: &mut Findings) {
         role::check_rules(cluster_role, findings);
     }
 

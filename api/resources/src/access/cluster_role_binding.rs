@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::access::role;
 use crate::access::role_binding;
 use crate::object::ObjectView;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Field;
@@ -40,11 +40,11 @@ impl Definition for ClusterRoleBinding {
         role::check_name(name)
     }
 
-    fn check(&self, binding: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, binding: &JsonCursor<'_>, findings: &mut Findings) {
         role_binding::check(binding, &["ClusterRole"], findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         role_binding::check_change(old, new, findings);
     }
 

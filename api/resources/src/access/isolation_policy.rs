@@ -3,7 +3,7 @@
 use muster_apimachinery::ResourceInfo;
 use muster_model::Namespace;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Flag, List, Text};
@@ -38,7 +38,7 @@ impl Definition for IsolationPolicy {
         Some(&SPEC)
     }
 
-    fn check(&self, policy: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, policy: &JsonCursor<'_>, findings: &mut Findings) {
         let name = policy.field("metadata").field("name");
         if name.text() != Some(NAME) {
             findings.not_supported(name.path(), name.text().unwrap_or_default(), &[NAME]);

@@ -3,7 +3,7 @@
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::{Namespace, is_dns1035_label};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::queues::resource_quota;
 use crate::resource::{Access, Definition, InvalidName};
@@ -60,7 +60,7 @@ impl Definition for Profile {
         Namespace::new(name).map(drop).map_err(InvalidName::Dns)
     }
 
-    fn check(&self, profile: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, profile: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = profile.field("spec");
         check_owner(&spec.field("owner"), findings);
         for (name, limit) in spec.field("resourceQuotaSpec").field("hard").entries() {
@@ -79,7 +79,7 @@ impl Definition for Profile {
     }
 }
 
-fn check_owner(owner: &Node<'_>, findings: &mut Findings) {
+fn check_owner(owner: &JsonCursor<'_>, findings: &mut Findings) {
     let kind = owner.field("kind");
     let name = owner.field("name");
     let kinds = ["User", "Group", "ServiceAccount"];

@@ -2,7 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{self, List, Object as Obj, Text};
@@ -58,7 +58,7 @@ impl Definition for Role {
         check_name(name)
     }
 
-    fn check(&self, role: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, role: &JsonCursor<'_>, findings: &mut Findings) {
         check_rules(role, findings);
     }
 }
@@ -69,7 +69,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidName> {
     if is_segment { Ok(()) } else { Err(InvalidName::PathSegment) }
 }
 
-pub(crate) fn check_rules(role: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_rules(role: &JsonCursor<'_>, findings: &mut Findings) {
     for rule in role.field("rules").items() {
         let verbs = rule.field("verbs");
         if verbs.items().next().is_none() {

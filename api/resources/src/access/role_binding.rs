@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::access::role;
 use crate::object::ObjectView;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{List, Object as Obj, Text};
@@ -69,11 +69,11 @@ impl Definition for RoleBinding {
         role::check_name(name)
     }
 
-    fn check(&self, binding: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, binding: &JsonCursor<'_>, findings: &mut Findings) {
         check(binding, &["Role", "ClusterRole"], findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         check_change(old, new, findings);
     }
 
@@ -98,7 +98,7 @@ pub(crate) fn show(binding: &mut Value) {
 }
 
 /// Checks a binding to a role of one of these kinds.
-pub(crate) fn check(binding: &Node<'_>, roles: &[&str], findings: &mut Findings) {
+pub(crate) fn check(binding: &JsonCursor<'_>, roles: &[&str], findings: &mut Findings) {
     let role = binding.field("roleRef");
     one_of(&role.field("kind"), roles, findings);
     if role.field("name").nonempty().is_none() {
@@ -125,7 +125,7 @@ pub(crate) fn check(binding: &Node<'_>, roles: &[&str], findings: &mut Findings)
 }
 
 /// Warns about groups other than Kubernetes' `system:` groups, because users belong to no others.
-pub(crate) fn check_group(name: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_group(name: &JsonCursor<'_>, findings: &mut Findings) {
     if name.text().is_some_and(|group| !group.starts_with("system:")) {
         findings.note(
             name.path(),
@@ -134,14 +134,14 @@ pub(crate) fn check_group(name: &Node<'_>, findings: &mut Findings) {
     }
 }
 
-fn one_of(field: &Node<'_>, known: &[&str], findings: &mut Findings) {
+fn one_of(field: &JsonCursor<'_>, known: &[&str], findings: &mut Findings) {
     let given = field.text().unwrap_or_default();
     if !known.contains(&given) {
         findings.not_supported(field.path(), given, known);
     }
 }
 
-pub(crate) fn check_change(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_change(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
     let role = new.field("roleRef");
     let is_other = |name| old.field("roleRef").field(name).text() != role.field(name).text();
     if is_other("kind") || is_other("name") {

@@ -3,7 +3,7 @@
 use muster_apimachinery::{Column, ResourceInfo};
 
 use crate::access::role;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{Int32, Text};
@@ -56,7 +56,7 @@ impl Definition for UnixAccount {
         role::check_name(name)
     }
 
-    fn check(&self, mapping: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, mapping: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = mapping.field("spec");
         let account = spec.field("account");
         let uid = spec.field("uid");

@@ -2,7 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo, parse_time};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::{
@@ -45,7 +45,7 @@ impl Definition for Lease {
         Some(&SPEC)
     }
 
-    fn check(&self, lease: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, lease: &JsonCursor<'_>, findings: &mut Findings) {
         let seconds = lease.field("spec").field("leaseDurationSeconds");
         if let Some(given) = seconds.int().filter(|given| *given < 1) {
             findings.invalid(seconds.path(), given, "must be greater than 0");

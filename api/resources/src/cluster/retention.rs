@@ -5,7 +5,7 @@ use muster_model::annotations::{ValueType, duration};
 use muster_model::{Millis, ObjectKey};
 use serde_json::Value;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::Text;
@@ -90,7 +90,7 @@ impl Definition for RetentionPolicy {
         Some(&SPEC)
     }
 
-    fn check(&self, policy: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, policy: &JsonCursor<'_>, findings: &mut Findings) {
         let name = policy.field("metadata").field("name");
         if name.text() != Some(NAME) {
             findings.not_supported(name.path(), name.text().unwrap_or_default(), &[NAME]);

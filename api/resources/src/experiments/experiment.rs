@@ -21,7 +21,7 @@ use crate::action::Action;
 use crate::admit::AdmitContext;
 use crate::experiments::TRIALS;
 use crate::object::ObjectView;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Definition, InvalidName};
 use crate::schema::Object;
@@ -99,10 +99,15 @@ impl Definition for Experiment {
         Ok(())
     }
 
-    fn check_in(&self, experiment: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+    fn check_in(
+        &self,
+        experiment: &JsonCursor<'_>,
+        context: &AdmitContext,
+        findings: &mut Findings,
+    ) {
         let mut with_defaults = experiment.value().cloned().unwrap_or_default();
         defaults::fill(&mut with_defaults);
-        let with_defaults = Node::root(&with_defaults);
+        let with_defaults = JsonCursor::root(&with_defaults);
         let spec = with_defaults.field("spec");
         if !spec.is_set() {
             return findings.required(spec.path(), "describe what is to be tried");
@@ -115,7 +120,7 @@ impl Definition for Experiment {
         collector::check(&spec.field("metricsCollectorSpec"), context, findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         budget::check_change(old, new, findings);
     }
 
@@ -165,7 +170,7 @@ pub(crate) fn remove_katib_finalizers(object: &mut Value) {
     }
 }
 
-fn check_objective(objective: &Node<'_>, findings: &mut Findings) {
+fn check_objective(objective: &JsonCursor<'_>, findings: &mut Findings) {
     if !objective.is_set() {
         return findings.required(objective.path(), "must be specified");
     }

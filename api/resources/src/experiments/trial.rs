@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::experiments::experiment::{INFO, OBJECTIVE, STATUS, TYPE, remove_katib_finalizers};
 use crate::experiments::metric_value;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, List, Map, Object as Obj, Text};
@@ -60,7 +60,7 @@ impl Definition for Trial {
         true
     }
 
-    fn check(&self, trial: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, trial: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = trial.field("spec");
         for (field, advice) in [
             ("objective", "must be specified"),
@@ -75,7 +75,7 @@ impl Definition for Trial {
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         if old.field("spec").value() != new.field("spec").value() {
             findings.forbidden(new.field("spec").path(), "the spec of a trial cannot change");
         }

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::jobs::training_runtime;
 use crate::jobs::trainjob::{Runtimes, runtimes};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::Field;
@@ -28,7 +28,7 @@ impl Definition for ClusterTrainingRuntime {
         training_runtime::FIELDS
     }
 
-    fn check(&self, runtime: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, runtime: &JsonCursor<'_>, findings: &mut Findings) {
         training_runtime::check(runtime, findings);
     }
 

@@ -5,7 +5,7 @@ use muster_model::{
     Variable,
 };
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Everything that a kind injects into the replicas of one role.
@@ -64,7 +64,7 @@ impl Injection {
     /// the pod spec, and `main` the index of the main container.
     pub(crate) fn warn_about_overridden(
         &self,
-        pod: &Node<'_>,
+        pod: &JsonCursor<'_>,
         main: usize,
         findings: &mut Findings,
     ) {

@@ -15,7 +15,7 @@ use crate::jobs::run_policy::{self, Policies, PolicyFields};
 use crate::jobs::status::{self, JobView};
 use crate::jobs::trainjob::Runtimes;
 use crate::jobs::update;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::registry::Resource;
 use crate::resource::Source;
@@ -53,12 +53,12 @@ pub(crate) struct Job<'m> {
     pub(crate) name: &'m str,
     /// The job's namespace; empty if it is invalid.
     pub(crate) namespace: &'m str,
-    pub(crate) metadata: Node<'m>,
+    pub(crate) metadata: JsonCursor<'m>,
     /// `spec`, checked against [`Kind::spec`].
-    pub(crate) spec: Node<'m>,
+    pub(crate) spec: JsonCursor<'m>,
     pub(crate) policies: &'m Policies,
     /// Kubernetes' gang fields; see [`crate::queues::scheduling::group::find`].
-    pub(crate) group: Node<'m>,
+    pub(crate) group: JsonCursor<'m>,
     /// The runtimes that a TrainJob may refer to.
     pub(crate) runtimes: &'m Runtimes,
     /// The namespace's PodDefaults. The pod templates in `spec` already have them.
@@ -85,7 +85,7 @@ pub(crate) trait Kind: Sync {
     }
 
     /// Reads the policies of a job from its `spec`.
-    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+    fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
         let policy = &spec.field("runPolicy");
         let managers = &run_policy::TRAINING_MANAGERS;
         run_policy::read(&PolicyFields { policy, older: None, managers }, findings)

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::admit::{self, AdmitContext, Admitted, Rejection};
 use crate::jobs::kind::Job;
 use crate::jobs::trainjob::Runtimes;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::unknown_kind::UnknownKind;
 use crate::registry::Resource;
@@ -58,7 +58,7 @@ impl Resource {
         };
         let platform = Platform::Kubernetes { has_sidecar };
         let admitted = admit::admit_job(self, kind, manifest, &context, platform)?;
-        let root = Node::root(manifest);
+        let root = JsonCursor::root(manifest);
         let job = Job {
             name: admitted.key.name.as_str(),
             namespace: admitted.key.namespace.as_str(),

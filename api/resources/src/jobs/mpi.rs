@@ -23,7 +23,7 @@ use muster_model::{GangSpec, Naming, Rendezvous, RestartPolicy, SuccessRule};
 use crate::jobs::injection::{Injection, path_of, text};
 use crate::jobs::kind::Job;
 use crate::jobs::roles::{self, Plan, ReplicaSpec, RoleRules};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::PodRules;
 
@@ -79,7 +79,11 @@ fn slots(job: &Job<'_>, findings: &mut Findings) -> i64 {
 }
 
 /// Reads a field that must be one of `values`. The first is the default.
-fn one_of(field: &Node<'_>, values: &[&'static str], findings: &mut Findings) -> &'static str {
+fn one_of(
+    field: &JsonCursor<'_>,
+    values: &[&'static str],
+    findings: &mut Findings,
+) -> &'static str {
     let Some(value) = field.nonempty() else { return values[0] };
     values.iter().find(|known| **known == value).copied().unwrap_or_else(|| {
         findings.not_supported(field.path(), value, values);

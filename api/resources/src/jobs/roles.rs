@@ -9,7 +9,7 @@ use muster_model::{
 
 use crate::jobs::injection::Injection;
 use crate::jobs::kind::Job;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::{self, DefaultPort, PodRules};
 use crate::queues::scheduling;
@@ -40,7 +40,7 @@ pub(crate) struct RoleRules {
 pub(crate) struct ReplicaSpec<'m> {
     pub(crate) role: &'m str,
     /// The replica spec in the manifest.
-    pub(crate) node: Node<'m>,
+    pub(crate) node: JsonCursor<'m>,
     /// The value of `replicas` in the manifest.
     pub(crate) declared_count: Option<i64>,
     pub(crate) restart: RestartPolicy,
@@ -66,7 +66,7 @@ impl ReplicaSpec<'_> {
 
 /// Reads a job's map of replica specs, and returns them in rank order.
 pub(crate) fn read<'m>(
-    map: &Node<'m>,
+    map: &JsonCursor<'m>,
     rules: &RoleRules,
     findings: &mut Findings,
 ) -> Vec<ReplicaSpec<'m>> {
@@ -113,13 +113,13 @@ pub(crate) fn read<'m>(
     replica_specs
 }
 
-fn keys<'m>(map: &Node<'m>) -> impl Iterator<Item = &'m str> + use<'m> {
+fn keys<'m>(map: &JsonCursor<'m>) -> impl Iterator<Item = &'m str> + use<'m> {
     let entries = map.value().and_then(serde_json::Value::as_object);
     entries.into_iter().flatten().map(|(key, _)| key.as_str())
 }
 
 /// Checks that the map has entries; `advice` says which to add.
-pub(crate) fn check_not_empty(map: &Node<'_>, advice: &str, findings: &mut Findings) {
+pub(crate) fn check_not_empty(map: &JsonCursor<'_>, advice: &str, findings: &mut Findings) {
     if map.entries().next().is_none() {
         findings.required(map.path(), advice);
     }
@@ -127,7 +127,7 @@ pub(crate) fn check_not_empty(map: &Node<'_>, advice: &str, findings: &mut Findi
 
 /// For kinds that allow empty roles: rejects negative counts, and jobs without any replica.
 pub(crate) fn check_counts(
-    map: &Node<'_>,
+    map: &JsonCursor<'_>,
     replica_specs: &[ReplicaSpec<'_>],
     findings: &mut Findings,
 ) {
@@ -230,7 +230,11 @@ pub(crate) fn assemble<'m>(
 }
 
 /// Parses a `restartPolicy` field.
-fn restart(field: &Node<'_>, default: RestartPolicy, findings: &mut Findings) -> RestartPolicy {
+fn restart(
+    field: &JsonCursor<'_>,
+    default: RestartPolicy,
+    findings: &mut Findings,
+) -> RestartPolicy {
     let Some(text) = field.nonempty() else {
         return default;
     };

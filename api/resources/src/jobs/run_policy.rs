@@ -2,7 +2,7 @@
 
 use muster_model::{CleanPodPolicy, Millis, RunPolicy, SchedulingPolicy};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Kueue's MultiKueue, which runs the job in another cluster.
@@ -15,17 +15,17 @@ pub(crate) const TRAINING_MANAGERS: [&str; 2] = ["kubeflow.org/training-operator
 #[derive(Debug)]
 pub(crate) struct PolicyFields<'n, 'm> {
     /// The object that holds the fields.
-    pub(crate) policy: &'n Node<'m>,
+    pub(crate) policy: &'n JsonCursor<'m>,
     /// The object that holds some of them in older manifests. Fields of `policy` take precedence.
-    pub(crate) older: Option<&'n Node<'m>>,
+    pub(crate) older: Option<&'n JsonCursor<'m>>,
     /// The accepted values of `managedBy`.
     pub(crate) managers: &'static [&'static str],
 }
 
 impl<'m> PolicyFields<'_, 'm> {
-    fn field(&self, name: &str) -> Node<'m> {
+    fn field(&self, name: &str) -> JsonCursor<'m> {
         let field = self.policy.field(name);
-        let older = self.older.map(|older| older.field(name)).filter(Node::is_set);
+        let older = self.older.map(|older| older.field(name)).filter(JsonCursor::is_set);
         match (field.is_set(), older) {
             (false, Some(older)) => older,
             _ => field,
@@ -44,7 +44,7 @@ pub(crate) struct Policies {
 
 /// Reads the policies of a v1 training kind whose older manifests have some of them directly in
 /// `spec`.
-pub(crate) fn read_with_legacy_fields(spec: &Node<'_>, findings: &mut Findings) -> Policies {
+pub(crate) fn read_with_legacy_fields(spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
     let policy = &spec.field("runPolicy");
     read(&PolicyFields { policy, older: Some(spec), managers: &TRAINING_MANAGERS }, findings)
 }
@@ -81,7 +81,7 @@ pub(crate) fn read(node: &PolicyFields<'_, '_>, findings: &mut Findings) -> Poli
     }
 }
 
-fn not_negative(field: &Node<'_>, findings: &mut Findings) -> Option<u64> {
+fn not_negative(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<u64> {
     let value = field.int()?;
     let unsigned = u64::try_from(value).ok();
     if unsigned.is_none() {
@@ -90,7 +90,7 @@ fn not_negative(field: &Node<'_>, findings: &mut Findings) -> Option<u64> {
     unsigned
 }
 
-fn clean_pod_policy(field: &Node<'_>, findings: &mut Findings) -> CleanPodPolicy {
+fn clean_pod_policy(field: &JsonCursor<'_>, findings: &mut Findings) -> CleanPodPolicy {
     match field.text() {
         None | Some("None") => CleanPodPolicy::None,
         Some("Running") => CleanPodPolicy::Running,

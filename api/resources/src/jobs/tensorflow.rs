@@ -16,7 +16,7 @@ use crate::jobs::kind::{Job, Kind, KindInfo};
 use crate::jobs::roles::{self, Plan, ReplicaSpec, RoleRules};
 use crate::jobs::run_policy::{self, Policies};
 use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::{DefaultPort, PodRules};
 use crate::schema::{Object, Type, used};
@@ -77,7 +77,7 @@ impl Kind for TfJob {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+    fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
         run_policy::read_with_legacy_fields(spec, findings)
     }
 
@@ -143,7 +143,7 @@ fn restart_failed_workers(replica_specs: &mut [ReplicaSpec<'_>]) {
 /// The job ends with its Chief. Without a Chief it ends with Worker 0, or with all Workers if the
 /// success policy says so. Without Workers, it ends with all replicas of the first role.
 fn success(
-    policy: &Node<'_>,
+    policy: &JsonCursor<'_>,
     replica_specs: &[ReplicaSpec<'_>],
     findings: &mut Findings,
 ) -> Option<SuccessRule> {

@@ -5,7 +5,7 @@ use muster_apimachinery::ResourceInfo;
 use crate::annotations::{self, POD_TEMPLATE};
 use crate::jobs::plain::JOB_SPEC;
 use crate::jobs::trainjob::runtimes;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, List, Object as Obj};
@@ -29,7 +29,7 @@ impl Definition for TrainingRuntime {
         FIELDS
     }
 
-    fn check(&self, runtime: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, runtime: &JsonCursor<'_>, findings: &mut Findings) {
         check(runtime, findings);
     }
 }
@@ -37,7 +37,7 @@ impl Definition for TrainingRuntime {
 /// The fields of a runtime. Values are checked with each job that refers to it, which may patch them.
 pub(crate) const FIELDS: &[Field] = &[used("spec", Any)];
 
-pub(crate) fn check(runtime: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check(runtime: &JsonCursor<'_>, findings: &mut Findings) {
     let spec = runtime.field("spec");
     match spec.value() {
         Some(value) if !value.is_object() => findings.wrong_type(spec.path(), "an object", value),

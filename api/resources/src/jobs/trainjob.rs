@@ -41,7 +41,7 @@ use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, Plan, ReplicaSpec};
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::jobs::status::{JobView, STATE};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::pod_default;
 use crate::pods::{self, PodRules};
@@ -71,7 +71,7 @@ impl Kind for TrainJob {
         &schema::SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+    fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
         let mut policies = run_policy::read(
             &PolicyFields { policy: spec, older: None, managers: &MANAGERS },
             findings,
@@ -227,7 +227,7 @@ fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
 
 /// Warns if `numProcPerNode` has no effect because the command is not a launcher.
 fn warn_about_missing_processes(
-    trainer: &Node<'_>,
+    trainer: &JsonCursor<'_>,
     policy: &Policy,
     replica_specs: &[ReplicaSpec<'_>],
     findings: &mut Findings,
@@ -435,7 +435,7 @@ fn prepend(earlier: PodSpec, pod: &mut PodSpec) {
 
 /// Reads the replica spec of one step of the runtime.
 fn replicas<'b>(step: &'b Step, rules: PodRules, findings: &mut Findings) -> ReplicaSpec<'b> {
-    let node = Node::new(Some(&step.job), trainer::path_of(&step.name));
+    let node = JsonCursor::new(Some(&step.job), trainer::path_of(&step.name));
     let template = node.field("template");
     match template.value() {
         Some(value) => check(value, &POD_TEMPLATE, template.path(), findings),

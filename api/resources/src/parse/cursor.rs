@@ -15,12 +15,12 @@ pub(crate) fn items(list: &Value) -> &[Value] {
 
 /// A value, or its absence, at a path. Null counts as absent, as for Kubernetes.
 #[derive(Debug, Clone)]
-pub(crate) struct Node<'m> {
+pub(crate) struct JsonCursor<'m> {
     value: Option<&'m Value>,
     path: FieldPath,
 }
 
-impl<'m> Node<'m> {
+impl<'m> JsonCursor<'m> {
     pub(crate) fn new(value: Option<&'m Value>, path: FieldPath) -> Self {
         let value = value.filter(|value| !value.is_null());
         Self { value, path }

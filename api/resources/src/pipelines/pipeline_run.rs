@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::action::Action;
 use crate::annotations::check_pipeline_steps;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::document::shorten;
 use crate::parse::findings::Findings;
 use crate::pipelines::RunStatus;
@@ -102,7 +102,7 @@ impl Definition for PipelineRun {
         ]
     }
 
-    fn check(&self, run: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, run: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = run.field("spec");
         check_not_negative(&spec.field("maxCacheAgeSeconds"), findings);
         if let Some(pipeline) = check_pipeline(&spec, findings) {
@@ -115,7 +115,7 @@ impl Definition for PipelineRun {
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         let old = old.field("spec");
         let new = new.field("spec");
         for field in SPEC.names().filter(|name| !MUTABLE.contains(name)) {
@@ -147,14 +147,14 @@ fn assignments(object: &Value) -> Value {
     shorten(&entries.collect::<Vec<_>>().join(" "), MAX_CELL_CHARS).into()
 }
 
-pub(crate) fn check_not_negative(field: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_not_negative(field: &JsonCursor<'_>, findings: &mut Findings) {
     if let Some(number) = field.int().filter(|number| *number < 0) {
         findings.invalid(field.path(), number, "must not be negative");
     }
 }
 
 /// Checks the compiled pipeline in the `pipelineSpec` and the `platformSpec` of a node.
-pub(crate) fn check_pipeline(parent: &Node<'_>, findings: &mut Findings) -> Option<Pipeline> {
+pub(crate) fn check_pipeline(parent: &JsonCursor<'_>, findings: &mut Findings) -> Option<Pipeline> {
     check_pipeline_steps(&parent.field("platformSpec"), findings);
     check_fields(parent, findings);
     let spec = &parent.field("pipelineSpec");
@@ -172,7 +172,7 @@ pub(crate) fn check_pipeline(parent: &Node<'_>, findings: &mut Findings) -> Opti
 }
 
 /// Reports each problem at its field, relative to `parent`.
-pub(crate) fn report(parent: &Node<'_>, problems: Problems, findings: &mut Findings) {
+pub(crate) fn report(parent: &JsonCursor<'_>, problems: Problems, findings: &mut Findings) {
     for problem in problems.0 {
         let parts = problem.field.split('.').filter(|part| !part.is_empty());
         let node = parts.fold(parent.clone(), |node, part| node.field(part));

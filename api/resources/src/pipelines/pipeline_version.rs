@@ -2,7 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pipelines::pipeline::INFO;
 use crate::pipelines::pipeline_run::check_pipeline;
@@ -51,7 +51,7 @@ impl Definition for PipelineVersion {
         Some(&SPEC)
     }
 
-    fn check(&self, version: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, version: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = version.field("spec");
         let pipeline = spec.field("pipelineName");
         if pipeline.nonempty().is_none() {
@@ -60,7 +60,7 @@ impl Definition for PipelineVersion {
         check_pipeline(&spec, findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         for field in ["pipelineName", "pipelineSpec", "platformSpec"] {
             let old = old.field("spec").field(field);
             let new = new.field("spec").field(field);

@@ -6,7 +6,7 @@ use muster_pipelines::Schedule;
 use serde_json::Value;
 
 use crate::action::Action;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pipelines::pipeline_run::{INFO, VERSION, check_not_negative, check_pipeline};
 use crate::resource::Definition;
@@ -78,7 +78,7 @@ impl Definition for RecurringRun {
         ]
     }
 
-    fn check(&self, recurring: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, recurring: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = recurring.field("spec");
         if !spec.field("pipelineVersion").is_set() {
             check_pipeline(&spec, findings);

@@ -10,14 +10,14 @@ mod tests;
 
 use serde_json::Value;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::Object;
 use crate::schema::Type;
 use crate::schema::check;
 
 /// Checks the `pipelineSpec` and the `platformSpec` of a node.
-pub(crate) fn check_fields(parent: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_fields(parent: &JsonCursor<'_>, findings: &mut Findings) {
     let specs: [(&str, &'static Object); 2] =
         [("pipelineSpec", &spec::PIPELINE_SPEC), ("platformSpec", &platform::PLATFORM_SPEC)];
     for (name, schema) in specs {

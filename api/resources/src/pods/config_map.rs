@@ -2,7 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::entries::{self, Encoding};
 use crate::resource::Definition;
@@ -33,7 +33,7 @@ impl Definition for ConfigMap {
         const { &[used("data", Any), used("binaryData", Any), used("immutable", Flag)] }
     }
 
-    fn check(&self, map: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, map: &JsonCursor<'_>, findings: &mut Findings) {
         let data = map.field("data");
         let binary = map.field("binaryData");
         let texts = entries::check_entries(&data, Encoding::Text, findings);
@@ -46,7 +46,7 @@ impl Definition for ConfigMap {
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         entries::check_immutable(old, new, findings);
     }
 }

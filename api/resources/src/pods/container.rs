@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use muster_model::{ContainerSpec, PortSpec, Probes, PullPolicy, SecurityContext};
 
 use super::{env, resources, volumes};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::syntax::{DNS_LABEL, PORT_NAME, is_dns_label, is_port_name};
 
 /// Reads a container of the pod `spec`, whose volumes have the names `volume_names`.
 pub(super) fn read(
-    node: &Node<'_>,
-    spec: &Node<'_>,
+    node: &JsonCursor<'_>,
+    spec: &JsonCursor<'_>,
     volume_names: &BTreeSet<&str>,
     findings: &mut Findings,
 ) -> ContainerSpec {
@@ -50,7 +50,7 @@ pub(super) fn read(
     }
 }
 
-fn pull_policy(node: &Node<'_>, findings: &mut Findings) -> Option<PullPolicy> {
+fn pull_policy(node: &JsonCursor<'_>, findings: &mut Findings) -> Option<PullPolicy> {
     match node.nonempty()? {
         "Always" => Some(PullPolicy::Always),
         "IfNotPresent" => Some(PullPolicy::IfNotPresent),
@@ -62,7 +62,7 @@ fn pull_policy(node: &Node<'_>, findings: &mut Findings) -> Option<PullPolicy> {
     }
 }
 
-fn ports(list: &Node<'_>, findings: &mut Findings) -> Vec<PortSpec> {
+fn ports(list: &JsonCursor<'_>, findings: &mut Findings) -> Vec<PortSpec> {
     let mut names = BTreeSet::new();
     let mut ports = Vec::new();
     for port in list.items() {

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use muster_model::Problem;
 use serde_json::{Map, Value};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::document::type_name;
 use crate::parse::findings::Findings;
 
@@ -28,15 +28,16 @@ pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
 /// Validates the entries of a field and returns their total size in bytes. Messages never show a
 /// value, because it may be secret.
 pub(crate) fn check_entries(
-    field: &Node<'_>,
+    field: &JsonCursor<'_>,
     encoding: Encoding,
     findings: &mut Findings,
 ) -> usize {
-    let wrong_type = |node: &Node<'_>, expected: &str, advice: &str, findings: &mut Findings| {
-        let found = node.value().map_or("nothing", type_name).to_owned();
-        let problem = Problem::WrongType { expected: expected.to_owned(), found };
-        findings.error(node.path(), problem, advice);
-    };
+    let wrong_type =
+        |node: &JsonCursor<'_>, expected: &str, advice: &str, findings: &mut Findings| {
+            let found = node.value().map_or("nothing", type_name).to_owned();
+            let problem = Problem::WrongType { expected: expected.to_owned(), found };
+            findings.error(node.path(), problem, advice);
+        };
     if field.value().is_some_and(|value| !value.is_object()) {
         wrong_type(field, "an object of texts", "", findings);
     }
@@ -66,7 +67,7 @@ pub(crate) fn check_entries(
 }
 
 /// Checks the total size of an object's data.
-pub(crate) fn check_size(data: &Node<'_>, bytes: usize, findings: &mut Findings) {
+pub(crate) fn check_size(data: &JsonCursor<'_>, bytes: usize, findings: &mut Findings) {
     if bytes > MAX_DATA_BYTES {
         let problem = Problem::TooLong { limit: MAX_DATA_BYTES as u64 };
         findings.error(data.path(), problem, format!("it holds {bytes} bytes"));
@@ -74,7 +75,7 @@ pub(crate) fn check_size(data: &Node<'_>, bytes: usize, findings: &mut Findings)
 }
 
 /// Checks that an object whose `immutable` is set stays as it is.
-pub(crate) fn check_immutable(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_immutable(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
     if !old.field("immutable").flag() {
         return;
     }

@@ -3,7 +3,7 @@
 use muster_model::{EnvFrom, EnvSource, EnvVar, ResourceName, SourceKind};
 
 use super::{projected, resources};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::syntax::{is_env_name, is_label_key};
 use crate::schema::quantity;
@@ -28,7 +28,11 @@ const FIELDS: [&str; 11] = [
 const NODE_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
 /// Reads `env` of a container of the pod `spec`.
-pub(super) fn read(container: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Vec<EnvVar> {
+pub(super) fn read(
+    container: &JsonCursor<'_>,
+    spec: &JsonCursor<'_>,
+    findings: &mut Findings,
+) -> Vec<EnvVar> {
     let list = container.field("env");
     let mut variables = Vec::new();
     for node in list.items() {
@@ -59,9 +63,9 @@ pub(super) fn read(container: &Node<'_>, spec: &Node<'_>, findings: &mut Finding
 
 /// The source of a variable; `None` after an error.
 fn source(
-    node: &Node<'_>,
-    container: &Node<'_>,
-    spec: &Node<'_>,
+    node: &JsonCursor<'_>,
+    container: &JsonCursor<'_>,
+    spec: &JsonCursor<'_>,
     findings: &mut Findings,
 ) -> Option<EnvSource> {
     let value = node.field("value");
@@ -114,13 +118,13 @@ fn source(
 }
 
 /// The service account that a pod names, by the newer or the older field.
-fn service_account(spec: &Node<'_>) -> String {
+fn service_account(spec: &JsonCursor<'_>) -> String {
     let named = ["serviceAccountName", "serviceAccount"].map(|name| spec.field(name));
-    let named = named.iter().find_map(Node::nonempty);
+    let named = named.iter().find_map(JsonCursor::nonempty);
     named.unwrap_or("default").to_owned()
 }
 
-pub(super) fn field(path: &Node<'_>, findings: &mut Findings) -> Option<EnvSource> {
+pub(super) fn field(path: &JsonCursor<'_>, findings: &mut Findings) -> Option<EnvSource> {
     let Some(text) = path.nonempty() else {
         findings.required(path.path(), "name a field, such as metadata.name");
         return None;
@@ -141,9 +145,9 @@ pub(super) fn field(path: &Node<'_>, findings: &mut Findings) -> Option<EnvSourc
 /// Resolves a `resourceFieldRef` to an amount from the manifest or, for an unset limit, to the
 /// node's capacity.
 pub(super) fn resource(
-    source: &Node<'_>,
-    container: &Node<'_>,
-    spec: &Node<'_>,
+    source: &JsonCursor<'_>,
+    container: &JsonCursor<'_>,
+    spec: &JsonCursor<'_>,
     findings: &mut Findings,
 ) -> Option<EnvSource> {
     let field = source.field("resource");
@@ -206,7 +210,7 @@ pub(super) fn resource(
 }
 
 /// Reads `envFrom`.
-pub(super) fn read_from(list: &Node<'_>, findings: &mut Findings) -> Vec<EnvFrom> {
+pub(super) fn read_from(list: &JsonCursor<'_>, findings: &mut Findings) -> Vec<EnvFrom> {
     let mut entries = Vec::new();
     for node in list.items() {
         let prefix = node.field("prefix");

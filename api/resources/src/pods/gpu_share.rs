@@ -5,11 +5,15 @@
 use muster_model::annotations::GPU_FRACTION;
 use muster_model::{PodSpec, parse_gpu_share};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Returns the thousandths of a GPU that the `annotations` of `pod` request.
-pub(super) fn read(annotations: &Node<'_>, pod: &PodSpec, findings: &mut Findings) -> Option<u16> {
+pub(super) fn read(
+    annotations: &JsonCursor<'_>,
+    pod: &PodSpec,
+    findings: &mut Findings,
+) -> Option<u16> {
     let memory = annotations.field("gpu-memory");
     if memory.is_set() {
         let advice = format!("request a share of a GPU with {GPU_FRACTION}, such as \"0.5\"");

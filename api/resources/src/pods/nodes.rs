@@ -5,7 +5,7 @@ use muster_model::{
     LabelRule, Millis, NameRule, NodeTerm, Rule, TaintEffect, Tolerated, Toleration,
 };
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::syntax::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value};
 
@@ -13,11 +13,11 @@ use crate::parse::syntax::{LABEL_KEY, LABEL_VALUE, is_label_key, is_label_value}
 const NAME_FIELD: &str = "metadata.name";
 
 /// Reads `tolerations`. Invalid entries are reported and skipped.
-pub(crate) fn tolerations(list: &Node<'_>, findings: &mut Findings) -> Vec<Toleration> {
+pub(crate) fn tolerations(list: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Toleration> {
     list.items().filter_map(|item| toleration(&item, findings)).collect()
 }
 
-fn toleration(item: &Node<'_>, findings: &mut Findings) -> Option<Toleration> {
+fn toleration(item: &JsonCursor<'_>, findings: &mut Findings) -> Option<Toleration> {
     let key = item.field("key");
     let operator = item.field("operator");
     let value = item.field("value");
@@ -68,7 +68,7 @@ fn toleration(item: &Node<'_>, findings: &mut Findings) -> Option<Toleration> {
     })
 }
 
-fn effect(field: &Node<'_>, findings: &mut Findings) -> Option<TaintEffect> {
+fn effect(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<TaintEffect> {
     let text = field.nonempty()?;
     let effect = text.parse().ok();
     if effect.is_none() {
@@ -78,7 +78,10 @@ fn effect(field: &Node<'_>, findings: &mut Findings) -> Option<TaintEffect> {
 }
 
 /// Reads the required terms of `nodeAffinity` below `affinity`.
-pub(super) fn affinity(affinity: &Node<'_>, findings: &mut Findings) -> Option<Vec<NodeTerm>> {
+pub(super) fn affinity(
+    affinity: &JsonCursor<'_>,
+    findings: &mut Findings,
+) -> Option<Vec<NodeTerm>> {
     let required =
         affinity.field("nodeAffinity").field("requiredDuringSchedulingIgnoredDuringExecution");
     if !required.is_set() {
@@ -91,7 +94,7 @@ pub(super) fn affinity(affinity: &Node<'_>, findings: &mut Findings) -> Option<V
     Some(terms.items().map(|item| term(&item, findings)).collect())
 }
 
-pub(crate) fn term(item: &Node<'_>, findings: &mut Findings) -> NodeTerm {
+pub(crate) fn term(item: &JsonCursor<'_>, findings: &mut Findings) -> NodeTerm {
     let labels = item.field("matchExpressions").items();
     let labels = labels.filter_map(|expression| {
         let rule = rule(&expression, findings)?;
@@ -107,7 +110,7 @@ pub(crate) fn term(item: &Node<'_>, findings: &mut Findings) -> NodeTerm {
     NodeTerm { labels, names: names.collect() }
 }
 
-pub(crate) fn rule(expression: &Node<'_>, findings: &mut Findings) -> Option<Rule> {
+pub(crate) fn rule(expression: &JsonCursor<'_>, findings: &mut Findings) -> Option<Rule> {
     let operator = expression.field("operator");
     let values = expression.field("values");
     let texts = values.texts();
@@ -149,7 +152,7 @@ pub(crate) fn rule(expression: &Node<'_>, findings: &mut Findings) -> Option<Rul
     }
 }
 
-fn name_rule(field: &Node<'_>, findings: &mut Findings) -> Option<NameRule> {
+fn name_rule(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<NameRule> {
     let key = field.field("key");
     let operator = field.field("operator");
     let values = field.field("values");

@@ -4,7 +4,7 @@ use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use serde_json::{Value, json};
 
 use crate::object::ObjectView;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, List, Map, Object as Obj, Quantity, Text};
@@ -85,7 +85,7 @@ impl Definition for PersistentVolumeClaim {
         Some(&SPEC)
     }
 
-    fn check(&self, claim: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, claim: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = claim.field("spec");
         if !spec.is_set() {
             return findings.required(spec.path(), "say how the claim is to be used");
@@ -117,7 +117,7 @@ impl Definition for PersistentVolumeClaim {
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         let before = old.field("spec");
         let after = new.field("spec");
         for field in IMMUTABLE_FIELDS {

@@ -4,7 +4,7 @@ use muster_apimachinery::{Column, ResourceInfo, selects};
 use muster_model::FieldPath;
 use serde_json::{Value, json};
 
-use crate::parse::cursor::{Node, items};
+use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::Type::{Flag, List, Map, Object as Obj, Text};
@@ -72,7 +72,7 @@ impl Definition for PodDefault {
         Some(&SPEC)
     }
 
-    fn check(&self, object: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, object: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = object.field("spec");
         if !spec.field("selector").is_set() {
             findings.required(

@@ -2,7 +2,7 @@
 
 use muster_model::{Check, Millis, PortSpec, Probe, ProbeKind, Probes};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::syntax::{PORT_NAME, is_port_name};
 
@@ -19,7 +19,11 @@ const HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "grpc"];
 const HTTPS_WARNING: &str = "the probe succeeds as soon as the port accepts connections";
 
 /// Reads the probes of a container with these ports.
-pub(super) fn read(container: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Probes {
+pub(super) fn read(
+    container: &JsonCursor<'_>,
+    ports: &[PortSpec],
+    findings: &mut Findings,
+) -> Probes {
     let mut probes = Probes::default();
     for (field, kind) in FIELDS {
         let node = container.field(field);
@@ -34,7 +38,7 @@ pub(super) fn read(container: &Node<'_>, ports: &[PortSpec], findings: &mut Find
 }
 
 /// Rejects probes on an init container, which simply runs to completion.
-pub(super) fn forbid(init: &Node<'_>, findings: &mut Findings) {
+pub(super) fn forbid(init: &JsonCursor<'_>, findings: &mut Findings) {
     for (field, _) in FIELDS {
         let node = init.field(field);
         if node.is_set() {
@@ -45,7 +49,7 @@ pub(super) fn forbid(init: &Node<'_>, findings: &mut Findings) {
 
 /// Reads one probe. Returns `None` if its handler is invalid.
 fn probe(
-    node: &Node<'_>,
+    node: &JsonCursor<'_>,
     kind: ProbeKind,
     ports: &[PortSpec],
     findings: &mut Findings,
@@ -93,7 +97,7 @@ fn probe(
     })
 }
 
-fn check(node: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<Check> {
+fn check(node: &JsonCursor<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<Check> {
     let mut handlers = HANDLERS.into_iter().filter(|handler| node.field(handler).is_set());
     let Some(kind) = handlers.next() else {
         findings
@@ -138,7 +142,7 @@ fn check(node: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option
 }
 
 /// A port by its number or by its name in the container.
-fn port(node: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<u16> {
+fn port(node: &JsonCursor<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<u16> {
     if let Some(name) = node.text() {
         if !is_port_name(name) {
             findings.invalid(node.path(), name, PORT_NAME);
@@ -167,7 +171,7 @@ fn port(node: &Node<'_>, ports: &[PortSpec], findings: &mut Findings) -> Option<
     }
 }
 
-fn headers(list: &Node<'_>, findings: &mut Findings) -> Vec<(String, String)> {
+fn headers(list: &JsonCursor<'_>, findings: &mut Findings) -> Vec<(String, String)> {
     let mut headers = Vec::new();
     for header in list.items() {
         let name = header.field("name");

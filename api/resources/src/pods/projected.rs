@@ -6,14 +6,18 @@ use muster_model::{
 };
 
 use super::env;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// The default permission bits of projected files.
 const DEFAULT_MODE: u32 = 0o644;
 
 /// Reads the name of an object that a pod refers to.
-pub(super) fn object(kind: SourceKind, name: &Node<'_>, findings: &mut Findings) -> SourceRef {
+pub(super) fn object(
+    kind: SourceKind,
+    name: &JsonCursor<'_>,
+    findings: &mut Findings,
+) -> SourceRef {
     match name.nonempty() {
         None if name.is_set() && name.text().is_none() => {}
         None => findings.required(name.path(), format!("name the {kind}")),
@@ -30,8 +34,8 @@ pub(super) fn object(kind: SourceKind, name: &Node<'_>, findings: &mut Findings)
 /// Reads a volume of the pod `spec` that is made of files.
 pub(super) fn read(
     kind: &str,
-    node: &Node<'_>,
-    spec: &Node<'_>,
+    node: &JsonCursor<'_>,
+    spec: &JsonCursor<'_>,
     findings: &mut Findings,
 ) -> VolumeSource {
     let sources = match kind {
@@ -49,7 +53,11 @@ pub(super) fn read(
     }
 }
 
-fn projection(node: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Option<Projection> {
+fn projection(
+    node: &JsonCursor<'_>,
+    spec: &JsonCursor<'_>,
+    findings: &mut Findings,
+) -> Option<Projection> {
     let mut sources = node.entries();
     let Some((kind, source)) = sources.next() else {
         findings.required(node.path(), "name a source");
@@ -68,7 +76,12 @@ fn projection(node: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Opti
     }
 }
 
-fn entries(kind: SourceKind, node: &Node<'_>, name: &str, findings: &mut Findings) -> Projection {
+fn entries(
+    kind: SourceKind,
+    node: &JsonCursor<'_>,
+    name: &str,
+    findings: &mut Findings,
+) -> Projection {
     let source = object(kind, &node.field(name), findings);
     let items = node.field("items").items().map(|item| {
         let key = item.field("key");
@@ -85,7 +98,7 @@ fn entries(kind: SourceKind, node: &Node<'_>, name: &str, findings: &mut Finding
     Projection::Object { source, items, optional: node.field("optional").flag() }
 }
 
-fn fields(list: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Vec<FieldFile> {
+fn fields(list: &JsonCursor<'_>, spec: &JsonCursor<'_>, findings: &mut Findings) -> Vec<FieldFile> {
     let mut files = Vec::new();
     for item in list.items() {
         let field = item.field("fieldRef");
@@ -122,7 +135,7 @@ fn fields(list: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Vec<Fiel
 }
 
 /// The path of a file below the root of its volume.
-fn path(node: &Node<'_>, findings: &mut Findings) -> String {
+fn path(node: &JsonCursor<'_>, findings: &mut Findings) -> String {
     match node.nonempty() {
         None => findings.required(node.path(), "name the file"),
         Some(text) if text.starts_with('/') || text.split('/').any(|part| part == "..") => {
@@ -133,7 +146,7 @@ fn path(node: &Node<'_>, findings: &mut Findings) -> String {
     node.text().unwrap_or_default().to_owned()
 }
 
-fn mode(node: &Node<'_>, findings: &mut Findings) -> Option<u32> {
+fn mode(node: &JsonCursor<'_>, findings: &mut Findings) -> Option<u32> {
     let given = node.int()?;
     let mode = u32::try_from(given).ok().filter(|mode| *mode <= 0o777);
     if mode.is_none() {

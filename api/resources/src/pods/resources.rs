@@ -2,7 +2,7 @@
 
 use muster_model::{Quantity, ResourceName, Resources};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::suggest::nearest;
 use crate::parse::syntax::{LABEL_KEY, is_label_key};
@@ -17,14 +17,14 @@ pub(super) struct Amounts {
 
 /// One entry of `limits` or `requests`.
 struct Entry<'m> {
-    node: Node<'m>,
+    node: JsonCursor<'m>,
     name: ResourceName,
     quantity: Quantity,
     amount: u64,
 }
 
 /// Reads `resources`. A limit without a request counts as a request, as in Kubernetes.
-pub(super) fn read(node: &Node<'_>, findings: &mut Findings) -> Amounts {
+pub(super) fn read(node: &JsonCursor<'_>, findings: &mut Findings) -> Amounts {
     let limits = entries(&node.field("limits"), findings);
     let requests = entries(&node.field("requests"), findings);
     for request in &requests {
@@ -45,12 +45,12 @@ pub(super) fn read(node: &Node<'_>, findings: &mut Findings) -> Amounts {
     Amounts { requests: all_requests, limits: amounts(&limits) }
 }
 
-fn entries<'m>(map: &Node<'m>, findings: &mut Findings) -> Vec<Entry<'m>> {
+fn entries<'m>(map: &JsonCursor<'m>, findings: &mut Findings) -> Vec<Entry<'m>> {
     map.entries().filter_map(|(name, node)| entry(name, node, findings)).collect()
 }
 
 /// One entry; `None` after an error.
-fn entry<'m>(name: &str, node: Node<'m>, findings: &mut Findings) -> Option<Entry<'m>> {
+fn entry<'m>(name: &str, node: JsonCursor<'m>, findings: &mut Findings) -> Option<Entry<'m>> {
     let value = node.value()?;
     // The schema check has already reported an invalid quantity.
     let quantity = quantity(value).ok()?;
@@ -82,7 +82,7 @@ fn entry<'m>(name: &str, node: Node<'m>, findings: &mut Findings) -> Option<Entr
     Some(Entry { node, name, quantity, amount })
 }
 
-fn known_name(name: &str, node: &Node<'_>, findings: &mut Findings) -> Option<ResourceName> {
+fn known_name(name: &str, node: &JsonCursor<'_>, findings: &mut Findings) -> Option<ResourceName> {
     const COMMON: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "nvidia.com/gpu"];
     let standard =
         COMMON.contains(&name) || name.strip_prefix("hugepages-").is_some_and(is_label_key);
@@ -114,7 +114,7 @@ fn is_exact(name: &ResourceName) -> bool {
 fn check_pair(
     request: &Entry<'_>,
     limit: Option<&Entry<'_>>,
-    resources: &Node<'_>,
+    resources: &JsonCursor<'_>,
     findings: &mut Findings,
 ) {
     let name = &request.name;

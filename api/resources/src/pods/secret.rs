@@ -6,7 +6,7 @@ use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::Problem;
 use serde_json::{Map, Value};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::entries::{self, Encoding};
 use crate::resource::{Access, Definition};
@@ -64,7 +64,7 @@ impl Definition for Secret {
         }
     }
 
-    fn check(&self, secret: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, secret: &JsonCursor<'_>, findings: &mut Findings) {
         let data = secret.field("data");
         let texts = secret.field("stringData");
         let bytes = entries::check_entries(&data, Encoding::Base64, findings);
@@ -95,7 +95,7 @@ impl Definition for Secret {
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         let kind = new.field("type");
         if old.field("type").value() != kind.value() {
             findings.forbidden(kind.path(), "the type of a Secret cannot change");

@@ -2,12 +2,12 @@
 
 use muster_model::SecurityContext;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Reads a security context. Its fields override those inherited from `pod`.
 pub(super) fn read(
-    context: &Node<'_>,
+    context: &JsonCursor<'_>,
     pod: &SecurityContext,
     findings: &mut Findings,
 ) -> SecurityContext {
@@ -27,7 +27,7 @@ pub(super) fn read(
     }
 }
 
-fn id(node: &Node<'_>, findings: &mut Findings) -> Option<u32> {
+fn id(node: &JsonCursor<'_>, findings: &mut Findings) -> Option<u32> {
     let number = node.int()?;
     let id = u32::try_from(number).ok().filter(|id| i32::try_from(*id).is_ok());
     if id.is_none() {

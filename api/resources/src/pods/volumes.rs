@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use muster_model::{HostPathKind, SourceKind, Volume, VolumeMount, VolumeSource};
 
 use super::projected;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::suggest::nearest;
 use crate::parse::syntax::{DNS_LABEL, is_dns_label};
 use crate::schema::{core::VOLUME, quantity};
 
 /// Reads `volumes` of the pod `spec`.
-pub(super) fn read(spec: &Node<'_>, findings: &mut Findings) -> Vec<Volume> {
+pub(super) fn read(spec: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Volume> {
     let list = spec.field("volumes");
     let mut names = BTreeSet::new();
     let mut volumes = Vec::new();
@@ -39,7 +39,7 @@ pub(super) fn read(spec: &Node<'_>, findings: &mut Findings) -> Vec<Volume> {
 const EMPTY: VolumeSource = VolumeSource::EmptyDir { memory: false, size_limit: None };
 
 /// The source of a volume. One without a source is an emptyDir, by the defaults of `core/v1`.
-fn source(volume: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> VolumeSource {
+fn source(volume: &JsonCursor<'_>, spec: &JsonCursor<'_>, findings: &mut Findings) -> VolumeSource {
     let known = |key: &str| key != "name" && VOLUME.has(key);
     let mut sources = volume.entries().filter(|(key, _)| known(key));
     let Some((kind, node)) = sources.next() else {
@@ -66,7 +66,7 @@ fn source(volume: &Node<'_>, spec: &Node<'_>, findings: &mut Findings) -> Volume
     }
 }
 
-fn empty_dir(node: &Node<'_>, findings: &mut Findings) -> VolumeSource {
+fn empty_dir(node: &JsonCursor<'_>, findings: &mut Findings) -> VolumeSource {
     let medium = node.field("medium");
     let is_huge = medium.text().is_some_and(|text| text.starts_with("HugePages"));
     if is_huge {
@@ -90,7 +90,7 @@ fn empty_dir(node: &Node<'_>, findings: &mut Findings) -> VolumeSource {
     VolumeSource::EmptyDir { memory, size_limit }
 }
 
-fn host_path(node: &Node<'_>, findings: &mut Findings) -> VolumeSource {
+fn host_path(node: &JsonCursor<'_>, findings: &mut Findings) -> VolumeSource {
     const KINDS: [&str; 7] = [
         "DirectoryOrCreate",
         "Directory",
@@ -135,7 +135,7 @@ fn has_parent(path: &str) -> bool {
 
 /// Reads `volumeMounts` of a container.
 pub(super) fn read_mounts(
-    list: &Node<'_>,
+    list: &JsonCursor<'_>,
     known: &BTreeSet<&str>,
     findings: &mut Findings,
 ) -> Vec<VolumeMount> {
@@ -178,7 +178,7 @@ pub(super) fn read_mounts(
     mounts
 }
 
-fn check_volume_name(name: &Node<'_>, known: &BTreeSet<&str>, findings: &mut Findings) {
+fn check_volume_name(name: &JsonCursor<'_>, known: &BTreeSet<&str>, findings: &mut Findings) {
     let Some(text) = name.nonempty() else {
         return findings.required(name.path(), "name the volume");
     };

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Version, choice, limits, member};
 use crate::metadata;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods;
 use crate::resource::{Access, Definition};
@@ -101,7 +101,7 @@ impl Definition for ClusterQueue {
         &[Scope::ClusterQueue]
     }
 
-    fn check(&self, queue: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, queue: &JsonCursor<'_>, findings: &mut Findings) {
         read(queue, findings);
     }
 }
@@ -117,7 +117,7 @@ pub(super) fn cohort_of(queue: &Value) -> Option<&str> {
     name("cohortName").or_else(|| name("cohort"))
 }
 
-pub(super) fn read(queue: &Node<'_>, findings: &mut Findings) -> queues::ClusterQueue {
+pub(super) fn read(queue: &JsonCursor<'_>, findings: &mut Findings) -> queues::ClusterQueue {
     let spec = queue.field("spec");
     let mut cohort = spec.field("cohortName");
     let older = spec.field("cohort");
@@ -150,7 +150,7 @@ pub(super) fn read(queue: &Node<'_>, findings: &mut Findings) -> queues::Cluster
     }
 }
 
-pub(super) fn stop_policy(spec: &Node<'_>, findings: &mut Findings) -> StopPolicy {
+pub(super) fn stop_policy(spec: &JsonCursor<'_>, findings: &mut Findings) -> StopPolicy {
     let policies = [
         ("None", StopPolicy::None),
         ("Hold", StopPolicy::Hold),
@@ -159,7 +159,7 @@ pub(super) fn stop_policy(spec: &Node<'_>, findings: &mut Findings) -> StopPolic
     choice(&spec.field("stopPolicy"), &policies, findings)
 }
 
-fn selector(selector: &Node<'_>, findings: &mut Findings) -> Option<Vec<LabelRule>> {
+fn selector(selector: &JsonCursor<'_>, findings: &mut Findings) -> Option<Vec<LabelRule>> {
     if !selector.is_set() {
         let warning =
             "without it the queue admits no job; `namespaceSelector: {}` admits all namespaces";
@@ -173,7 +173,7 @@ fn selector(selector: &Node<'_>, findings: &mut Findings) -> Option<Vec<LabelRul
     Some(labels.text_map().into_iter().map(equals).chain(expressions).collect())
 }
 
-fn preemption(preemption: &Node<'_>, findings: &mut Findings) -> Preemption {
+fn preemption(preemption: &JsonCursor<'_>, findings: &mut Findings) -> Preemption {
     let never = ("Never", PreemptionPolicy::Never);
     let lower = ("LowerPriority", PreemptionPolicy::LowerPriority);
     let newer = ("LowerOrNewerEqualPriority", PreemptionPolicy::LowerOrNewerEqualPriority);
@@ -199,7 +199,7 @@ fn preemption(preemption: &Node<'_>, findings: &mut Findings) -> Preemption {
     }
 }
 
-fn fungibility(fungibility: &Node<'_>, findings: &mut Findings) -> Fungibility {
+fn fungibility(fungibility: &JsonCursor<'_>, findings: &mut Findings) -> Fungibility {
     let when_borrowing = [("MayStopSearch", false), ("TryNextFlavor", true), ("Borrow", false)];
     let when_preempting = [("TryNextFlavor", false), ("MayStopSearch", true), ("Preempt", true)];
     let preferences = [("BorrowingOverPreemption", false), ("PreemptionOverBorrowing", true)];

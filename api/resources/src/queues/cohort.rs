@@ -4,7 +4,7 @@ use muster_apimachinery::{ResourceInfo, Subresource};
 use muster_model::queues::Member;
 
 use super::{Version, member};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Object as Obj, Text};
@@ -40,12 +40,12 @@ impl Definition for Cohort {
         Some(&SPEC)
     }
 
-    fn check(&self, cohort: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, cohort: &JsonCursor<'_>, findings: &mut Findings) {
         read(cohort, findings);
     }
 }
 
-pub(super) fn read(cohort: &Node<'_>, findings: &mut Findings) -> Member {
+pub(super) fn read(cohort: &JsonCursor<'_>, findings: &mut Findings) -> Member {
     let spec = cohort.field("spec");
     member::read(&spec, &spec.field("parentName"), findings)
 }

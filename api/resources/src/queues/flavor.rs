@@ -6,7 +6,7 @@ use muster_model::queues::Flavor;
 
 use super::{Version, reference};
 use crate::metadata;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods;
 use crate::resource::{Access, Definition};
@@ -55,12 +55,12 @@ impl Definition for ResourceFlavor {
         Some(&SPEC)
     }
 
-    fn check(&self, flavor: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, flavor: &JsonCursor<'_>, findings: &mut Findings) {
         read(flavor, findings);
     }
 }
 
-pub(super) fn read(flavor: &Node<'_>, findings: &mut Findings) -> Flavor {
+pub(super) fn read(flavor: &JsonCursor<'_>, findings: &mut Findings) -> Flavor {
     let spec = flavor.field("spec");
     let labels = spec.field("nodeLabels");
     metadata::check_labels(&labels, findings);
@@ -73,7 +73,7 @@ pub(super) fn read(flavor: &Node<'_>, findings: &mut Findings) -> Flavor {
     }
 }
 
-fn taint(item: &Node<'_>, findings: &mut Findings) -> Option<Taint> {
+fn taint(item: &JsonCursor<'_>, findings: &mut Findings) -> Option<Taint> {
     let text = |field: &str| item.field(field).text().unwrap_or_default();
     let effect = text("effect").parse();
     let taint = effect.and_then(|effect| Taint::new(text("key"), text("value"), effect));

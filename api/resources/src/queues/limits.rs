@@ -6,12 +6,12 @@ use muster_model::annotations::{
 };
 use muster_model::queues::Limits;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Reads the limits of a ClusterQueue from its annotations. Unusable values are reported with the
 /// other annotations.
-pub(super) fn of_queue(queue: &Node<'_>, findings: &mut Findings) -> Limits {
+pub(super) fn of_queue(queue: &JsonCursor<'_>, findings: &mut Findings) -> Limits {
     let annotations = queue.field("metadata").field("annotations");
     let text = |key: &str| annotations.field(key).text().map(str::trim);
     let count = |key: &str| text(key)?.parse().ok().filter(|count| *count > 0);
@@ -27,7 +27,7 @@ pub(super) fn of_queue(queue: &Node<'_>, findings: &mut Findings) -> Limits {
 }
 
 /// Refuses a default run time above the maximum. `field` sets the default.
-pub(super) fn check_default(limits: &Limits, field: &Node<'_>, findings: &mut Findings) {
+pub(super) fn check_default(limits: &Limits, field: &JsonCursor<'_>, findings: &mut Findings) {
     if limits.default_run_time.zip(limits.max_run_time).is_some_and(|(default, max)| default > max)
     {
         let given = field.text().unwrap_or_default();

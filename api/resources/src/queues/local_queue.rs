@@ -6,7 +6,7 @@ use muster_model::queues::{self, QueueName};
 
 use super::cluster_queue::{ADMITTED_WORKLOADS, PENDING_WORKLOADS, stop_policy};
 use super::{Version, member, reference};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Object as Obj, Text};
@@ -63,11 +63,11 @@ impl Definition for LocalQueue {
         Some(&SPEC)
     }
 
-    fn check(&self, queue: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, queue: &JsonCursor<'_>, findings: &mut Findings) {
         read(queue, findings);
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         let old = old.field("spec");
         let new = new.field("spec");
         let target = new.field("clusterQueue");
@@ -77,7 +77,7 @@ impl Definition for LocalQueue {
     }
 }
 
-pub(super) fn read(queue: &Node<'_>, findings: &mut Findings) -> queues::LocalQueue {
+pub(super) fn read(queue: &JsonCursor<'_>, findings: &mut Findings) -> queues::LocalQueue {
     let spec = queue.field("spec");
     let field = spec.field("clusterQueue");
     let name = reference(&field, findings).unwrap_or_default();

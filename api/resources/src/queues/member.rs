@@ -6,7 +6,7 @@ use muster_model::ResourceName;
 use muster_model::queues::{CohortName, FlavorName, FlavorQuotas, Member, Quota, ResourceGroup};
 
 use super::reference;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::Type::{self, List, Object as Obj, Quantity, Text};
 use crate::schema::{self, Object, used};
@@ -42,7 +42,11 @@ static QUOTA: Object = Object {
 };
 
 /// Reads a `spec`. `parent` is its field that names a cohort.
-pub(super) fn read(spec: &Node<'_>, parent: &Node<'_>, findings: &mut Findings) -> Member {
+pub(super) fn read(
+    spec: &JsonCursor<'_>,
+    parent: &JsonCursor<'_>,
+    findings: &mut Findings,
+) -> Member {
     let groups = spec.field("resourceGroups");
     check_count(&groups, 0, MAX_GROUPS, findings);
     let mut reader = GroupReader { parent, resources: BTreeSet::new(), flavors: BTreeSet::new() };
@@ -53,7 +57,7 @@ pub(super) fn read(spec: &Node<'_>, parent: &Node<'_>, findings: &mut Findings) 
     }
 }
 
-fn weight(fair_sharing: &Node<'_>, findings: &mut Findings) -> Option<u64> {
+fn weight(fair_sharing: &JsonCursor<'_>, findings: &mut Findings) -> Option<u64> {
     let field = fair_sharing.field("weight");
     let Some(value) = field.value() else { return fair_sharing.is_set().then_some(1000) };
     let weight = schema::quantity(value).ok()?.millis();
@@ -63,7 +67,7 @@ fn weight(fair_sharing: &Node<'_>, findings: &mut Findings) -> Option<u64> {
     weight
 }
 
-fn check_count(list: &Node<'_>, min: usize, max: usize, findings: &mut Findings) {
+fn check_count(list: &JsonCursor<'_>, min: usize, max: usize, findings: &mut Findings) {
     match list.items().count() {
         count if count < min => findings.required(list.path(), "list at least one"),
         count if count > max => findings.forbidden(list.path(), format!("list at most {max}")),
@@ -73,13 +77,13 @@ fn check_count(list: &Node<'_>, min: usize, max: usize, findings: &mut Findings)
 
 /// Reads the groups of one object, in which each resource and each flavor may appear only once.
 struct GroupReader<'r, 'm> {
-    parent: &'r Node<'m>,
+    parent: &'r JsonCursor<'m>,
     resources: BTreeSet<String>,
     flavors: BTreeSet<String>,
 }
 
 impl GroupReader<'_, '_> {
-    fn group(&mut self, group: &Node<'_>, findings: &mut Findings) -> ResourceGroup {
+    fn group(&mut self, group: &JsonCursor<'_>, findings: &mut Findings) -> ResourceGroup {
         let covered = group.field("coveredResources");
         let flavors = group.field("flavors");
         check_count(&covered, 1, MAX_GROUP_ENTRIES, findings);
@@ -102,7 +106,7 @@ impl GroupReader<'_, '_> {
 
     fn flavor(
         &mut self,
-        flavor: &Node<'_>,
+        flavor: &JsonCursor<'_>,
         covered: &[String],
         findings: &mut Findings,
     ) -> FlavorQuotas {
@@ -135,7 +139,12 @@ impl GroupReader<'_, '_> {
         FlavorQuotas { flavor: FlavorName(name), quotas }
     }
 
-    fn quota(&self, item: &Node<'_>, resource: &ResourceName, findings: &mut Findings) -> Quota {
+    fn quota(
+        &self,
+        item: &JsonCursor<'_>,
+        resource: &ResourceName,
+        findings: &mut Findings,
+    ) -> Quota {
         let fields =
             ["nominalQuota", "borrowingLimit", "lendingLimit"].map(|name| item.field(name));
         let [nominal, borrowing_limit, lending_limit] =
@@ -165,7 +174,7 @@ impl GroupReader<'_, '_> {
 
 /// Reads a quantity of a resource in its base unit.
 pub(super) fn amount(
-    field: &Node<'_>,
+    field: &JsonCursor<'_>,
     resource: &ResourceName,
     findings: &mut Findings,
 ) -> Option<u64> {

@@ -2,7 +2,7 @@
 
 use muster_apimachinery::ResourceInfo;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::queues::scheduling::group::{self, POD_GROUP_SPEC};
 use crate::resource::Definition;
@@ -26,12 +26,12 @@ impl Definition for PodGroup {
         Some(&POD_GROUP_SPEC)
     }
 
-    fn check(&self, pod_group: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, pod_group: &JsonCursor<'_>, findings: &mut Findings) {
         group::check(&pod_group.field("spec"), findings);
     }
 
     /// Jobs read the group when they are submitted, and would not notice a change.
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         if old.field("spec").value() != new.field("spec").value() {
             findings.forbidden(new.field("spec").path(), "may not be changed in an update");
         }

@@ -4,7 +4,7 @@ use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::annotations::{ALLOWED_NAMESPACES, ALLOWED_USERS, Scope};
 use muster_model::queues;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::{
@@ -61,7 +61,7 @@ impl Definition for PriorityClass {
         &[Scope::PriorityClass]
     }
 
-    fn check(&self, class: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, class: &JsonCursor<'_>, findings: &mut Findings) {
         let name = class.field("metadata").field("name");
         if name.text().is_some_and(|name| name.starts_with("system-")) {
             findings.forbidden(
@@ -91,7 +91,7 @@ impl Definition for PriorityClass {
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         for field in ["value", "preemptionPolicy"] {
             if old.field(field).value() != new.field(field).value() {
                 findings.forbidden(new.field(field).path(), "may not be changed in an update");
@@ -101,7 +101,7 @@ impl Definition for PriorityClass {
 }
 
 /// Reads a PriorityClass or a WorkloadPriorityClass.
-pub(crate) fn read(class: &Node<'_>) -> queues::PriorityClass {
+pub(crate) fn read(class: &JsonCursor<'_>) -> queues::PriorityClass {
     let names = |key: &str| {
         let list = class.field("metadata").field("annotations").field(key).text();
         let names = list.unwrap_or_default().split(',').map(str::trim);

@@ -5,7 +5,7 @@ use muster_model::{JobKind, Quantity, ResourceName, Rule};
 use serde_json::{Map, Value, json};
 
 use crate::object::ObjectView;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::nodes::rule;
 use crate::registry::Resource;
@@ -74,7 +74,7 @@ impl Definition for ResourceQuota {
         Some(&SPEC)
     }
 
-    fn check(&self, quota: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, quota: &JsonCursor<'_>, findings: &mut Findings) {
         read_class_rules(quota, findings);
         for (name, value) in quota.field("spec").field("hard").entries() {
             check_limit(name, &value, findings);
@@ -115,7 +115,7 @@ pub fn is_quota_key(name: &str) -> bool {
 }
 
 /// Validates an entry of `spec.hard`.
-pub(crate) fn check_limit(name: &str, value: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check_limit(name: &str, value: &JsonCursor<'_>, findings: &mut Findings) {
     let Some(limited) = limited(name) else {
         return findings.invalid(value.path(), name, KNOWN_KEYS);
     };
@@ -128,12 +128,12 @@ pub(crate) fn check_limit(name: &str, value: &Node<'_>, findings: &mut Findings)
 
 /// The rules that the priority class of a job must match to count against an accepted quota.
 pub fn class_rules(quota: &Value) -> Vec<Rule> {
-    read_class_rules(&Node::root(quota), &mut Findings::default())
+    read_class_rules(&JsonCursor::root(quota), &mut Findings::default())
 }
 
-fn read_class_rules(quota: &Node<'_>, findings: &mut Findings) -> Vec<Rule> {
+fn read_class_rules(quota: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Rule> {
     let expressions = quota.field("spec").field("scopeSelector").field("matchExpressions");
-    let read = |expression: Node<'_>| {
+    let read = |expression: JsonCursor<'_>| {
         let scope = expression.field("scopeName");
         if scope.text() != Some("PriorityClass") {
             findings.not_supported(

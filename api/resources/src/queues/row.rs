@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::cluster_queue;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema;
 
@@ -59,7 +59,7 @@ impl QueueRow {
 
     /// Summarizes a ClusterQueue or a LocalQueue with its status. `namespaces` is left empty.
     pub fn of(queue: &Value) -> Self {
-        let member = cluster_queue::read(&Node::root(queue), &mut Findings::default()).member;
+        let member = cluster_queue::read(&JsonCursor::root(queue), &mut Findings::default()).member;
         let status = &queue["status"];
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let mut resources = Vec::new();

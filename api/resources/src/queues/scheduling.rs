@@ -20,7 +20,7 @@ pub use self::keys::{
     PREFERRED_TOPOLOGY_ANNOTATION, PRIORITY_CLASS_LABEL, QUEUE_LABEL, REQUIRED_TOPOLOGY_ANNOTATION,
 };
 use crate::jobs::kind::Job;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::registry::Resource;
 
@@ -31,7 +31,7 @@ const MAX_DEPENDENCIES: usize = 1000;
 pub(crate) fn policy(
     job: &Job<'_>,
     roles: &[RoleSpec],
-    pod_specs: &[Node<'_>],
+    pod_specs: &[JsonCursor<'_>],
     findings: &mut Findings,
 ) -> SchedulingPolicy {
     let labels = job.metadata.field("labels").text_map();
@@ -84,7 +84,7 @@ fn first<'n>(
     Some(first.to_owned())
 }
 
-fn gates(pod_specs: &[Node<'_>], findings: &mut Findings) -> Vec<String> {
+fn gates(pod_specs: &[JsonCursor<'_>], findings: &mut Findings) -> Vec<String> {
     let mut gates = Vec::new();
     for gate in pod_specs.iter().flat_map(|spec| spec.field("schedulingGates").items()) {
         match gate.field("name").nonempty() {
@@ -98,7 +98,7 @@ fn gates(pod_specs: &[Node<'_>], findings: &mut Findings) -> Vec<String> {
 }
 
 /// A mistake here is an error, because the job would otherwise start too early.
-fn dependencies(annotation: &Node<'_>, findings: &mut Findings) -> Vec<Dependency> {
+fn dependencies(annotation: &JsonCursor<'_>, findings: &mut Findings) -> Vec<Dependency> {
     let items = annotation.text().unwrap_or_default().split(',');
     let mut dependencies = Vec::new();
     for item in items.map(str::trim).filter(|item| !item.is_empty()) {
@@ -121,7 +121,7 @@ fn dependencies(annotation: &Node<'_>, findings: &mut Findings) -> Vec<Dependenc
 /// Replaces a plural or a short name with the kind.
 fn with_known_kind(
     dependency: Dependency,
-    annotation: &Node<'_>,
+    annotation: &JsonCursor<'_>,
     findings: &mut Findings,
 ) -> Dependency {
     let Some(written) = dependency.kind.as_deref() else { return dependency };
@@ -182,17 +182,17 @@ pub fn inherit_scheduling(owner: &Value, job: &mut Value) {
         [("labels", QUEUE_LABEL), ("labels", PRIORITY_CLASS_LABEL), ("annotations", PREEMPTIBLE)]
     {
         let value = &owner["metadata"][map][key];
-        if value.is_string() && find_field(&Node::root(job), key).is_none() {
+        if value.is_string() && find_field(&JsonCursor::root(job), key).is_none() {
             job["metadata"][map][key] = value.clone();
         }
     }
 }
 
 /// Returns the first field with this name, at any depth.
-fn find_field<'m>(node: &Node<'m>, name: &str) -> Option<Node<'m>> {
+fn find_field<'m>(node: &JsonCursor<'m>, name: &str) -> Option<JsonCursor<'m>> {
     let mut children = node.entries().map(|(_, child)| child).chain(node.items());
     Some(node.field(name))
-        .filter(Node::is_set)
+        .filter(JsonCursor::is_set)
         .or_else(|| children.find_map(|child| find_field(&child, name)))
 }
 
@@ -208,7 +208,7 @@ impl Resource {
     ) {
         let Some(path) = self.job().and_then(|kind| kind.suspend_path()) else { return };
         let has_queue = has_default_queue
-            || Node::root(job)
+            || JsonCursor::root(job)
                 .field("metadata")
                 .field("labels")
                 .field(QUEUE_LABEL)

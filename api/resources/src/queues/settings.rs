@@ -6,7 +6,7 @@ use muster_model::queues::{Limits, SchedulerConfig};
 use muster_model::{Millis, ResourceName};
 
 use super::{limits, member};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Flag, Int32, Object as Obj, Quantity, Text};
@@ -53,7 +53,7 @@ impl Definition for Settings {
         Some(&SPEC)
     }
 
-    fn check(&self, settings: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, settings: &JsonCursor<'_>, findings: &mut Findings) {
         let name = settings.field("metadata").field("name");
         if name.text() != Some(NAME) {
             let advice = format!("a cluster has one SchedulerConfig, which is named {NAME}");
@@ -64,7 +64,11 @@ impl Definition for Settings {
 }
 
 /// Sets the fields of `config` that this object defines.
-pub(super) fn read(settings: &Node<'_>, config: &mut SchedulerConfig, findings: &mut Findings) {
+pub(super) fn read(
+    settings: &JsonCursor<'_>,
+    config: &mut SchedulerConfig,
+    findings: &mut Findings,
+) {
     let spec = settings.field("spec");
     let default_run_time = spec.field("defaultRunTime");
     config.limits = Limits {
@@ -89,7 +93,7 @@ pub(super) fn read(settings: &Node<'_>, config: &mut SchedulerConfig, findings: 
     config.requires_queue = spec.field("requireQueue").flag();
 }
 
-fn time(field: &Node<'_>, findings: &mut Findings) -> Option<Millis> {
+fn time(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<Millis> {
     let text = field.text()?;
     let time = duration(text);
     if time.is_none() {
@@ -98,7 +102,7 @@ fn time(field: &Node<'_>, findings: &mut Findings) -> Option<Millis> {
     time
 }
 
-fn count(field: &Node<'_>, findings: &mut Findings) -> Option<u32> {
+fn count(field: &JsonCursor<'_>, findings: &mut Findings) -> Option<u32> {
     let given = field.int()?;
     if given < 1 {
         findings.invalid(field.path(), given, "must be at least 1; omit it for no limit");

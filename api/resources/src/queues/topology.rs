@@ -4,7 +4,7 @@ use muster_apimachinery::ResourceInfo;
 use muster_model::{LABEL_KEY, is_label_key};
 
 use super::Version;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{List, Object as Obj, Text};
@@ -40,12 +40,12 @@ impl Definition for Topology {
         Some(&SPEC)
     }
 
-    fn check(&self, topology: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, topology: &JsonCursor<'_>, findings: &mut Findings) {
         read(topology, findings);
     }
 }
 
-pub(super) fn read(topology: &Node<'_>, findings: &mut Findings) -> Vec<String> {
+pub(super) fn read(topology: &JsonCursor<'_>, findings: &mut Findings) -> Vec<String> {
     let list = topology.field("spec").field("levels");
     let count = list.items().count();
     if !(1..=MAX_LEVELS).contains(&count) {

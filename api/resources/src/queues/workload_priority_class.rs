@@ -4,7 +4,7 @@ use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::annotations::Scope;
 
 use super::Version;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::{Access, Definition};
 use crate::schema::Type::{Int32, Text};
@@ -38,7 +38,7 @@ impl Definition for WorkloadPriorityClass {
         &[Scope::PriorityClass]
     }
 
-    fn check(&self, class: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, class: &JsonCursor<'_>, findings: &mut Findings) {
         let value = class.field("value");
         if !value.is_set() {
             findings.required(value.path(), "set the priority of jobs in this class");

@@ -6,7 +6,7 @@ use muster_apimachinery::{
 use muster_model::{Timestamp, Uid};
 use serde_json::{Value, json};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::{
@@ -45,14 +45,14 @@ impl Definition for Sweep {
         Some(&SPEC)
     }
 
-    fn check(&self, sweep: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, sweep: &JsonCursor<'_>, findings: &mut Findings) {
         let trials = sweep.field("spec").field("maxTrialCount");
         if trials.int().is_some_and(|count| count < 1) {
             findings.invalid(trials.path(), trials.int(), "must be at least 1");
         }
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         let algorithm = new.field("spec").field("algorithm");
         if old.field("spec").field("algorithm").value() != algorithm.value() {
             findings.forbidden(algorithm.path(), "the trials so far were suggested by another one");

@@ -1,7 +1,7 @@
 //! KServe's annotations of an InferenceService.
 
 use super::values::keyword;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::suggest::nearest;
 
@@ -45,7 +45,7 @@ pub enum DeploymentMode {
 }
 
 impl DeploymentMode {
-    pub(super) fn of(annotations: &Node<'_>) -> Self {
+    pub(super) fn of(annotations: &JsonCursor<'_>) -> Self {
         match annotations.field(DEPLOYMENT_MODE).text() {
             Some("Standard" | "RawDeployment") => Self::Standard,
             _ => Self::Knative,
@@ -62,12 +62,12 @@ impl DeploymentMode {
 }
 
 /// Whether an annotation that holds a flag is set.
-pub(super) fn is_on(annotations: &Node<'_>, key: &str) -> bool {
+pub(super) fn is_on(annotations: &JsonCursor<'_>, key: &str) -> bool {
     annotations.field(key).text().is_some_and(|text| text.eq_ignore_ascii_case("true"))
 }
 
 /// Checks the annotations of a service, except those that set how it scales.
-pub(super) fn check(annotations: &Node<'_>, findings: &mut Findings) {
+pub(super) fn check(annotations: &JsonCursor<'_>, findings: &mut Findings) {
     for (key, value) in annotations.entries() {
         let text = value.text().unwrap_or_default();
         match key {

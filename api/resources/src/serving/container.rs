@@ -6,7 +6,7 @@
 use muster_model::Quantity;
 use serde_json::{Value, json};
 
-use crate::parse::cursor::{Node, items};
+use crate::parse::cursor::{JsonCursor, items};
 use crate::pods::merge::merge;
 use crate::schema::quantity;
 
@@ -29,7 +29,7 @@ pub(super) fn overlay(base: &mut Value, user: &Value) {
     }
     // The runtime's request must not exceed the user's limit, nor its limit undercut the user's request.
     for (given, other) in [("limits", "requests"), ("requests", "limits")] {
-        for (name, amount) in Node::root(&user["resources"][given]).entries() {
+        for (name, amount) in JsonCursor::root(&user["resources"][given]).entries() {
             let amount = amount.value();
             let old = &base["resources"][other][name];
             let conflicts = match (amount.and_then(read_quantity), read_quantity(old)) {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::service::check_route_name;
 use super::values::{http_url, keyword, number, timeout};
 use super::{INFO, READY, URL, schema};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::suggest::nearest;
 use crate::resource::{Definition, InvalidName};
@@ -49,7 +49,7 @@ impl Definition for InferenceGraph {
         check_route_name(name)
     }
 
-    fn check(&self, manifest: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, manifest: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = manifest.field("spec");
         let nodes = spec.field("nodes");
         let size: usize =
@@ -74,10 +74,10 @@ impl Definition for InferenceGraph {
 
 /// Returns the graph of an accepted manifest.
 pub fn graph_of(manifest: &Value) -> Graph {
-    read(&Node::root(manifest).field("spec"), &mut Findings::default())
+    read(&JsonCursor::root(manifest).field("spec"), &mut Findings::default())
 }
 
-fn read(spec: &Node<'_>, findings: &mut Findings) -> Graph {
+fn read(spec: &JsonCursor<'_>, findings: &mut Findings) -> Graph {
     let given = spec.field("nodes");
     let mut nodes = BTreeMap::new();
     for (name, node) in given.entries() {
@@ -90,7 +90,7 @@ fn read(spec: &Node<'_>, findings: &mut Findings) -> Graph {
     }
 }
 
-fn read_node(node: &Node<'_>, nodes: &Node<'_>, findings: &mut Findings) -> GraphNode {
+fn read_node(node: &JsonCursor<'_>, nodes: &JsonCursor<'_>, findings: &mut Findings) -> GraphNode {
     let router = node.field("routerType");
     if router.nonempty().is_none() {
         findings.required(router.path(), "set it to Sequence, Splitter, Ensemble or Switch");
@@ -123,9 +123,9 @@ fn read_node(node: &Node<'_>, nodes: &Node<'_>, findings: &mut Findings) -> Grap
 }
 
 fn read_step(
-    step: &Node<'_>,
+    step: &JsonCursor<'_>,
     kind: NodeKind,
-    nodes: &Node<'_>,
+    nodes: &JsonCursor<'_>,
     findings: &mut Findings,
 ) -> Option<GraphStep> {
     let weight = step.field("weight");
@@ -169,7 +169,11 @@ fn read_step(
     })
 }
 
-fn target(step: &Node<'_>, nodes: &Node<'_>, findings: &mut Findings) -> Option<StepTarget> {
+fn target(
+    step: &JsonCursor<'_>,
+    nodes: &JsonCursor<'_>,
+    findings: &mut Findings,
+) -> Option<StepTarget> {
     let [service, url, node] =
         ["serviceName", "serviceUrl", "nodeName"].map(|name| step.field(name));
     match (service.nonempty(), url.nonempty(), node.nonempty()) {
@@ -183,7 +187,7 @@ fn target(step: &Node<'_>, nodes: &Node<'_>, findings: &mut Findings) -> Option<
             return Some(StepTarget::Url(http_url(&url, findings)?.to_owned()));
         }
         (None, None, Some(name)) if nodes.field(name).is_set() => {
-            return Some(StepTarget::Node(name.to_owned()));
+            return Some(StepTarget::JsonCursor(name.to_owned()));
         }
         (None, None, Some(name)) => {
             let known = nearest(name, nodes.entries().map(|(name, _)| name));
@@ -236,7 +240,7 @@ impl<'g> Walk<'g> {
             if self.steps > MAX_STEPS {
                 return Err(ShapeError::TooManySteps);
             }
-            if let StepTarget::Node(next) = &step.target {
+            if let StepTarget::JsonCursor(next) = &step.target {
                 self.enter(next)?;
             }
         }

@@ -9,7 +9,7 @@ use super::container;
 use super::runtimes::{CLUSTER_KIND, NAMESPACED_KIND, PROTOCOLS, STOCK_RUNTIMES};
 use super::values::{keyword, number};
 use super::{INFO, SERVER_CONTAINER, schema};
-use crate::parse::cursor::{Node, items};
+use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::pods::{self, PodRules};
 use crate::resource::Definition;
@@ -60,7 +60,7 @@ impl Definition for ServingRuntime {
         Some(&schema::RUNTIME)
     }
 
-    fn check(&self, runtime: &Node<'_>, findings: &mut Findings) {
+    fn check(&self, runtime: &JsonCursor<'_>, findings: &mut Findings) {
         let spec = runtime.field("spec");
         for protocol in spec.field("protocolVersions").items() {
             keyword(&protocol, &PROTOCOLS, findings);
@@ -88,7 +88,7 @@ impl Definition for ServingRuntime {
 }
 
 /// Checks the pod, with a stand-in for each template.
-fn check_pod(spec: &Node<'_>, findings: &mut Findings) {
+fn check_pod(spec: &JsonCursor<'_>, findings: &mut Findings) {
     let mut pod = spec.value().cloned().unwrap_or_default();
     container::rewrite_texts(&mut pod, &|text| container::expand(text, &json!({"name": "name"})));
     if let Some(first) = pod.pointer_mut("/containers/0").and_then(Value::as_object_mut) {
@@ -97,7 +97,7 @@ fn check_pod(spec: &Node<'_>, findings: &mut Findings) {
     let metadata = json!({"labels": pod["labels"], "annotations": pod["annotations"]});
     let mut found = Findings::default();
     pods::read(
-        &Node::root(&json!({"metadata": metadata, "spec": pod})),
+        &JsonCursor::root(&json!({"metadata": metadata, "spec": pod})),
         PodRules::PLAIN,
         &mut found,
     );

@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use super::status::FailureReason;
 use super::stock;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::document::shorten;
 use crate::parse::suggest::nearest;
 
@@ -56,13 +56,13 @@ pub(super) struct Wanted<'m> {
 /// A runtime, and the protocol in which it serves the model.
 pub(super) struct Choice<'r> {
     pub(super) name: RuntimeName,
-    pub(super) spec: Node<'r>,
+    pub(super) spec: JsonCursor<'r>,
     pub(super) protocol: &'static str,
 }
 
 impl<'m> Wanted<'m> {
     /// Reads the field `form` of a predictor, such as `model` or `sklearn`.
-    pub(super) fn read(form: &'static str, model: &Node<'m>) -> Self {
+    pub(super) fn read(form: &'static str, model: &JsonCursor<'m>) -> Self {
         let format = model.field("modelFormat");
         Self {
             format: format.field("name").text().unwrap_or(form),
@@ -141,7 +141,7 @@ impl<'r> Runtime<'r> {
         } else {
             RuntimeName::Cluster(name)
         };
-        Choice { name, spec: Node::root(self.0).field("spec"), protocol }
+        Choice { name, spec: JsonCursor::root(self.0).field("spec"), protocol }
     }
 }
 

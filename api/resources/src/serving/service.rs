@@ -12,7 +12,7 @@ use super::{
 };
 use crate::admit::AdmitContext;
 use crate::object::ObjectView;
-use crate::parse::cursor::{Node, items};
+use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::resource::{Definition, InvalidName};
 use crate::schema::Object;
@@ -63,7 +63,7 @@ impl Definition for InferenceService {
         check_route_name(name)
     }
 
-    fn check_in(&self, service: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+    fn check_in(&self, service: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
         validation::check(service, &context.serving_runtimes, findings);
     }
 
@@ -98,7 +98,7 @@ impl Definition for InferenceService {
         Some(new)
     }
 
-    fn check_change(&self, old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+    fn check_change(&self, old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
         let [old, new] = [old, new].map(|root| Service::at(root.clone()));
         if old.mode() != new.mode() {
             let advice = format!("the service was created in the mode {}", old.mode().as_str());

@@ -13,7 +13,7 @@ use super::annotations::{AUTOSCALER_CLASS, AUTOSCALER_METRIC, DeploymentMode, TA
 use super::spec::ComponentSpec;
 use super::template::HTTP_ENDPOINT;
 use super::values::{http_url, keyword, number, timeout};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// The most replicas that a manifest may ask for.
@@ -68,7 +68,7 @@ fn scaling(component: &ComponentSpec<'_>, findings: &mut Findings) -> Scaling {
         || class.text() == Some("hpa")
         || component.annotation(KNATIVE_CLASS).text() == Some("hpa.autoscaling.knative.dev");
     let mut scaling = Scaling::default();
-    for (key, value) in component.annotations().iter().flat_map(Node::entries) {
+    for (key, value) in component.annotations().iter().flat_map(JsonCursor::entries) {
         let text = value.text().unwrap_or_default();
         match scaling.annotate(key, text) {
             Ok(()) => {}
@@ -140,7 +140,7 @@ fn read_metric(component: &ComponentSpec<'_>, scaling: &mut Scaling, findings: &
     }
 }
 
-fn read_limits(spec: &Node<'_>, scaling: &mut Scaling, findings: &mut Findings) {
+fn read_limits(spec: &JsonCursor<'_>, scaling: &mut Scaling, findings: &mut Findings) {
     let min = spec.field("minReplicas");
     let max = spec.field("maxReplicas");
     scaling.min = number(&min, 0..=MAX_REPLICAS, findings).unwrap_or(1);
@@ -158,7 +158,7 @@ fn read_limits(spec: &Node<'_>, scaling: &mut Scaling, findings: &mut Findings) 
     }
 }
 
-fn batching(batcher: &Node<'_>, findings: &mut Findings) -> Option<Batching> {
+fn batching(batcher: &JsonCursor<'_>, findings: &mut Findings) -> Option<Batching> {
     let mut positive = |name: &str, default: u32| {
         let given = number(&batcher.field(name), 0..=MAX_COUNT, findings);
         given.filter(|given| *given > 0).unwrap_or(default)
@@ -204,7 +204,7 @@ fn logging(component: &ComponentSpec<'_>, findings: &mut Findings) -> Option<Log
 }
 
 /// Reads `deploymentStrategy`.
-pub(super) fn unavailable(strategy: &Node<'_>, findings: &mut Findings) -> Unavailable {
+pub(super) fn unavailable(strategy: &JsonCursor<'_>, findings: &mut Findings) -> Unavailable {
     if keyword(&strategy.field("type"), &["RollingUpdate", "Recreate"], findings)
         == Some("Recreate")
     {

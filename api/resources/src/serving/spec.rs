@@ -9,7 +9,7 @@ use super::runtimes::{ServingRuntimes, Unservable};
 use super::settings::{self, Unavailable};
 use super::status::Component;
 use super::template::{self, Template};
-use crate::parse::cursor::{Node, items};
+use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::pods::merge::merge;
 
@@ -28,13 +28,13 @@ pub(super) const FRAMEWORKS: [&str; 10] = [
 ];
 
 /// The fields of a predictor that a canary neither inherits nor may set.
-pub(super) const NOT_OF_CANARIES: [&str; 5] =
+pub(super) const FIELDS_EXCLUDED_FROM_CANARIES: [&str; 5] =
     ["maxReplicas", "scaleTarget", "scaleMetric", "autoScaling", "canaryTrafficPercent"];
 
 /// An InferenceService.
 #[derive(Debug, Clone)]
 pub struct Service<'m> {
-    root: Node<'m>,
+    root: JsonCursor<'m>,
 }
 
 /// The predictor, the transformer or the explainer of a service.
@@ -43,7 +43,7 @@ pub struct ComponentSpec<'m> {
     /// Which of them it is.
     pub kind: Component,
     pub(super) service: Service<'m>,
-    pub(super) spec: Node<'m>,
+    pub(super) spec: JsonCursor<'m>,
 }
 
 /// An entry of `spec.canary`.
@@ -61,14 +61,14 @@ pub struct Canary {
 impl<'m> Service<'m> {
     /// Wraps a manifest.
     pub fn new(manifest: &'m Value) -> Self {
-        Self::at(Node::root(manifest))
+        Self::at(JsonCursor::root(manifest))
     }
 
-    pub(super) fn at(root: Node<'m>) -> Self {
+    pub(super) fn at(root: JsonCursor<'m>) -> Self {
         Self { root }
     }
 
-    pub(super) fn metadata(&self, field: &str) -> Node<'m> {
+    pub(super) fn metadata(&self, field: &str) -> JsonCursor<'m> {
         self.root.field("metadata").field(field)
     }
 
@@ -113,7 +113,7 @@ impl<'m> Service<'m> {
 }
 
 impl Canary {
-    fn read(entry: &Node<'_>, stable: &Node<'_>) -> Self {
+    fn read(entry: &JsonCursor<'_>, stable: &JsonCursor<'_>) -> Self {
         let own = entry.field("predictor");
         let percent = entry.field("trafficPercent").int().unwrap_or(0).clamp(0, 100) as u32;
         let stable_replicas = stable.field("minReplicas").int().unwrap_or(1).clamp(0, 1 << 20);
@@ -127,7 +127,7 @@ impl Canary {
         align_servers(&mut predictor, &mut changes);
         merge(&mut predictor, &changes);
         if let Some(fields) = predictor.as_object_mut() {
-            fields.retain(|name, _| !NOT_OF_CANARIES.contains(&name.as_str()));
+            fields.retain(|name, _| !FIELDS_EXCLUDED_FROM_CANARIES.contains(&name.as_str()));
         }
         merge(&mut predictor, &json!({"minReplicas": replicas, "maxReplicas": replicas.max(1)}));
         let name = own.field("name").text().unwrap_or_default().to_owned();
@@ -136,7 +136,7 @@ impl Canary {
 
     /// Returns the canary's predictor.
     pub fn component<'m>(&'m self, service: &Service<'m>) -> ComponentSpec<'m> {
-        let spec = Node::new(Some(&self.predictor), self.path.clone());
+        let spec = JsonCursor::new(Some(&self.predictor), self.path.clone());
         ComponentSpec { kind: Component::Predictor, service: service.clone(), spec }
     }
 }
@@ -161,22 +161,22 @@ impl<'m> ComponentSpec<'m> {
     }
 
     /// The annotations of the service, and then those of the component, which take precedence.
-    pub(super) fn annotations(&self) -> [Node<'m>; 2] {
+    pub(super) fn annotations(&self) -> [JsonCursor<'m>; 2] {
         [self.service.metadata("annotations"), self.spec.field("annotations")]
     }
 
-    pub(super) fn annotation(&self, key: &str) -> Node<'m> {
+    pub(super) fn annotation(&self, key: &str) -> JsonCursor<'m> {
         let [shared, own] = self.annotations().map(|annotations| annotations.field(key));
         if own.is_set() { own } else { shared }
     }
 
     /// The field that names a model for a runtime or for Alibi, and the name of that field.
-    pub(super) fn model(&self) -> Option<(&'static str, Node<'m>)> {
+    pub(super) fn model(&self) -> Option<(&'static str, JsonCursor<'m>)> {
         self.models().into_iter().next()
     }
 
     /// All such fields. A valid component has at most one.
-    pub(super) fn models(&self) -> Vec<(&'static str, Node<'m>)> {
+    pub(super) fn models(&self) -> Vec<(&'static str, JsonCursor<'m>)> {
         let forms: Vec<&'static str> = match self.kind {
             Component::Predictor => std::iter::once("model").chain(FRAMEWORKS).collect(),
             Component::Transformer => Vec::new(),

@@ -12,7 +12,7 @@ use super::schema::is_pod_field;
 use super::spec::ComponentSpec;
 use super::status::Component;
 use super::{COMPONENT_LABEL, SERVER_CONTAINER, SERVICE_LABEL, settings, stock};
-use crate::parse::cursor::{Node, items};
+use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::pods::merge::merge;
 use crate::schema::core::CONTAINER;
@@ -168,7 +168,7 @@ pub(super) fn render(
     Ok(Template { replica, backend })
 }
 
-fn alibi_container(alibi: &Node<'_>) -> Value {
+fn alibi_container(alibi: &JsonCursor<'_>) -> Value {
     let mut server = stock::alibi_container();
     let config = alibi.field("config").text_map();
     container::append_args(
@@ -205,7 +205,7 @@ fn port_number(port: &Value) -> Option<u16> {
 
 impl Draft {
     /// Merges the pod fields, the labels and the annotations of a runtime or a component.
-    fn add(&mut self, part: &Node<'_>) {
+    fn add(&mut self, part: &JsonCursor<'_>) {
         self.add_metadata(&part.field("labels"), &part.field("annotations"));
         for (name, field) in part.entries().filter(|(name, _)| is_pod_field(name)) {
             match (name, field.value()) {
@@ -223,7 +223,7 @@ impl Draft {
         }
     }
 
-    fn add_metadata(&mut self, labels: &Node<'_>, annotations: &Node<'_>) {
+    fn add_metadata(&mut self, labels: &JsonCursor<'_>, annotations: &JsonCursor<'_>) {
         let mut annotations = annotations.text_map();
         annotations.retain(|key, _| !NOT_INHERITED.contains(&key.as_str()));
         let more = json!({"labels": labels.text_map(), "annotations": annotations});
@@ -258,7 +258,7 @@ impl Draft {
     }
 
     /// Merges `model` or `alibi` into the server's container.
-    fn add_model(&mut self, model: &Node<'_>) {
+    fn add_model(&mut self, model: &JsonCursor<'_>) {
         let fields = model.entries().filter(|(name, _)| CONTAINER.has(name) && *name != "name");
         let given: Map<String, Value> = fields
             .filter_map(|(name, field)| Some((name.to_owned(), field.value()?.clone())))

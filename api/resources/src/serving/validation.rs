@@ -7,13 +7,13 @@ use serde_json::{Map, Value, json};
 
 use super::runtimes::{PROTOCOLS, RuntimeName, ServingRuntimes, Wanted};
 use super::schema::is_pod_field;
-use super::spec::{ComponentSpec, FRAMEWORKS, NOT_OF_CANARIES, Service};
+use super::spec::{ComponentSpec, FIELDS_EXCLUDED_FROM_CANARIES, FRAMEWORKS, Service};
 use super::status::Component;
 use super::stock::TENSORFLOW_SERVING;
 use super::template::{COLLOCATED_TRANSFORMER, Location, STORAGE_VARIABLE, is_built_in};
 use super::values::{keyword, number};
 use super::{SERVER_CONTAINER, annotations, settings};
-use crate::parse::cursor::{Node, items};
+use crate::parse::cursor::{JsonCursor, items};
 use crate::parse::findings::Findings;
 use crate::parse::syntax::{DNS_LABEL, is_dns_label};
 use crate::pods::merge::merge;
@@ -22,7 +22,7 @@ use crate::pods::{self, PodRules};
 /// The most entries of `spec.canary` and of `storageUris`.
 const MAX_ENTRIES: usize = 16;
 
-pub(super) fn check(root: &Node<'_>, runtimes: &ServingRuntimes, findings: &mut Findings) {
+pub(super) fn check(root: &JsonCursor<'_>, runtimes: &ServingRuntimes, findings: &mut Findings) {
     let service = Service::at(root.clone());
     let spec = root.field("spec");
     annotations::check(&service.metadata("annotations"), findings);
@@ -90,7 +90,8 @@ fn check_component(
 fn check_form(component: &ComponentSpec<'_>, findings: &mut Findings) -> bool {
     let containers = component.spec.field("containers");
     let mut forms: Vec<&str> = component.models().into_iter().map(|(form, _)| form).collect();
-    let is_server = |container: Node<'_>| container.field("name").text() == Some(SERVER_CONTAINER);
+    let is_server =
+        |container: JsonCursor<'_>| container.field("name").text() == Some(SERVER_CONTAINER);
     if containers.items().any(is_server) || (forms.is_empty() && containers.items().count() > 0) {
         forms.push("containers");
     }
@@ -115,7 +116,7 @@ fn check_form(component: &ComponentSpec<'_>, findings: &mut Findings) -> bool {
 }
 
 /// Returns whether a runtime can be looked for.
-fn check_model(form: &str, model: &Node<'_>, findings: &mut Findings) -> bool {
+fn check_model(form: &str, model: &JsonCursor<'_>, findings: &mut Findings) -> bool {
     let errors = findings.errors();
     let format = model.field("modelFormat").field("name");
     if form == "model" && format.nonempty().is_none() {
@@ -136,7 +137,7 @@ fn check_model(form: &str, model: &Node<'_>, findings: &mut Findings) -> bool {
     findings.errors() == errors
 }
 
-fn check_alibi(alibi: &Node<'_>, findings: &mut Findings) {
+fn check_alibi(alibi: &JsonCursor<'_>, findings: &mut Findings) {
     let kind = alibi.field("type");
     match kind.nonempty() {
         Some("AnchorTabular") => {}
@@ -149,7 +150,7 @@ fn check_alibi(alibi: &Node<'_>, findings: &mut Findings) {
     }
 }
 
-fn check_uri(node: &Node<'_>, findings: &mut Findings) {
+fn check_uri(node: &JsonCursor<'_>, findings: &mut Findings) {
     if let Some(text) = node.nonempty()
         && let Err(error) = StorageUri::parse(text)
     {
@@ -175,7 +176,7 @@ fn check_storage(component: &ComponentSpec<'_>, findings: &mut Findings) {
     }
     for container in component.spec.field("containers").items() {
         let is_address =
-            |variable: &Node<'_>| variable.field("name").text() == Some(STORAGE_VARIABLE);
+            |variable: &JsonCursor<'_>| variable.field("name").text() == Some(STORAGE_VARIABLE);
         for variable in container.field("env").items().filter(is_address) {
             if container.field("name").text() == Some(COLLOCATED_TRANSFORMER) {
                 findings.forbidden(variable.path(), "the transformer sees the predictor's model");
@@ -250,7 +251,7 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
     let model = component.model().map(|(_, model)| model);
     let mut containers = items(&spec["containers"]).to_vec();
     let model_index = containers.len();
-    containers.extend(model.as_ref().and_then(Node::value).cloned());
+    containers.extend(model.as_ref().and_then(JsonCursor::value).cloned());
     for (index, container) in containers.iter_mut().enumerate() {
         let is_unnamed = container["name"].as_str().is_none_or(str::is_empty);
         if index == model_index || (model.is_none() && index == 0 && is_unnamed) {
@@ -278,7 +279,7 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
     });
     let mut found = Findings::default();
     pods::read(
-        &Node::root(&json!({"metadata": metadata, "spec": spec})),
+        &JsonCursor::root(&json!({"metadata": metadata, "spec": spec})),
         PodRules::PLAIN,
         &mut found,
     );
@@ -295,7 +296,7 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
 
 fn check_canaries(
     service: &Service<'_>,
-    spec: &Node<'_>,
+    spec: &JsonCursor<'_>,
     runtimes: &ServingRuntimes,
     findings: &mut Findings,
 ) {
@@ -323,7 +324,10 @@ fn check_canaries(
             Some(_) => {}
         }
         total += number(&entry.field("trafficPercent"), 0..=100, findings).unwrap_or(0);
-        for field in NOT_OF_CANARIES.map(|name| predictor.field(name)).iter().filter(|f| f.is_set())
+        for field in FIELDS_EXCLUDED_FROM_CANARIES
+            .map(|name| predictor.field(name))
+            .iter()
+            .filter(|f| f.is_set())
         {
             findings
                 .forbidden(field.path(), "a canary has a fixed size and share; set minReplicas");

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use muster_model::Millis;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// The longest timeout, in seconds.
@@ -12,7 +12,7 @@ const MAX_TIMEOUT: u32 = 86_400;
 
 /// Returns a number if it is within `range`.
 pub(super) fn number(
-    node: &Node<'_>,
+    node: &JsonCursor<'_>,
     range: RangeInclusive<u32>,
     findings: &mut Findings,
 ) -> Option<u32> {
@@ -26,14 +26,14 @@ pub(super) fn number(
 }
 
 /// Returns a timeout that is given in seconds. 0 stands for the default.
-pub(super) fn timeout(node: &Node<'_>, findings: &mut Findings) -> Option<Millis> {
+pub(super) fn timeout(node: &JsonCursor<'_>, findings: &mut Findings) -> Option<Millis> {
     let seconds = number(node, 0..=MAX_TIMEOUT, findings).filter(|seconds| *seconds > 0)?;
     Some(Millis::from_secs(seconds.into()))
 }
 
 /// Returns a text if it is one of `allowed`.
 pub(super) fn keyword<'m>(
-    node: &Node<'m>,
+    node: &JsonCursor<'m>,
     allowed: &[&str],
     findings: &mut Findings,
 ) -> Option<&'m str> {
@@ -46,7 +46,7 @@ pub(super) fn keyword<'m>(
 }
 
 /// Returns the address of an HTTP server.
-pub(super) fn http_url<'m>(node: &Node<'m>, findings: &mut Findings) -> Option<&'m str> {
+pub(super) fn http_url<'m>(node: &JsonCursor<'m>, findings: &mut Findings) -> Option<&'m str> {
     let text = node.nonempty()?;
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     let host = rest.and_then(|rest| rest.split(['/', '?']).next()).unwrap_or_default();

@@ -135,7 +135,7 @@ impl<'v> Deployment<'v> {
         let sizes = serving.filter_map(|name| Some(self.desired(name, self.revision(Some(name))?)));
         let running = sizes.max().unwrap_or(0);
         let before = self.rollout.active();
-        self.rollout.pursue(&self.goal, running);
+        self.rollout.advance_to(&self.goal, running);
         for name in self.rollout.active() {
             let Some(revision) = self.rollout.revisions.get_mut(&name) else { continue };
             if let Err(error) = revision.locate_models(self.view, &name) {

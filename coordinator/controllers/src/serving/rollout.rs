@@ -90,14 +90,14 @@ impl Rollout {
     }
 
     /// Creates the revisions that the manifest describes. `running` is the number of replicas that carry the load now.
-    pub(super) fn pursue(&mut self, goal: &Goal, running: u32) {
+    pub(super) fn advance_to(&mut self, goal: &Goal, running: u32) {
         let removed: Vec<String> = (self.canaries.iter())
             .filter(|(name, _)| goal.canaries.iter().all(|canary| canary.name != **name))
             .flat_map(|(_, track)| track.names().cloned())
             .collect();
         self.canaries.retain(|name, _| goal.canaries.iter().any(|canary| canary.name == *name));
         if let Some(template) = &goal.template {
-            self.pursue_latest(goal, template, &removed, running);
+            self.advance_latest(goal, template, &removed, running);
         }
         for canary in &goal.canaries {
             let mut track = self.canaries.remove(&canary.name).unwrap_or_default();
@@ -110,7 +110,7 @@ impl Rollout {
         self.forget_unused();
     }
 
-    fn pursue_latest(
+    fn advance_latest(
         &mut self,
         goal: &Goal,
         template: &Template,

@@ -38,16 +38,16 @@ pub struct NotebookProxy {
 impl NotebookProxy {
     /// Creates a proxy to the members at the comma-separated addresses or URLs in `servers`.
     pub fn new(servers: &str, credentials: &Credentials) -> Self {
-        let dialler = credentials.dialler();
+        let dialer = credentials.dialer();
         let client = |url: &str| {
             let address = url.trim().trim_end_matches('/').rsplit('/').next()?;
-            let endpoint = dialler
+            let endpoint = dialer
                 .endpoint(address)
                 .ok()?
                 .connect_timeout(MEMBER_TIMEOUT)
                 .http2_keep_alive_interval(MEMBER_TIMEOUT)
                 .keep_alive_timeout(MEMBER_TIMEOUT);
-            Some(NotebooksClient::with_interceptor(dialler.channel(&endpoint), credentials.clone()))
+            Some(NotebooksClient::with_interceptor(dialer.channel(&endpoint), credentials.clone()))
         };
         Self {
             members: servers.split(',').filter_map(client).collect(),

@@ -11,7 +11,7 @@ use muster_model::{JobId, Slot, Timestamp};
 use crate::holdings::HoldingId;
 use crate::job::Job;
 use crate::nodes::{FOREVER, Shape};
-use crate::quotas::{Claim, QueueId};
+use crate::quotas::{QueueId, QuotaClaim};
 use crate::round::Round;
 
 /// Limits for the simulated starts of one queue, and for the simulated ends of all.
@@ -69,7 +69,7 @@ struct Simulation<'s, 'c> {
 
 struct Started<'c> {
     shape: &'c Shape,
-    claim: &'c Claim,
+    claim: &'c QuotaClaim,
     slots: Vec<Slot>,
 }
 

@@ -9,7 +9,7 @@ use muster_model::{
     TopologyRequest,
 };
 
-use super::{Claim, Fit, QueueId, Quotas, Request};
+use super::{Fit, QueueId, QuotaClaim, Quotas, Request};
 
 /// Limit for the combinations of flavors that a job tries.
 const MAX_CHOICES: usize = 64;
@@ -147,7 +147,7 @@ impl Quotas {
 
     /// A job's roles with the node labels and tolerations of a claim's flavors. A flavor applies to
     /// the roles that request one of its resources.
-    pub fn roles<'a>(&self, claim: &Claim, roles: &'a [RoleView]) -> Cow<'a, [RoleView]> {
+    pub fn roles<'a>(&self, claim: &QuotaClaim, roles: &'a [RoleView]) -> Cow<'a, [RoleView]> {
         self.roles_with(claim.terms.queue, &claim.flavors, roles)
     }
 
@@ -175,7 +175,7 @@ impl Quotas {
     }
 
     /// The levels of the Topology of a claim's flavors, from the widest to the narrowest, or none.
-    pub fn topology_levels(&self, claim: &Claim) -> &[String] {
+    pub fn topology_levels(&self, claim: &QuotaClaim) -> &[String] {
         let chosen = self.chosen(claim.terms.queue, &claim.flavors);
         let mut flavors = chosen.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
         flavors.find_map(|flavor| self.levels_of(flavor)).map_or(&[], Vec::as_slice)
@@ -183,7 +183,7 @@ impl Quotas {
 
     /// The indexes of a job's claims with their fit, in the order in which its queue tries them. A
     /// claim that needs preemption precedes one that fits only if the queue asks for that.
-    pub fn ranked(&self, claims: &[Claim]) -> Vec<(usize, Fit)> {
+    pub fn ranked(&self, claims: &[QuotaClaim]) -> Vec<(usize, Fit)> {
         let mut ranked: Vec<_> = claims.iter().map(|claim| self.fit(claim)).enumerate().collect();
         let Some(queue) = claims.first().and_then(|claim| claim.terms.queue) else { return ranked };
         let policy = self.queue(queue).fungibility;

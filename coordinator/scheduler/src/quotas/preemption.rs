@@ -3,12 +3,16 @@
 use muster_model::PreemptionCause;
 use muster_model::queues::PreemptionPolicy;
 
-use super::{Claim, QueueId, Quotas, Terms};
+use super::{QueueAssignment, QueueId, QuotaClaim, Quotas};
 
 impl Quotas {
     /// Why `preemptor`, which is not charged, may preempt `victim`, which is. The answer depends on
     /// the usage, so release each victim before asking about the next.
-    pub fn may_preempt(&self, preemptor: &Claim, victim: &Claim) -> Option<PreemptionCause> {
+    pub fn may_preempt(
+        &self,
+        preemptor: &QuotaClaim,
+        victim: &QuotaClaim,
+    ) -> Option<PreemptionCause> {
         let terms = &preemptor.terms;
         let other = &victim.terms;
         if !terms.can_preempt {
@@ -36,15 +40,15 @@ impl Quotas {
     /// The last check of a preemption, with all of its victims released. A requeued job preempts only
     /// within its queue's nominal quota. Otherwise a small job could reclaim quota, a large one of
     /// its queue could displace it and borrow, and two queues could do that to each other for ever.
-    pub fn may_have_victims(&self, preemptor: &Claim) -> bool {
+    pub fn may_have_victims(&self, preemptor: &QuotaClaim) -> bool {
         !(preemptor.terms.is_requeued && self.would_borrow(preemptor))
     }
 
     fn within_tree(
         &self,
-        preemptor: &Claim,
+        preemptor: &QuotaClaim,
         queue: QueueId,
-        victim: &Claim,
+        victim: &QuotaClaim,
         other_queue: QueueId,
     ) -> Option<PreemptionCause> {
         let forest = &self.forest;
@@ -80,7 +84,7 @@ impl Quotas {
     }
 }
 
-fn allows(policy: PreemptionPolicy, preemptor: &Terms, victim: &Terms) -> bool {
+fn allows(policy: PreemptionPolicy, preemptor: &QueueAssignment, victim: &QueueAssignment) -> bool {
     match policy {
         PreemptionPolicy::Never => false,
         PreemptionPolicy::LowerPriority => victim.priority < preemptor.priority,

@@ -107,13 +107,13 @@ fn placed(mut job: JobView, admission: Option<Admission>) -> JobView {
     JobView { admission, demand: Demand::Satisfied, ..job }
 }
 
-fn claim(quotas: &Quotas, queue: &str, gpus: u32, priority: i32) -> Claim {
+fn claim(quotas: &Quotas, queue: &str, gpus: u32, priority: i32) -> QuotaClaim {
     let mut claim = quotas.claims(&job(queue, gpus)).expect("the job can start").remove(0);
     claim.terms.priority = priority;
     claim
 }
 
-fn start(quotas: &mut Quotas, queue: &str, gpus: u32, priority: i32) -> Claim {
+fn start(quotas: &mut Quotas, queue: &str, gpus: u32, priority: i32) -> QuotaClaim {
     let claim = claim(quotas, queue, gpus, priority);
     assert!(quotas.fit(&claim).fits(), "{:?}", quotas.explain(&claim));
     quotas.charge(&claim);
@@ -232,7 +232,7 @@ fn fair_sharing_divides_what_is_lent_by_weight() {
     let mut config = teams(&[nominal(0), nominal(0), nominal(12)]);
     queue(&mut config, "a").member.weight = Some(2000);
     let mut quotas = Quotas::new(config);
-    let mut running: Vec<Claim> = (0..12).map(|_| start(&mut quotas, "b", 1, 0)).collect();
+    let mut running: Vec<QuotaClaim> = (0..12).map(|_| start(&mut quotas, "b", 1, 0)).collect();
     let next = claim(&quotas, "a", 1, 0);
     assert!(quotas.precedence(&claim(&quotas, "c", 1, 0)) < quotas.precedence(&next));
     assert!(quotas.precedence(&next) < quotas.precedence(&running[0]));

@@ -41,7 +41,7 @@ pub(super) struct Account {
 }
 
 #[derive(Debug, Default)]
-struct Node {
+struct QuotaNode {
     parent: Option<QueueId>,
     weight: Option<u64>,
     accounts: BTreeMap<Pool, Account>,
@@ -54,7 +54,7 @@ struct Node {
 /// All trees. The queues come first, in the order of their names.
 #[derive(Debug, Default)]
 pub(super) struct Forest {
-    nodes: Vec<Node>,
+    nodes: Vec<QuotaNode>,
     pub(super) cohorts: BTreeMap<CohortName, QueueId>,
     pub(super) resources: Vec<ResourceName>,
     pub(super) flavors: Vec<FlavorName>,
@@ -74,7 +74,7 @@ impl Forest {
             let node = forest.node_of(member, config);
             forest.nodes.push(node);
         }
-        forest.nodes.resize_with(config.queues.len() + forest.cohorts.len(), Node::default);
+        forest.nodes.resize_with(config.queues.len() + forest.cohorts.len(), QuotaNode::default);
 
         let mut deepest_first: Vec<_> = (0..forest.nodes.len()).map(QueueId).collect();
         deepest_first.sort_by_cached_key(|&id| std::cmp::Reverse(forest.path(id).count()));
@@ -92,14 +92,14 @@ impl Forest {
         forest
     }
 
-    fn node_of(&mut self, member: &Member, config: &SchedulerConfig) -> Node {
+    fn node_of(&mut self, member: &Member, config: &SchedulerConfig) -> QuotaNode {
         // Members of a cycle, and those below it, stand alone. Their queues admit nothing.
         let parent = member.parent.as_ref().filter(|name| config.cycle_above(name).is_none());
-        let mut node = Node {
+        let mut node = QuotaNode {
             parent: parent.and_then(|name| self.cohorts.get(name).copied()),
             weight: member.weight,
             shares_fairly: member.weight.is_some(),
-            ..Node::default()
+            ..QuotaNode::default()
         };
         let scaled = |amount: u64| Amount::from(amount) * UNIT;
         for quotas in member.groups.iter().flat_map(|group| &group.flavors) {

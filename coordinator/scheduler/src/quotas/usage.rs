@@ -3,7 +3,7 @@
 use muster_model::ResourceName;
 use muster_model::queues::{CohortName, FlavorName};
 
-use super::{Claim, QueueId, Quotas};
+use super::{QueueId, QuotaClaim, Quotas};
 
 /// An amount of one resource in one flavor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Quotas {
     }
 
     /// What a claim takes from its queue.
-    pub fn amounts<'a>(&'a self, claim: &'a Claim) -> impl Iterator<Item = PoolUsage<'a>> {
+    pub fn amounts<'a>(&'a self, claim: &'a QuotaClaim) -> impl Iterator<Item = PoolUsage<'a>> {
         claim.amounts.iter().map(|&(pool, amount)| PoolUsage {
             flavor: &self.forest.flavors[pool.flavor],
             resource: &self.forest.resources[pool.resource],

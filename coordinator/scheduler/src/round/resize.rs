@@ -8,7 +8,7 @@ use super::{Grant, Round, by_role};
 use crate::holdings::{HoldingId, Part};
 use crate::job::{Job, Need, Resize};
 use crate::nodes::Repair;
-use crate::quotas::{Claim, Request};
+use crate::quotas::{QuotaClaim, Request};
 
 /// A placed gang with the slots of all its ranks.
 pub(super) struct Resized<'c> {
@@ -46,7 +46,7 @@ impl<'c> Round<'c> {
     }
 
     /// Returns what the gangs under repair will take from the quotas besides the slots that they keep.
-    pub(super) fn claims_of_lost_slots(&self) -> Vec<Claim> {
+    pub(super) fn claims_of_lost_slots(&self) -> Vec<QuotaClaim> {
         let mut claims = Vec::new();
         for (job, resize) in self.resizing() {
             let Demand::Repair { replaceable, .. } = job.view.demand else { continue };
@@ -179,7 +179,7 @@ impl<'c> Round<'c> {
     }
 
     /// How many of the wanted replicas of the last role the quotas allow beside the charged claim.
-    fn affordable(&self, job: &Job, claim: &Claim, wanted: u32) -> u32 {
+    fn affordable(&self, job: &Job, claim: &QuotaClaim, wanted: u32) -> u32 {
         let Some(role) = job.shape.roles().last() else { return 0 };
         let mut low = 0;
         let mut high = wanted;

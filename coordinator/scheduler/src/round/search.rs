@@ -14,7 +14,7 @@ use muster_model::{Millis, NodeId, RoleIndex, Slot, Timestamp};
 use super::Round;
 use crate::holdings::{Grip, Holding, HoldingId, Part, Resident, Tier, settle_in};
 use crate::nodes::{FOREVER, Nodes, Shape};
-use crate::quotas::Claim;
+use crate::quotas::QuotaClaim;
 
 /// A search starts with at least this many nodes.
 const MIN_SEARCHED_NODES: usize = 16;
@@ -199,7 +199,7 @@ impl<'c> Round<'c> {
     }
 
     /// What a holding takes from the quotas.
-    pub(super) fn claim_of(&self, id: HoldingId) -> Option<Cow<'c, Claim>> {
+    pub(super) fn claim_of(&self, id: HoldingId) -> Option<Cow<'c, QuotaClaim>> {
         let records = self.records;
         let job = &records.jobs[&id.job];
         if let Part::Granted(index) = id.part {

@@ -11,7 +11,7 @@ use crate::ledger::{End, Phase, Stop};
 use crate::nodes::OUT_OF_SERVICE;
 use crate::pod::{Hindrance, Pod};
 use crate::status::Report;
-use crate::turns::Claim;
+use crate::turns::TurnPosition;
 
 /// How often a predecessor is read. It is not watched, because it exists only after a take-over.
 const PREDECESSOR_INTERVAL: Millis = Millis(3_000);
@@ -84,7 +84,7 @@ impl<'a> Reconciler<'a> {
             // A gang that will not yield must not keep the turn for ever.
             let is_active = self.can_yield(gang) || gang.pods().any(|pod| pod.is_gated);
             if is_active || !self.is_due(self.ledger.since.plus(plan.settings.placement_timeout)) {
-                self.outcome.claim = Some(Claim::Placing);
+                self.outcome.claim = Some(TurnPosition::Placing);
             }
         }
         if !gang.strays.is_empty() {

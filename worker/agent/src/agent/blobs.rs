@@ -36,15 +36,15 @@ struct OtherAgent {
 
 impl OtherAgent {
     fn connect(&self) -> Option<Peer<Credentials>> {
-        let dialler = self.credentials.dialler().to_agents();
-        let endpoint = dialler
+        let dialer = self.credentials.dialer().to_agents();
+        let endpoint = dialer
             .endpoint(&self.address)
             .ok()?
             .connect_timeout(CONNECT_TIMEOUT)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES);
         Some(Peer::new(InterceptedService::new(
-            dialler.channel(&endpoint),
+            dialer.channel(&endpoint),
             self.credentials.clone(),
         )))
     }

@@ -131,7 +131,7 @@ pub struct Agent {
     disk_full: bool,
     /// The self-fencing promise that applies once a session is open.
     promise: FencingPromise,
-    standing: SharedStanding,
+    lease_tracker: SharedStanding,
     watcher: Option<Watcher>,
     /// The lease deadline that was last sent to each replica's shim.
     leases: BTreeMap<(ReplicaId, Fence), Option<LeaseDeadline>>,
@@ -242,10 +242,10 @@ impl Agent {
         }
         let promise = config.promise();
         let (agreed, members) = identity.agreed();
-        let mut standing = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
-        standing.announce_promise(promise, since_boot());
-        identity.set_promise(standing.promise()).map_err(Error::Identity)?;
-        let standing: SharedStanding = Arc::new(Mutex::new(standing));
+        let mut lease_tracker = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
+        lease_tracker.announce_promise(promise, since_boot());
+        identity.set_promise(lease_tracker.promise()).map_err(Error::Identity)?;
+        let lease_tracker: SharedStanding = Arc::new(Mutex::new(lease_tracker));
         let mut peer_address = String::new();
         if matches!(promise, FencingPromise::StopAfter(_)) {
             let required_port = config.witness_port;
@@ -264,7 +264,7 @@ impl Agent {
                     images: Some(images),
                     models: Some(Arc::new(models)),
                 };
-                listener.open(&standing, blobs, &tasks);
+                listener.open(&lease_tracker, blobs, &tasks);
             }
         }
         // An explicit `--cut-off-after` is the only timeout of the node's replicas.
@@ -361,7 +361,7 @@ impl Agent {
             data: config.data,
             disk_full: false,
             promise,
-            standing,
+            lease_tracker,
             watcher,
             leases: BTreeMap::new(),
             probe_replies: mpsc::channel(EVENT_CHANNEL_CAPACITY),
@@ -399,7 +399,7 @@ impl Agent {
                 },
                 Some(reply) = self.probe_replies.1.recv() => {
                     let ProbeReply { round, address, answer } = reply;
-                    self.standing().record_answer(round, &address, answer);
+                    self.lease_tracker().record_answer(round, &address, answer);
                 }
                 Ok(()) = self.gpus.machine.changed() => self.offer_gpus(),
                 Ok(()) = self.gpus.lost.changed() => self.withdraw_gpus(),
@@ -416,7 +416,7 @@ impl Agent {
                 self.link
                     .addresses()
                     .into_iter()
-                    .chain(self.standing().members().to_vec())
+                    .chain(self.lease_tracker().members().to_vec())
                     .collect()
             });
         }
@@ -427,16 +427,16 @@ impl Agent {
         let hello = Arc::clone(&self.hello);
         let data = self.data.clone();
         let runtime = Arc::clone(&self.runtime);
-        let standing = Arc::clone(&self.standing);
+        let lease_tracker = Arc::clone(&self.lease_tracker);
         let promise = self.promise;
         self.tasks.spawn(LINK, async move {
             let hello = move || {
-                let mut standing = standing.lock();
-                standing.announce_promise(promise, since_boot());
+                let mut lease_tracker = lease_tracker.lock();
+                lease_tracker.announce_promise(promise, since_boot());
                 wire::Hello {
                     cluster: Identity::cluster_in(&data),
                     log_jobs: runtime.jobs_with_logs().into_iter().map(|uid| uid.0).collect(),
-                    members: standing.members().to_vec(),
+                    members: lease_tracker.members().to_vec(),
                     ..hello.lock().clone()
                 }
             };
@@ -497,7 +497,7 @@ impl Agent {
                     self.handle_members(members.addresses).await
                 }
                 Some(FromCoordinator::Heard(heard)) => {
-                    self.standing().record_heartbeat_reply(heard.number, since_boot());
+                    self.lease_tracker().record_heartbeat_reply(heard.number, since_boot());
                 }
                 Some(FromCoordinator::ForgetJobs(forget)) => {
                     for uid in forget.uids {
@@ -521,8 +521,8 @@ impl Agent {
     }
 
     /// Locks the lease tracker.
-    fn standing(&self) -> MutexGuard<'_, LeaseTracker> {
-        self.standing.lock()
+    fn lease_tracker(&self) -> MutexGuard<'_, LeaseTracker> {
+        self.lease_tracker.lock()
     }
 
     /// A long lease does not slow down heartbeats, because their answers keep watched replicas alive.
@@ -546,7 +546,7 @@ impl Agent {
             return;
         }
         let Heartbeat { number, hearing, lapses, heard } =
-            self.standing().next_heartbeat(since_boot());
+            self.lease_tracker().next_heartbeat(since_boot());
         let is_full = machine::is_disk_full(&self.data, self.disk_full);
         if is_full == Some(true) && !self.disk_full {
             warn!(data = %self.data.display(), "the disk is almost full; this node takes no new jobs until there is room");
@@ -588,19 +588,19 @@ impl Agent {
     fn update_leases(&mut self) {
         let live: Vec<_> = self.replicas.live().collect();
         let jobs = live.iter().map(|(id, fence, _)| (id.job, self.replicas.witnesses(*id, *fence)));
-        let mut standing = self.standing.lock();
-        let leader_query = standing.poll(since_boot(), jobs);
+        let mut lease_tracker = self.lease_tracker.lock();
+        let leader_query = lease_tracker.poll(since_boot(), jobs);
         let mut leases = BTreeMap::new();
         for (id, fence, spec) in live {
             let previous = self.leases.get(&(id, fence)).copied();
-            let until = match standing.deadline(id.job) {
+            let until = match lease_tracker.deadline(id.job) {
                 Deadline::Unchanged => match previous {
                     Some(previous) => previous,
                     None => continue,
                 },
                 Deadline::Never => None,
                 Deadline::At(at) => {
-                    Some(shim_deadlines(at, &standing, spec.role.pod.termination_grace))
+                    Some(shim_deadlines(at, &lease_tracker, spec.role.pod.termination_grace))
                 }
             };
             if previous != Some(until) {
@@ -608,7 +608,7 @@ impl Agent {
             }
             leases.insert((id, fence), until);
         }
-        drop(standing);
+        drop(lease_tracker);
         self.leases = leases;
         if let Some(leader_query) = leader_query {
             leader_probe::probe_all(
@@ -628,7 +628,7 @@ impl Agent {
             warn!(%error, "the members' addresses could not be stored");
             return;
         }
-        self.standing().set_members(addresses.clone());
+        self.lease_tracker().set_members(addresses.clone());
         self.send(ToCoordinator::Knows(wire::Knows { members: addresses })).await;
     }
 
@@ -639,7 +639,7 @@ impl Agent {
         // A coordinator that does not acknowledge heartbeats does not support self-fencing either.
         let promise = if welcome.answers { self.promise } else { FencingPromise::Nothing };
         if let Some((_, sent)) = self.session {
-            self.standing().open_session(self.lease.into(), promise, sent, since_boot());
+            self.lease_tracker().open_session(self.lease.into(), promise, sent, since_boot());
             if let Err(error) = self.identity.set_promise(promise) {
                 warn!(%error, "the self-fencing timeout could not be stored");
             }
@@ -753,8 +753,8 @@ const KILL_MARGIN: Millis = Millis(2000);
 
 /// Converts a self-fencing deadline to the times at which a shim stops and kills its replica. The
 /// stop precedes the kill by the grace period, capped at half of the self-fencing timeout.
-fn shim_deadlines(at: Millis, standing: &LeaseTracker, grace: Millis) -> LeaseDeadline {
-    let fencing_timeout = match standing.promise() {
+fn shim_deadlines(at: Millis, lease_tracker: &LeaseTracker, grace: Millis) -> LeaseDeadline {
+    let fencing_timeout = match lease_tracker.promise() {
         FencingPromise::StopAfter(after) => after.0,
         FencingPromise::Nothing | FencingPromise::Unknown => 0,
     };
@@ -762,7 +762,7 @@ fn shim_deadlines(at: Millis, standing: &LeaseTracker, grace: Millis) -> LeaseDe
     LeaseDeadline {
         stop: Millis(kill.saturating_sub(grace.0.min(fencing_timeout / 2))),
         kill: Millis(kill),
-        leader_contact: standing.leader_contact(),
+        leader_contact: lease_tracker.leader_contact(),
     }
 }
 

@@ -142,10 +142,10 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
             answered,
         };
         let endpoint = credentials
-            .dialler()
+            .dialer()
             .endpoint(&through)
             .map_err(|error| refused(error.to_string(), false))?;
-        let channel = credentials.dialler().channel(&endpoint.connect_timeout(REQUEST_TIMEOUT));
+        let channel = credentials.dialer().channel(&endpoint.connect_timeout(REQUEST_TIMEOUT));
         let mut client = TrustClient::new(InterceptedService::new(channel, credentials.clone()));
         let mut message = tonic::Request::new(request.clone());
         message.set_timeout(REQUEST_TIMEOUT);

@@ -8,7 +8,7 @@ use muster_agent_core::{LeaderQuery, LeaderStatus};
 use muster_proto::v1 as wire;
 use muster_proto::v1::witness_client::WitnessClient;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
-use muster_trust::{Credentials, Dialler, is_refused};
+use muster_trust::{Credentials, Dialer, is_refused};
 use tokio::sync::mpsc;
 use tonic::service::interceptor::InterceptedService;
 
@@ -35,17 +35,17 @@ pub(super) fn probe_all(
     tasks: &Tasks,
 ) {
     let LeaderQuery { round, members, witnesses } = questions;
-    let with_dialler = |addresses: Vec<String>, dialler: Dialler| {
-        addresses.into_iter().map(move |address| (address, dialler.clone()))
+    let with_dialler = |addresses: Vec<String>, dialer: Dialer| {
+        addresses.into_iter().map(move |address| (address, dialer.clone()))
     };
-    let members = with_dialler(members, credentials.dialler().clone());
-    for (address, dialler) in
-        members.chain(with_dialler(witnesses, credentials.dialler().to_agents()))
+    let members = with_dialler(members, credentials.dialer().clone());
+    for (address, dialer) in
+        members.chain(with_dialler(witnesses, credentials.dialer().to_agents()))
     {
         let credentials = credentials.clone();
         let replies = replies.clone();
         tasks.spawn(LEADER_PROBE, async move {
-            if let Some(answer) = probe(&address, &dialler, credentials).await {
+            if let Some(answer) = probe(&address, &dialer, credentials).await {
                 // The send fails only if the agent is shutting down.
                 let _ = replies.send(ProbeReply { round, address, answer }).await;
             }
@@ -55,9 +55,9 @@ pub(super) fn probe_all(
 }
 
 /// Probes one address. Returns `None` if there is no reply, which proves nothing about a leader.
-async fn probe(address: &str, dialler: &Dialler, credentials: Credentials) -> Option<LeaderStatus> {
-    let endpoint = dialler.endpoint(address).ok()?.connect_timeout(PROBE_TIMEOUT);
-    let channel = dialler.channel(&endpoint);
+async fn probe(address: &str, dialer: &Dialer, credentials: Credentials) -> Option<LeaderStatus> {
+    let endpoint = dialer.endpoint(address).ok()?.connect_timeout(PROBE_TIMEOUT);
+    let channel = dialer.channel(&endpoint);
     let mut client = WitnessClient::new(InterceptedService::new(channel, credentials));
     let mut request = tonic::Request::new(wire::AskRequest {});
     request.set_timeout(PROBE_TIMEOUT);
@@ -81,7 +81,7 @@ mod tests {
         let credentials = Credentials::plain("token").unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let response = probe(&address, credentials.dialler(), credentials.clone());
+        let response = probe(&address, credentials.dialer(), credentials.clone());
         // A peer that accepts the connection and closes it has not replied.
         let hangs_up = async { drop(listener.accept().await) };
         let (answer, ()) = tokio::join!(response, hangs_up);
@@ -89,7 +89,7 @@ mod tests {
         drop(listener);
         // A process that another test is spawning may briefly hold a copy of the listener.
         let no_leader = async {
-            while probe(&address, credentials.dialler(), credentials.clone()).await
+            while probe(&address, credentials.dialer(), credentials.clone()).await
                 != Some(LeaderStatus::NoLeader)
             {}
         };

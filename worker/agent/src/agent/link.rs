@@ -109,7 +109,7 @@ fn endpoint(credentials: &Credentials, address: &str) -> Result<Endpoint, Invali
         return Err(invalid());
     }
     Ok(credentials
-        .dialler()
+        .dialer()
         .endpoint(authority)
         .map_err(|_| invalid())?
         .connect_timeout(CONNECT_TIMEOUT)
@@ -161,7 +161,7 @@ impl Link {
 
     fn connect(&self, endpoint: &Endpoint) -> Connection {
         InterceptedService::new(
-            self.credentials.dialler().channel(endpoint),
+            self.credentials.dialer().channel(endpoint),
             self.credentials.clone(),
         )
     }

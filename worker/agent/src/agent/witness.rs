@@ -34,8 +34,8 @@ struct WitnessService(SharedStanding);
 #[tonic::async_trait]
 impl Witness for WitnessService {
     async fn ask(&self, _: Request<wire::AskRequest>) -> Result<Response<wire::AskReply>, Status> {
-        let standing = self.0.lock();
-        let leader = standing.witness(since_boot()) == LeaderStatus::Leader;
+        let lease_tracker = self.0.lock();
+        let leader = lease_tracker.witness(since_boot()) == LeaderStatus::Leader;
         Ok(Response::new(wire::AskReply { leader }))
     }
 }
@@ -107,14 +107,14 @@ impl PeerListener {
     }
 
     /// Starts serving. Every service on this listener is for the agents of the cluster only.
-    pub(super) fn open(self, standing: &SharedStanding, blobs: BlobService, tasks: &Tasks) {
+    pub(super) fn open(self, lease_tracker: &SharedStanding, blobs: BlobService, tasks: &Tasks) {
         let limits =
             ListenerLimits { authenticated: 4_096, anonymous: 64, ..ListenerLimits::grpc() };
         let listener = match &self.identity {
             Some(identity) => Listener::tls(self.listener, identity, limits),
             None => Listener::plain(self.listener, limits),
         };
-        let service = WitnessServer::new(WitnessService(Arc::clone(standing)));
+        let service = WitnessServer::new(WitnessService(Arc::clone(lease_tracker)));
         tasks.spawn(WITNESS, async move {
             let (incoming, driven) = listener.open();
             let served = tonic::transport::Server::builder()

@@ -25,7 +25,7 @@ use crate::program::{self, Container, ProcessContext, Program};
 use crate::protocol::Stage;
 use crate::record::{REPORTS_DIR, WORK_DIR};
 use crate::signals::parse_signal;
-use crate::spawn::{self, Input, SpawnOptions, Started, Step};
+use crate::spawn::{self, Input, SpawnOptions, SpawnStage, Started};
 use crate::store::{self, Store};
 use crate::training;
 
@@ -379,7 +379,7 @@ impl Supervisor {
         index: usize,
         program: &Program,
         input: Input<'_>,
-    ) -> Result<Started, (Step, io::Error)> {
+    ) -> Result<Started, (SpawnStage, io::Error)> {
         spawn::spawn(&SpawnOptions {
             program: &program.file,
             argv: &program.argv,
@@ -415,28 +415,28 @@ pub(super) fn not_started(
     origin: JobOrigin,
     name: &str,
     program: &Program,
-    step: Step,
+    step: SpawnStage,
     error: &io::Error,
 ) -> Failure {
     let file = program.file.display();
     match step {
-        Step::Fork => Failure::transient(format!(
+        SpawnStage::Fork => Failure::transient(format!(
             "cannot start a process for container {name}: {error}; the node is short of processes or memory"
         )),
-        Step::Join => {
+        SpawnStage::Join => {
             Failure::transient(format!("container {name} cannot join its control group: {error}"))
         }
-        Step::Namespace => Failure::transient(format!(
+        SpawnStage::Namespace => Failure::transient(format!(
             "container {name} cannot enter its mount namespace: {error}"
         )),
-        Step::Directory => Failure::permanent(format!(
+        SpawnStage::Directory => Failure::permanent(format!(
             "container {name} cannot start in {}: {error}",
             program.directory
         )),
-        Step::User => {
+        SpawnStage::User => {
             Failure::permanent(format!("container {name} cannot run as its image's user: {error}"))
         }
-        Step::Execute => {
+        SpawnStage::Execute => {
             let in_container = origin.container_phrase("in", name);
             Failure::permanent(format!("cannot run {file}{in_container}: {error}"))
         }

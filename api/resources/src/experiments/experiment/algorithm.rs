@@ -7,13 +7,13 @@ use muster_tuning::{Place, Problem, Search};
 use serde_json::Value;
 
 use crate::experiments::{description, settings};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// Validates the built-in algorithms; those in `services` validate their own input. Problems with
 /// `invalid_parameters` are skipped, because they were already reported.
 pub(super) fn check(
-    spec: &Node<'_>,
+    spec: &JsonCursor<'_>,
     invalid_parameters: &BTreeSet<String>,
     services: &BTreeSet<String>,
     findings: &mut Findings,
@@ -51,7 +51,7 @@ pub(super) fn check(
     }
 }
 
-fn is_named(algorithm: &Node<'_>, findings: &mut Findings) -> bool {
+fn is_named(algorithm: &JsonCursor<'_>, findings: &mut Findings) -> bool {
     let name = algorithm.field("algorithmName");
     if !algorithm.is_set() {
         findings.required(algorithm.path(), "must be specified");
@@ -62,13 +62,17 @@ fn is_named(algorithm: &Node<'_>, findings: &mut Findings) -> bool {
 }
 
 /// Returns the field where a problem can be fixed.
-fn field_of<'m>(spec: &Node<'m>, algorithm: &Node<'m>, place: &Place) -> Node<'m> {
+fn field_of<'m>(
+    spec: &JsonCursor<'m>,
+    algorithm: &JsonCursor<'m>,
+    place: &Place,
+) -> JsonCursor<'m> {
     let settings = || algorithm.field("algorithmSettings");
     match place {
         Place::Algorithm => algorithm.field("algorithmName"),
         Place::Setting(name) => named(settings(), name).map_or_else(
             // A required setting is missing.
-            || Node::new(None, settings().path().clone()),
+            || JsonCursor::new(None, settings().path().clone()),
             |setting| setting.field("value"),
         ),
         Place::Parameter(name) => named(spec.field("parameters"), name)
@@ -79,7 +83,12 @@ fn field_of<'m>(spec: &Node<'m>, algorithm: &Node<'m>, place: &Place) -> Node<'m
     }
 }
 
-fn report(spec: &Node<'_>, algorithm: &Node<'_>, problem: Problem, findings: &mut Findings) {
+fn report(
+    spec: &JsonCursor<'_>,
+    algorithm: &JsonCursor<'_>,
+    problem: Problem,
+    findings: &mut Findings,
+) {
     let field = field_of(spec, algorithm, &problem.place);
     match field.value() {
         Some(value) if !value.is_object() && !value.is_array() => {
@@ -91,6 +100,6 @@ fn report(spec: &Node<'_>, algorithm: &Node<'_>, problem: Problem, findings: &mu
 }
 
 /// Finds a list entry by name. If there are duplicates, the last one wins.
-fn named<'m>(list: Node<'m>, name: &str) -> Option<Node<'m>> {
+fn named<'m>(list: JsonCursor<'m>, name: &str) -> Option<JsonCursor<'m>> {
     list.items().filter(|entry| entry.field("name").text() == Some(name)).last()
 }

@@ -3,14 +3,14 @@
 use muster_model::Problem;
 use serde_json::Value;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// The fields that can change.
 const EDITABLE: [&str; 3] = ["parallelTrialCount", "maxTrialCount", "maxFailedTrialCount"];
 const POLICIES: [&str; 3] = ["Never", "LongRunning", "FromVolume"];
 
-pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
+pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) {
     let [parallel, max_trials, failed] = EDITABLE.map(|field| spec.field(field));
     if failed.int().is_some_and(|count| count < 0) {
         findings.invalid(failed.path(), failed.int(), "should not be less than 0");
@@ -46,12 +46,12 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) {
 }
 
 /// Validates an update. `old` includes its status.
-pub(super) fn check_change(old: &Node<'_>, new: &Node<'_>, findings: &mut Findings) {
+pub(super) fn check_change(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings: &mut Findings) {
     let before = old.field("spec");
     let after = new.field("spec");
     let status = old.field("status");
     let names =
-        |spec: &Node<'_>| spec.entries().map(|(name, _)| name.to_owned()).collect::<Vec<_>>();
+        |spec: &JsonCursor<'_>| spec.entries().map(|(name, _)| name.to_owned()).collect::<Vec<_>>();
     let mut fields: Vec<String> = names(&before);
     fields.extend(names(&after).into_iter().filter(|name| !before.field(name).is_set()));
     fields.retain(|name| before.field(name).value() != after.field(name).value());

@@ -5,14 +5,14 @@ use serde_json::Value;
 
 use crate::admit::{AdmitContext, Rejection};
 use crate::experiments::{collector_job, filter};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::registry::Resource;
 
 const KINDS: [&str; 6] =
     ["StdOut", "File", "TensorFlowEvent", "PrometheusMetric", "Push", "Custom"];
 
-pub(super) fn check(spec: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+pub(super) fn check(spec: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
     let source = spec.field("source");
     let collector = spec.field("collector");
     let file = source.field("fileSystemPath");
@@ -97,7 +97,7 @@ pub(super) fn check(spec: &Node<'_>, context: &AdmitContext, findings: &mut Find
 }
 
 /// Warns about the fields that belong to another kind of collector.
-fn warn_of_unused(spec: &Node<'_>, findings: &mut Findings) {
+fn warn_of_unused(spec: &JsonCursor<'_>, findings: &mut Findings) {
     let source = spec.field("source");
     let collector = spec.field("collector");
     let kind = collector.field("kind").text().unwrap_or_default();
@@ -116,7 +116,7 @@ fn warn_of_unused(spec: &Node<'_>, findings: &mut Findings) {
 }
 
 /// Validates a `customCollector` as the container of a job.
-fn check_container(custom: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+fn check_container(custom: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
     let Some(job) = custom.value().map(collector_job) else { return };
     let Ok(resource) = Resource::of_manifest(&job) else { return };
     let found = match resource.admit(&job, context) {
@@ -135,7 +135,7 @@ fn check_container(custom: &Node<'_>, context: &AdmitContext, findings: &mut Fin
     });
 }
 
-fn one_of(node: &Node<'_>, known: &[&str], findings: &mut Findings) {
+fn one_of(node: &JsonCursor<'_>, known: &[&str], findings: &mut Findings) {
     match node.text() {
         Some(text) if !known.contains(&text) => findings.not_supported(node.path(), text, known),
         _ => {}

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 const TYPES: [&str; 4] = ["double", "int", "discrete", "categorical"];
 const DISTRIBUTIONS: [&str; 4] = ["uniform", "logUniform", "normal", "logNormal"];
 
 /// Validates the parameters and returns the names of the invalid ones.
-pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String> {
+pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) -> BTreeSet<String> {
     let parameters = spec.field("parameters");
     let nas = spec.field("nasConfig");
     match (parameters.items().next().is_some(), nas.is_set()) {
@@ -57,7 +57,7 @@ pub(super) fn check(spec: &Node<'_>, findings: &mut Findings) -> BTreeSet<String
     invalid_names
 }
 
-fn check_parameter(parameter: &Node<'_>, findings: &mut Findings) {
+fn check_parameter(parameter: &JsonCursor<'_>, findings: &mut Findings) {
     let kind = parameter.field("parameterType");
     let space = parameter.field("feasibleSpace");
     match kind.nonempty() {
@@ -82,7 +82,7 @@ fn check_parameter(parameter: &Node<'_>, findings: &mut Findings) {
     }
 }
 
-fn check_list(kind: &str, space: &Node<'_>, findings: &mut Findings) {
+fn check_list(kind: &str, space: &JsonCursor<'_>, findings: &mut Findings) {
     for bound in ["min", "max", "step"].map(|name| space.field(name)) {
         if bound.nonempty().is_some() {
             findings.forbidden(bound.path(), format!("is not supported for parameterType: {kind}"));
@@ -105,7 +105,7 @@ fn check_list(kind: &str, space: &Node<'_>, findings: &mut Findings) {
     }
 }
 
-fn check_range(kind: &str, space: &Node<'_>, findings: &mut Findings) {
+fn check_range(kind: &str, space: &JsonCursor<'_>, findings: &mut Findings) {
     let list = space.field("list");
     if list.items().next().is_some() {
         let advice = format!("feasibleSpace.list is not supported for parameterType: {kind}");

@@ -10,11 +10,11 @@ use crate::admit::{Admission, AdmitContext, Admitted, Rejection};
 use crate::experiments::{
     Assignment, METADATA_REFERENCES, TemplateText, TrialName, TrialParameter, is_metadata_reference,
 };
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::registry::Resource;
 
-pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, findings: &mut Findings) {
+pub(super) fn check(experiment: &JsonCursor<'_>, context: &AdmitContext, findings: &mut Findings) {
     let spec = experiment.field("spec");
     let template = spec.field("trialTemplate");
     if !template.is_set() {
@@ -69,7 +69,7 @@ pub(super) fn check(experiment: &Node<'_>, context: &AdmitContext, findings: &mu
 }
 
 /// Returns the advice for a missing template, with an example.
-fn missing_template_advice(spec: &Node<'_>) -> String {
+fn missing_template_advice(spec: &JsonCursor<'_>) -> String {
     let names =
         spec.field("parameters").items().filter_map(|parameter| parameter.field("name").nonempty());
     let names: Vec<&str> = names.collect();
@@ -87,7 +87,7 @@ fn missing_template_advice(spec: &Node<'_>) -> String {
 
 /// Checks that the trial parameters match the template and the search space.
 fn trial_parameters(
-    spec: &Node<'_>,
+    spec: &JsonCursor<'_>,
     template: Option<TemplateText<'_>>,
     findings: &mut Findings,
 ) -> Vec<TrialParameter> {
@@ -156,7 +156,7 @@ fn trial_parameters(
 
 /// Checks the job that a trial would be, with the first value of each parameter.
 fn check_job(
-    experiment: &Node<'_>,
+    experiment: &JsonCursor<'_>,
     template: &Value,
     parameters: &[TrialParameter],
     context: &AdmitContext,
@@ -172,7 +172,7 @@ fn check_job(
             findings.forbidden(&path.field("metadata").field(field), advice);
         }
     }
-    let text = |node: Node<'_>| node.text().unwrap_or_default().to_owned();
+    let text = |node: JsonCursor<'_>| node.text().unwrap_or_default().to_owned();
     let given = experiment.field("metadata");
     let namespace = text(given.field("namespace"));
     let namespace = if namespace.is_empty() { context.namespace.to_string() } else { namespace };
@@ -231,7 +231,7 @@ fn kind_name(info: &ResourceInfo) -> String {
 }
 
 /// Reports what cannot work with the containers of the job.
-fn check_primary(spec: &Node<'_>, job: &Admitted, findings: &mut Findings) {
+fn check_primary(spec: &JsonCursor<'_>, job: &Admitted, findings: &mut Findings) {
     let primary = spec.field("trialTemplate").field("primaryContainerName");
     let collector = spec.field("metricsCollectorSpec").field("collector");
     let custom = collector.field("customCollector").field("name");
@@ -249,7 +249,7 @@ fn check_primary(spec: &Node<'_>, job: &Admitted, findings: &mut Findings) {
 }
 
 /// Returns a valid sample value for a parameter.
-fn sample_assignment(parameter: &Node<'_>) -> Assignment {
+fn sample_assignment(parameter: &JsonCursor<'_>) -> Assignment {
     let space = parameter.field("feasibleSpace");
     let listed = space.field("list").items().find_map(|item| item.text());
     let value = space.field("min").nonempty().or(listed).unwrap_or("1");

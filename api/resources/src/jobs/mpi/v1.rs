@@ -16,7 +16,7 @@ use crate::jobs::replica::{Replica, set_label};
 use crate::jobs::roles::{self, ReplicaSpec};
 use crate::jobs::run_policy::{self, Policies};
 use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::{Object, Type, used};
 
@@ -52,7 +52,7 @@ impl Kind for MpiJobV1 {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+    fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
         run_policy::read_with_legacy_fields(spec, findings)
     }
 

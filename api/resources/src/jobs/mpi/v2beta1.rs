@@ -16,7 +16,7 @@ use crate::jobs::replica::{Replica, set_label};
 use crate::jobs::roles::ReplicaSpec;
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::jobs::schema::{REPLICA_SPEC, RUN_POLICY};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::{Object, Type, ignored_unless, ignored_with_advice, used};
 
@@ -63,7 +63,7 @@ impl Kind for MpiJob {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+    fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
         let policy = &spec.field("runPolicy");
         run_policy::read(&PolicyFields { policy, older: None, managers: &MANAGERS }, findings)
     }

@@ -24,7 +24,7 @@ use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, MAX_REPLICAS, Plan, ReplicaSpec};
 use crate::jobs::run_policy::{self, MULTI_KUEUE, Policies, PolicyFields};
 use crate::jobs::status::{JobView, condition_status, insert_conditions, insert_times};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::parse::rfc3339::rfc3339;
 use crate::pods::{self, PodRules};
@@ -91,7 +91,7 @@ impl Kind for BatchJob {
         &SPEC
     }
 
-    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+    fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
         let places = PolicyFields { policy: spec, older: None, managers: &MANAGERS };
         let mut policies = run_policy::read(&places, findings);
         policies.run.backoff_limit.get_or_insert(DEFAULT_BACKOFF_LIMIT);
@@ -201,7 +201,7 @@ fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Opti
         findings.note(spec.path(), format!("because of its topology or preflight check, the job waits until {size} pods fit at once"));
         is_array = false;
     }
-    let mut limit = |parent: &Node<'_>, name: &'static str, min: u64| {
+    let mut limit = |parent: &JsonCursor<'_>, name: &'static str, min: u64| {
         let field = parent.field(name);
         let value = u64::try_from(field.int()?).ok().filter(|value| *value >= min);
         if !is_array {
@@ -235,7 +235,11 @@ fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Opti
 
 /// Returns the number of pods, and the parallelism if it is lower. Without `completions`, there are
 /// `parallelism` pods.
-fn completions(spec: &Node<'_>, is_indexed: bool, findings: &mut Findings) -> (u32, Option<u32>) {
+fn completions(
+    spec: &JsonCursor<'_>,
+    is_indexed: bool,
+    findings: &mut Findings,
+) -> (u32, Option<u32>) {
     let mut number = |name: &str| {
         let field = spec.field(name);
         let given = field.int()?;
@@ -256,7 +260,7 @@ fn completions(spec: &Node<'_>, is_indexed: bool, findings: &mut Findings) -> (u
     (completions.or(parallelism).unwrap_or(1), is_less.then_some(at_a_time))
 }
 
-fn check_restart_policy(policy: &Node<'_>, findings: &mut Findings) {
+fn check_restart_policy(policy: &JsonCursor<'_>, findings: &mut Findings) {
     match policy.nonempty() {
         Some("Never" | "OnFailure") => {}
         Some(other) => findings.not_supported(policy.path(), other, &["OnFailure", "Never"]),

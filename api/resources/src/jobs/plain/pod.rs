@@ -24,7 +24,7 @@ use crate::jobs::replica::Replica;
 use crate::jobs::roles::{self, Plan, ReplicaSpec};
 use crate::jobs::run_policy::Policies;
 use crate::jobs::status::{JobView, insert_times};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::{self, PodRules};
 use crate::resource::Source;
@@ -76,7 +76,7 @@ impl Kind for BarePod {
         &BARE_POD
     }
 
-    fn policies(&self, spec: &Node<'_>, findings: &mut Findings) -> Policies {
+    fn policies(&self, spec: &JsonCursor<'_>, findings: &mut Findings) -> Policies {
         let field = spec.field("activeDeadlineSeconds");
         let seconds = field.int();
         if let Some(given) = seconds.filter(|seconds| *seconds < 1) {
@@ -94,7 +94,7 @@ impl Kind for BarePod {
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
         // The template needs no metadata: the pod's own has already been validated.
         let template = json!({"spec": job.spec.value()?});
-        let template = Node::root(&template);
+        let template = JsonCursor::root(&template);
         let policy = job.spec.field("restartPolicy");
         let restart = match policy.nonempty() {
             None | Some("Always") => RestartPolicy::Always,

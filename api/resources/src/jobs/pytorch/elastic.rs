@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{MASTER, SPECS, WORKER};
 use crate::jobs::roles::{self, ReplicaSpec};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::{
     Object,
@@ -113,7 +113,7 @@ pub(crate) fn check_scale(stored: &Value, new: &Value) -> Option<FieldError> {
 
 /// Reads the policy; `None` when the job has none.
 pub(super) fn read<'m>(
-    spec: &Node<'m>,
+    spec: &JsonCursor<'m>,
     replica_specs: &[ReplicaSpec<'_>],
     findings: &mut Findings,
 ) -> Option<Elastic<'m>> {
@@ -159,7 +159,7 @@ pub(super) fn read<'m>(
 /// Returns the minimum and maximum. Each defaults to the other, and both default to the number
 /// of replicas.
 fn range(
-    node: &Node<'_>,
+    node: &JsonCursor<'_>,
     replica_specs: &[ReplicaSpec<'_>],
     findings: &mut Findings,
 ) -> (i64, i64) {
@@ -207,7 +207,7 @@ fn warn_about_count(
     );
 }
 
-fn conf<'m>(list: &Node<'m>, findings: &mut Findings) -> Vec<(&'m str, &'m str)> {
+fn conf<'m>(list: &JsonCursor<'m>, findings: &mut Findings) -> Vec<(&'m str, &'m str)> {
     let mut pairs = Vec::new();
     for entry in list.items() {
         let key = entry.field("key");

@@ -13,7 +13,7 @@ use super::inspect;
 use crate::jobs::kind::Job;
 use crate::jobs::launcher::Launcher;
 use crate::jobs::roles::ReplicaSpec;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// The most processes that one replica may have.
@@ -81,7 +81,7 @@ impl Launch {
 
 /// Reads `nprocPerNode`, by default `auto`.
 pub(super) fn read_nproc(
-    spec: &Node<'_>,
+    spec: &JsonCursor<'_>,
     elastic: Option<&Elastic<'_>>,
     findings: &mut Findings,
 ) -> Nproc {
@@ -119,7 +119,7 @@ pub(super) fn read_nproc(
     Nproc { text: text.to_owned(), count, factor: true }
 }
 
-fn number_of(number: i64, node: &Node<'_>, findings: &mut Findings) -> Count {
+fn number_of(number: i64, node: &JsonCursor<'_>, findings: &mut Findings) -> Count {
     if !(1..=MAX_PROCESSES).contains(&number) {
         let value = node.value().cloned().unwrap_or(Value::Null);
         findings.invalid(node.path(), value, format!("must be between 1 and {MAX_PROCESSES}"));
@@ -194,8 +194,8 @@ fn requested_launcher<'m>(
     job: &Job<'m>,
     replica_specs: &[ReplicaSpec<'m>],
     findings: &mut Findings,
-) -> Option<(LauncherChoice, Node<'m>)> {
-    let mut found: Option<(LauncherChoice, Node<'m>)> = None;
+) -> Option<(LauncherChoice, JsonCursor<'m>)> {
+    let mut found: Option<(LauncherChoice, JsonCursor<'m>)> = None;
     let templates = replica_specs
         .iter()
         .map(|replica_spec| replica_spec.node.field("template").field("metadata"));

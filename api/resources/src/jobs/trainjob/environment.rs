@@ -9,7 +9,7 @@ use crate::jobs::injection::{Injection, leader_endpoint, path_of, peers, text};
 use crate::jobs::kind::Job;
 use crate::jobs::mpi::{self, HOSTFILE, RSH};
 use crate::jobs::roles::{self, ReplicaSpec};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// The node, process and slot counts of a job.
@@ -33,7 +33,7 @@ enum Host {
 impl Sizes {
     /// Computes the sizes of a job on `nodes` nodes. The first role is the trainer.
     pub(super) fn of(
-        trainer: &Node<'_>,
+        trainer: &JsonCursor<'_>,
         replica_specs: &[ReplicaSpec<'_>],
         blueprint: &Blueprint,
         nodes: i64,
@@ -69,7 +69,7 @@ impl Sizes {
 }
 
 /// Whether `numProcPerNode` is valid: a number, or a keyword from the trainer's early releases.
-fn check(field: &Node<'_>, findings: &mut Findings) -> bool {
+fn check(field: &JsonCursor<'_>, findings: &mut Findings) -> bool {
     match (field.int(), field.text()) {
         (Some(number), _) if number < 1 => {
             findings.invalid(field.path(), number, "must be at least 1");

@@ -6,7 +6,7 @@ use muster_model::is_dns1123_subdomain;
 use serde_json::{Map, Value, json};
 
 use super::blueprint::{NODE, Step};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::merge::merge;
 
@@ -14,7 +14,7 @@ use crate::pods::merge::merge;
 const OWN_ENV: [&str; 3] = [NODE, "dataset-initializer", "model-initializer"];
 
 /// Applies all patches of the job.
-pub(super) fn apply(spec: &Node<'_>, steps: &mut [Step], findings: &mut Findings) {
+pub(super) fn apply(spec: &JsonCursor<'_>, steps: &mut [Step], findings: &mut Findings) {
     for patch in spec.field("podSpecOverrides").items() {
         let mut flat = patch.value().and_then(Value::as_object).cloned().unwrap_or_default();
         flat.shift_remove("targetJobs");
@@ -44,7 +44,7 @@ pub(super) fn apply(spec: &Node<'_>, steps: &mut [Step], findings: &mut Findings
 }
 
 fn apply_to_targets(
-    patch: &Node<'_>,
+    patch: &JsonCursor<'_>,
     template: &Value,
     steps: &mut [Step],
     findings: &mut Findings,
@@ -67,7 +67,7 @@ fn apply_to_targets(
 
 /// The step of this name.
 fn target<'s>(
-    name: &Node<'_>,
+    name: &JsonCursor<'_>,
     steps: &'s mut [Step],
     findings: &mut Findings,
 ) -> Option<&'s mut Step> {
@@ -87,7 +87,7 @@ fn target<'s>(
 
 /// Rejects patches that add containers, or that set variables for which the job has
 /// dedicated fields.
-fn check_containers(spec: &Node<'_>, step: &mut Step, findings: &mut Findings) {
+fn check_containers(spec: &JsonCursor<'_>, step: &mut Step, findings: &mut Findings) {
     for list in ["containers", "initContainers"] {
         for patch in spec.field(list).items() {
             let name = patch.field("name");
@@ -117,7 +117,7 @@ fn check_containers(spec: &Node<'_>, step: &mut Step, findings: &mut Findings) {
 }
 
 /// Validates a patch's manager: a domain-prefixed path such as `example.org/team`.
-fn check_manager(manager: &Node<'_>, findings: &mut Findings) {
+fn check_manager(manager: &JsonCursor<'_>, findings: &mut Findings) {
     match manager.nonempty() {
         None => findings
             .required(manager.path(), "name the manager of the patch, such as example.org/team"),

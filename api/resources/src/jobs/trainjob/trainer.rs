@@ -4,7 +4,7 @@ use muster_model::FieldPath;
 use serde_json::{Value, json};
 
 use super::blueprint::{Blueprint, NODE, Policy, Step};
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::pods::merge::merge;
 
@@ -40,9 +40,10 @@ fn reserved(policy: &Policy) -> &'static [&'static str] {
 }
 
 /// Checks `spec.trainer` on its own.
-pub(super) fn check(trainer: &Node<'_>, policy: &Policy, findings: &mut Findings) {
+pub(super) fn check(trainer: &JsonCursor<'_>, policy: &Policy, findings: &mut Findings) {
     for list in ["command", "args"].map(|name| trainer.field(name)) {
-        let too_long = |word: Node<'_>| word.text().is_some_and(|text| text.len() > MAX_WORD_BYTES);
+        let too_long =
+            |word: JsonCursor<'_>| word.text().is_some_and(|text| text.len() > MAX_WORD_BYTES);
         if list.items().count() > MAX_WORDS || list.items().any(too_long) {
             let advice = "at most 128 words of at most 1 MiB";
             findings.forbidden(list.path(), advice);
@@ -65,7 +66,7 @@ pub(super) fn check(trainer: &Node<'_>, policy: &Policy, findings: &mut Findings
 
 /// Sets the image, command, arguments, variables and resources of the trainer container. MPI nodes
 /// get all but the command and arguments. Returns where the job's fields ended up.
-pub(super) fn apply(trainer: &Node<'_>, blueprint: &mut Blueprint) -> Vec<PathMapping> {
+pub(super) fn apply(trainer: &JsonCursor<'_>, blueprint: &mut Blueprint) -> Vec<PathMapping> {
     let mut moved = Vec::new();
     let Some(main) = blueprint.trainer() else { return moved };
     let is_mpi = matches!(blueprint.policy, Policy::Mpi { .. });
@@ -83,7 +84,7 @@ pub(super) fn path_of(step: &str) -> FieldPath {
     FieldPath::root().field("runtime").field(step)
 }
 
-fn apply_to(trainer: &Node<'_>, step: &mut Step, with_command: bool) -> Vec<PathMapping> {
+fn apply_to(trainer: &JsonCursor<'_>, step: &mut Step, with_command: bool) -> Vec<PathMapping> {
     let path = path_of(&step.name).field("template").field("spec").field("containers");
     let Some(containers) = step.containers("containers") else { return Vec::new() };
     let found = containers.iter_mut().enumerate().find(|(_, container)| container["name"] == NODE);
@@ -112,7 +113,7 @@ fn apply_to(trainer: &Node<'_>, step: &mut Step, with_command: bool) -> Vec<Path
 
 /// Replaces variables of the same name in place, so that later ones can still refer to them, and
 /// appends new ones. Returns their indexes.
-fn put_variables(container: &mut Value, env: &Node<'_>) -> Vec<usize> {
+fn put_variables(container: &mut Value, env: &JsonCursor<'_>) -> Vec<usize> {
     let mut indexes = Vec::new();
     for new in env.items().filter_map(|item| item.value().cloned()) {
         if !container["env"].is_array() {
@@ -131,7 +132,11 @@ fn put_variables(container: &mut Value, env: &Node<'_>) -> Vec<usize> {
 }
 
 /// Applies `spec.initializer` to the runtime's initializer containers.
-pub(super) fn initialize(spec: &Node<'_>, blueprint: &mut Blueprint, findings: &mut Findings) {
+pub(super) fn initialize(
+    spec: &JsonCursor<'_>,
+    blueprint: &mut Blueprint,
+    findings: &mut Findings,
+) {
     for (name, container) in [("dataset", "dataset-initializer"), ("model", "model-initializer")] {
         let field = spec.field("initializer").field(name);
         if !field.is_set() {
@@ -156,7 +161,7 @@ pub(super) fn initialize(spec: &Node<'_>, blueprint: &mut Blueprint, findings: &
         put_variables(found, &field.field("env"));
         if let Some(text) = uri.nonempty() {
             let variable = json!([{"name": "STORAGE_URI", "value": text}]);
-            put_variables(found, &Node::new(Some(&variable), uri.path().clone()));
+            put_variables(found, &JsonCursor::new(Some(&variable), uri.path().clone()));
         }
         let secret = field.field("secretRef");
         if let Some(reference) = secret.value() {

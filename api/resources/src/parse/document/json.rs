@@ -57,7 +57,7 @@ fn message(error: &serde_json::Error) -> String {
 
 fn read(text: &str, start: Location) -> Result<Value, Error> {
     let mut fault = None;
-    let seed = Node { depth: 1, fault: &mut fault };
+    let seed = ValueSeed { depth: 1, fault: &mut fault };
     let mut parser = serde_json::Deserializer::from_str(text);
     // Depth is checked by the seed, whose limit is below the parser's own.
     let error = match seed.deserialize(&mut parser) {
@@ -84,12 +84,12 @@ enum Fault {
 }
 
 /// Reads one value at a depth.
-struct Node<'f> {
+struct ValueSeed<'f> {
     depth: usize,
     fault: &'f mut Option<Fault>,
 }
 
-impl<'de> DeserializeSeed<'de> for Node<'_> {
+impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: serde::Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
@@ -97,7 +97,7 @@ impl<'de> DeserializeSeed<'de> for Node<'_> {
     }
 }
 
-impl Node<'_> {
+impl ValueSeed<'_> {
     fn check_depth<E: serde::de::Error>(&mut self) -> Result<(), E> {
         if self.depth > MAX_DEPTH {
             *self.fault = Some(Fault::Depth);
@@ -107,7 +107,7 @@ impl Node<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Node<'_> {
+impl<'de> Visitor<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -146,7 +146,7 @@ impl<'de> Visitor<'de> for Node<'_> {
         self.check_depth()?;
         let mut items = Vec::new();
         while let Some(item) =
-            source.next_element_seed(Node { depth: self.depth + 1, fault: self.fault })?
+            source.next_element_seed(ValueSeed { depth: self.depth + 1, fault: self.fault })?
         {
             items.push(item);
         }
@@ -162,7 +162,7 @@ impl<'de> Visitor<'de> for Node<'_> {
                 return Err(serde::de::Error::custom("duplicate key"));
             }
             let value =
-                source.next_value_seed(Node { depth: self.depth + 1, fault: self.fault })?;
+                source.next_value_seed(ValueSeed { depth: self.depth + 1, fault: self.fault })?;
             entries.insert(key, value);
         }
         Ok(Value::Object(entries))

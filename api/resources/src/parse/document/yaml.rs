@@ -65,7 +65,7 @@ fn explain_bad_whitespace(text: &str, error: Error) -> Error {
 }
 
 /// A composed node.
-struct Node {
+struct YamlNode {
     value: Value,
     /// The approximate size as JSON, in bytes.
     size: usize,
@@ -79,7 +79,7 @@ struct Composer<'t> {
     /// The number of the document that is being read.
     number: usize,
     /// The node of each anchor in this document; `None` while the node is being read.
-    anchors: BTreeMap<usize, Option<Node>>,
+    anchors: BTreeMap<usize, Option<YamlNode>>,
     /// The bytes that aliases have added to this document.
     added: usize,
     budget: &'t mut CopyBudget,
@@ -115,7 +115,7 @@ impl<'t> Composer<'t> {
         }
     }
 
-    fn node(&mut self, event: Event<'t>, span: &Span, depth: usize) -> Result<Node, Error> {
+    fn node(&mut self, event: Event<'t>, span: &Span, depth: usize) -> Result<YamlNode, Error> {
         let anchor = event.anchor_id();
         if let Some(id) = anchor {
             self.anchors.insert(id, None);
@@ -135,7 +135,7 @@ impl<'t> Composer<'t> {
         if let Some(id) = anchor {
             let place = self.place(span);
             let value = self.budget.copy(&node.value, place)?;
-            self.anchors.insert(id, Some(Node { value, ..node }));
+            self.anchors.insert(id, Some(YamlNode { value, ..node }));
         }
         Ok(node)
     }
@@ -146,7 +146,7 @@ impl<'t> Composer<'t> {
         style: ScalarStyle,
         tag: Option<Cow<'t, Tag>>,
         span: &Span,
-    ) -> Result<Node, Error> {
+    ) -> Result<YamlNode, Error> {
         const CORE_TAG_PREFIX: &str = "tag:yaml.org,2002:";
         let value = match tag {
             None if self.dialect == Dialect::Python && ["y", "Y", "n", "N"].contains(&text) => {
@@ -164,10 +164,10 @@ impl<'t> Composer<'t> {
             Value::String(text) => text.len() + 3,
             _ => 5,
         };
-        Ok(Node { value, size, height: 0 })
+        Ok(YamlNode { value, size, height: 0 })
     }
 
-    fn sequence(&mut self, span: &Span, depth: usize) -> Result<Node, Error> {
+    fn sequence(&mut self, span: &Span, depth: usize) -> Result<YamlNode, Error> {
         self.check_depth(depth, span)?;
         let mut items = Vec::new();
         let mut size = 3;
@@ -182,10 +182,10 @@ impl<'t> Composer<'t> {
             height = height.max(item.height);
             items.push(item.value);
         }
-        Ok(Node { value: Value::Array(items), size, height: height + 1 })
+        Ok(YamlNode { value: Value::Array(items), size, height: height + 1 })
     }
 
-    fn mapping(&mut self, span: &Span, depth: usize) -> Result<Node, Error> {
+    fn mapping(&mut self, span: &Span, depth: usize) -> Result<YamlNode, Error> {
         self.check_depth(depth, span)?;
         let mut mapping = Mapping::default();
         let mut size = 3;
@@ -214,10 +214,10 @@ impl<'t> Composer<'t> {
             }
         }
         let height = mapping.height + 1;
-        Ok(Node { value: Value::Object(mapping.finish()), size, height })
+        Ok(YamlNode { value: Value::Object(mapping.finish()), size, height })
     }
 
-    fn alias(&mut self, id: usize, span: &Span, depth: usize) -> Result<Node, Error> {
+    fn alias(&mut self, id: usize, span: &Span, depth: usize) -> Result<YamlNode, Error> {
         let Some(Some(node)) = self.anchors.get(&id) else {
             return Err(Error::Syntax {
                 place: self.place(span),
@@ -230,7 +230,7 @@ impl<'t> Composer<'t> {
         if self.added > MAX_BYTES {
             return Err(Error::AliasExpansion { place });
         }
-        Ok(Node { value: self.budget.copy(&node.value, place)?, ..*node })
+        Ok(YamlNode { value: self.budget.copy(&node.value, place)?, ..*node })
     }
 
     fn check_depth(&self, depth: usize, span: &Span) -> Result<(), Error> {

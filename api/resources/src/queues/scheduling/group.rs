@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::find_field;
 use crate::jobs::kind::Kind;
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::schema::Type::{Any, Int32, List, Object as Obj, Text};
 use crate::schema::{Field, Object, descriptive, ignored, unsupported, used};
@@ -69,7 +69,7 @@ pub(crate) static POD_GROUP_SPEC: Object = Object {
 };
 
 /// Checks the values of the gang fields.
-pub(crate) fn check(group: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check(group: &JsonCursor<'_>, findings: &mut Findings) {
     for (name, choices) in
         [("schedulingPolicy", ["basic", "gang"]), ("disruptionMode", ["all", "single"])]
     {
@@ -102,12 +102,13 @@ pub(crate) fn check(group: &Node<'_>, findings: &mut Findings) {
 /// Returns a job's gang fields: its own, or else those of the PodGroup that its pods name.
 pub(crate) fn find<'m>(
     kind: &dyn Kind,
-    spec: &Node<'m>,
+    spec: &JsonCursor<'m>,
     groups: &'m PodGroups,
     findings: &mut Findings,
-) -> Node<'m> {
+) -> JsonCursor<'m> {
     let own = spec.field("scheduling");
-    let own = Node::new(own.value().filter(|_| kind.spec().has("scheduling")), own.path().clone());
+    let own =
+        JsonCursor::new(own.value().filter(|_| kind.spec().has("scheduling")), own.path().clone());
     check(&own, findings);
     let Some(reference) = find_field(spec, "schedulingGroup") else { return own };
     let name = reference.field("podGroupName").text().unwrap_or_default();
@@ -121,20 +122,20 @@ pub(crate) fn find<'m>(
         );
         findings.note(reference.path(), warning);
     }
-    Node::new(groups.get(name), reference.path().clone())
+    JsonCursor::new(groups.get(name), reference.path().clone())
 }
 
-fn min_count<'m>(group: &Node<'m>) -> Node<'m> {
+fn min_count<'m>(group: &JsonCursor<'m>) -> JsonCursor<'m> {
     group.field("schedulingPolicy").field("gang").field("minCount")
 }
 
-pub(super) fn topology(group: &Node<'_>) -> Option<TopologyRequest> {
+pub(super) fn topology(group: &JsonCursor<'_>) -> Option<TopologyRequest> {
     let constraint = group.field("schedulingConstraints").field("topology").items().next()?;
     Some(TopologyRequest::Required(constraint.field("key").nonempty()?.to_owned()))
 }
 
 /// Whether the pods may start one by one, or `None` if the group does not say.
-pub(crate) fn is_independent(group: &Node<'_>) -> Option<bool> {
+pub(crate) fn is_independent(group: &JsonCursor<'_>) -> Option<bool> {
     let policy = group.field("schedulingPolicy");
     if policy.field("basic").is_set() || min_count(group).int() == Some(1) {
         return Some(true);
@@ -143,7 +144,11 @@ pub(crate) fn is_independent(group: &Node<'_>) -> Option<bool> {
 }
 
 /// Warns about what a group asks for and its job does not get.
-pub(crate) fn warn_about_differences(group: &Node<'_>, gang: &GangSpec, findings: &mut Findings) {
+pub(crate) fn warn_about_differences(
+    group: &JsonCursor<'_>,
+    gang: &GangSpec,
+    findings: &mut Findings,
+) {
     let is_array = gang.scheduling.array.is_some();
     let size = i64::from(gang.places(0));
     let count = min_count(group);

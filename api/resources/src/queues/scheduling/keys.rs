@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_model::annotations::{AFTER, PREEMPTIBLE};
 use muster_model::{RoleSpec, TopologyRequest, is_label_key};
 
-use crate::parse::cursor::Node;
+use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 
 /// The label that names a job's LocalQueue.
@@ -127,7 +127,7 @@ pub(super) fn concerns_scheduler(key: &str) -> bool {
 }
 
 /// Warns about the keys of other schedulers that have no effect in the `metadata` of a job or a pod template.
-pub(crate) fn check(metadata: &Node<'_>, findings: &mut Findings) {
+pub(crate) fn check(metadata: &JsonCursor<'_>, findings: &mut Findings) {
     for (map, place) in [("labels", Place::Label), ("annotations", Place::Annotation)] {
         for (key, value) in
             metadata.field(map).entries().filter(|(key, _)| is_of_other_scheduler(key))

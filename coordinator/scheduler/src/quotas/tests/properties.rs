@@ -60,7 +60,7 @@ fn quotas_of(members: &[RandomMember]) -> Quotas {
     Quotas::new(config)
 }
 
-fn claim_of(quotas: &Quotas, random: RandomJob) -> Option<Claim> {
+fn claim_of(quotas: &Quotas, random: RandomJob) -> Option<QuotaClaim> {
     let mut claim = quotas.claims(&job(&format!("q{}", random.queue), random.gpus)).ok()?.remove(0);
     claim.terms.priority = random.priority;
     Some(claim)
@@ -80,8 +80,12 @@ fn balance(members: &[RandomMember], usage: &[i64], index: usize) -> Option<i64>
 
 /// Starts a job, if necessary in place of victims, which it returns. As in a scheduling round, the
 /// victims are those of other queues first, each by priority, and only as many as are needed.
-fn admit(quotas: &mut Quotas, running: &mut Vec<Claim>, claim: &Claim) -> Option<Vec<Claim>> {
-    let is_own = |other: &Claim| other.terms.queue == claim.terms.queue;
+fn admit(
+    quotas: &mut Quotas,
+    running: &mut Vec<QuotaClaim>,
+    claim: &QuotaClaim,
+) -> Option<Vec<QuotaClaim>> {
+    let is_own = |other: &QuotaClaim| other.terms.queue == claim.terms.queue;
     let mut order: Vec<usize> = (0..running.len()).rev().collect();
     order.sort_by_key(|&index| (is_own(&running[index]), running[index].terms.priority));
     let mut victims = Vec::new();
@@ -114,8 +118,10 @@ fn admit(quotas: &mut Quotas, running: &mut Vec<Claim>, claim: &Claim) -> Option
     victims.sort_unstable();
     let victims = victims.into_iter().rev().map(|index| running.remove(index)).collect();
     quotas.charge(claim);
-    running
-        .push(Claim { terms: Terms { is_requeued: true, ..claim.terms.clone() }, ..claim.clone() });
+    running.push(QuotaClaim {
+        terms: QueueAssignment { is_requeued: true, ..claim.terms.clone() },
+        ..claim.clone()
+    });
     Some(victims)
 }
 
@@ -159,7 +165,7 @@ proptest! {
     #[test]
     fn preemptions_come_to_an_end(members in any::<bool>().prop_flat_map(members), jobs in jobs()) {
         let mut quotas = quotas_of(&members);
-        let mut waiting: Vec<Claim> = jobs.iter().filter_map(|job| claim_of(&quotas, *job)).collect();
+        let mut waiting: Vec<QuotaClaim> = jobs.iter().filter_map(|job| claim_of(&quotas, *job)).collect();
         let mut running = Vec::new();
         for round in 0.. {
             prop_assert!(round < 100, "the jobs still preempt each other");

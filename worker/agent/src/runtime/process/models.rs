@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_model::{LaunchSpec, Uid};
-use muster_models::{Lease, Node, Store};
+use muster_models::{CacheLock, Node, Store};
 use muster_shim::Failure;
 
 use super::account::ReplicaAccount;
@@ -23,7 +23,7 @@ pub(super) async fn provide(
     key: Key,
     mut spec: LaunchSpec,
     chosen: Option<&mut ReplicaAccount>,
-) -> Result<(LaunchSpec, Vec<Lease>), Failure> {
+) -> Result<(LaunchSpec, Vec<CacheLock>), Failure> {
     if !muster_models::is_needed(&spec.role.pod) {
         return Ok((spec, Vec::new()));
     }

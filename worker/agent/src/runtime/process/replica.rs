@@ -330,7 +330,7 @@ impl Replica {
                 && sent_lease != Some(until)
             {
                 sent_lease = Some(until);
-                link.send(&Order::Lease(until)).await;
+                link.send(&Order::CacheLock(until)).await;
             }
             if let Some(order) = orders.training
                 && training.as_ref() != Some(&order)
