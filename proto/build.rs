@@ -20,7 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ["proto"],
     )?;
     tonic_prost_build::configure()
-        // Clients are always given a channel, and a `connect` constructor would clash with a method of that name.
+        // Clients are always given a channel, and a `connect` constructor would clash with a method
+        // of that name.
         .build_transport(false)
         .bytes(".muster.v1.LogLine.text")
         .bytes(".muster.v1.CallInput.data")

@@ -1,8 +1,10 @@
-//! Simulates the goodput of a job on 16,384 GPUs that fails as often as the training of Llama 3 did, by the time between checkpoints
-//! and the time to detect a failure. Prints a table, and draws docs/images/goodput.svg.
+//! Simulates the goodput of a job on 16,384 GPUs that fails as often as the training of Llama 3
+//! did, by the time between checkpoints and the time to detect a failure. Prints a table, and draws
+//! docs/images/goodput.svg.
 //!
-//! This simulates the job's time, not its ranks. Only the delay between restarts is Muster's own code; the constants below
-//! are assumptions. Failures are independent, each costs a node with its disk, and a spare node is always there.
+//! This simulates the job's time, not its ranks. Only the delay between restarts is Muster's own
+//! code; the constants below are assumptions. Failures are independent, each costs a node with its
+//! disk, and a spare node is always there.
 
 use std::error::Error;
 

@@ -1,5 +1,6 @@
-//! Measures what a long history costs: the coordinator's memory after 10,000 trials, and its start, its memory and
-//! `muster get` with 100,000 finished jobs. An argument of `trials` or `jobs` runs only that part.
+//! Measures what a long history costs: the coordinator's memory after 10,000 trials, and its start,
+//! its memory and `muster get` with 100,000 finished jobs. An argument of `trials` or `jobs` runs
+//! only that part.
 
 use std::fs;
 use std::sync::{Arc, Mutex};

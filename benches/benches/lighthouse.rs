@@ -1,5 +1,5 @@
-//! How long torchft's client waits for a quorum, from Muster and from torchft's own lighthouse: in every step, and after
-//! `kill -9` of a replica group. Each group is a process in a job of its own.
+//! How long torchft's client waits for a quorum, from Muster and from torchft's own lighthouse: in
+//! every step, and after `kill -9` of a replica group. Each group is a process in a job of its own.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;

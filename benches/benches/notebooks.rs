@@ -1,5 +1,5 @@
-//! Measures the start of a notebook and the latency of the gateway beside JupyterHub and its proxy, and what idle
-//! notebooks cost the coordinator. Arguments select parts: `hub` or `idle`.
+//! Measures the start of a notebook and the latency of the gateway beside JupyterHub and its proxy,
+//! and what idle notebooks cost the coordinator. Arguments select parts: `hub` or `idle`.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -29,7 +29,8 @@ fn main() {
     }
 }
 
-/// A cluster whose notebooks are deleted at the end, because their replicas would outlive the agent.
+/// A cluster whose notebooks are deleted at the end, because their replicas would outlive the
+/// agent.
 struct Notebooks(Cluster);
 
 impl Drop for Notebooks {
@@ -79,10 +80,12 @@ fn beside_hub(cluster: &Cluster) {
     }
 }
 
-/// Small servers stand in for JupyterLab. Their idle timeout makes the coordinator check them every minute.
+/// Small servers stand in for JupyterLab. Their idle timeout makes the coordinator check them every
+/// minute.
 fn idle_cost(cluster: &Cluster) {
     let (count, seconds) = if is_measurement() { (100, 60) } else { (2, 1) };
-    let script = "mkdir -p api; echo [] | tee api/kernels >api/terminals; echo >index.html; exec busybox httpd -f -p 8888";
+    let script = "mkdir -p api; echo [] | tee api/kernels >api/terminals; echo >index.html; exec \
+        busybox httpd -f -p 8888";
     let notebook = |number: usize| {
         let annotations = json!({"muster.dev/idle-timeout": "1d", "notebooks.kubeflow.org/http-rewrite-uri": "/"});
         let container =

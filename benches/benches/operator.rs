@@ -57,7 +57,8 @@ fn pod_name(job: &str, rank: usize) -> String {
     }
 }
 
-/// Returns requests for the pods of a gang that the operator does not know, and that are otherwise like `model`.
+/// Returns requests for the pods of a gang that the operator does not know, and that are otherwise
+/// like `model`.
 fn copies(model: &Value, name: &str, count: usize) -> Vec<Call> {
     let mut labels = model["metadata"]["labels"].clone();
     labels["bench"] = name.into();

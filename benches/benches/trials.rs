@@ -1,6 +1,6 @@
 //! Measures experiments with trivial trials: 1,000 trials compared with a Python pool and Optuna,
-//! and how soon 100 simultaneous experiments reach their parallel trial count. The argument `single`
-//! selects only the former.
+//! and how soon 100 simultaneous experiments reach their parallel trial count. The argument
+//! `single` selects only the former.
 
 use std::fs;
 use std::process::Command;

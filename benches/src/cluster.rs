@@ -34,7 +34,8 @@ pub fn timed(command: &mut Command) -> (Duration, Output) {
 }
 
 impl Cluster {
-    /// Starts a coordinator and agents of the same capacity, and waits until all of them are connected.
+    /// Starts a coordinator and agents of the same capacity, and waits until all of them are
+    /// connected.
     ///
     /// # Panics
     /// When they do not start.

@@ -101,7 +101,8 @@ impl Connection {
     async fn send(&mut self, method: &str, path: &str, body: &str) -> Option<usize> {
         let format = if method == "PATCH" { "merge-patch+json" } else { "json" };
         let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: muster\r\nAuthorization: Bearer {}\r\nContent-Type: application/{format}\r\n\
+            "{method} {path} HTTP/1.1\r\nHost: muster\r\nAuthorization: Bearer {}\r\nContent-Type: \
+             application/{format}\r\n\
              Content-Length: {}\r\n\r\n{body}",
             self.token,
             body.len()

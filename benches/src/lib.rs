@@ -1,8 +1,9 @@
 //! L4: shared code of the benchmarks: samples, the machine's description, a running Muster.
 //!
-//! Each benchmark runs Muster and a comparable system alternately on the same machine and reports medians and their
-//! ratio. `cargo bench -p muster-benches --bench NAME` measures; `cargo test -p muster-benches --benches` runs
-//! each once, without a peer, so that they keep working.
+//! Each benchmark runs Muster and a comparable system alternately on the same machine and reports
+//! medians and their ratio. `cargo bench -p muster-benches --bench NAME` measures;
+//! `cargo test -p muster-benches --benches` runs each once, without a peer, so that they keep
+//! working.
 
 mod cluster;
 mod etcd;

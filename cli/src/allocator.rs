@@ -23,8 +23,8 @@ unsafe extern "C" {
 }
 
 /// mimalloc, which copes well with the coordinator's threads freeing each other's memory thousands
-/// of times per second. It writes zeros to a block whose addresses were used before, so the 28 MB of
-/// tables that sled allocates and hardly touches would be resident.
+/// of times per second. It writes zeros to a block whose addresses were used before, so the 28 MB
+/// of tables that sled allocates and hardly touches would be resident.
 struct Allocator;
 
 // SAFETY: mimalloc makes and frees every block, with the caller's layout.
@@ -73,8 +73,8 @@ unsafe fn zero_lazily(block: *mut u8, size: usize) {
     }
 }
 
-/// Returns unused memory to the system, unless this thread has done so recently. By itself, mimalloc
-/// does that only while it allocates, so an idle daemon would stay at its peak.
+/// Returns unused memory to the system, unless this thread has done so recently. By itself,
+/// mimalloc does that only while it allocates, so an idle daemon would stay at its peak.
 pub(crate) fn release_unused_memory() {
     thread_local! {
         static LAST_RELEASE: Cell<Instant> = Cell::new(Instant::now());

@@ -84,7 +84,8 @@ impl Cli {
             cli.command,
             Command::Agent(_) | Command::Coordinator(_) | Command::Up(_) | Command::Login(_)
         );
-        // --data-dir on the command line takes precedence over a server from the environment, and its token.
+        // --data-dir on the command line takes precedence over a server from the environment, and
+        // its token.
         if is_explicit("data_dir")
             && !is_explicit("server")
             && !needs_both
@@ -96,8 +97,9 @@ impl Cli {
     }
 }
 
-/// Parses a command that scripts call in loops without describing all others to clap, which takes longer than the
-/// rest of its start. Returns `None` for other commands, for errors and for requests for help.
+/// Parses a command that scripts call in loops without describing all others to clap, which takes
+/// longer than the rest of its start. Returns `None` for other commands, for errors and for
+/// requests for help.
 fn parse_frequent_command(arguments: &[OsString]) -> Option<ArgMatches> {
     let subcommand = match arguments.get(1)?.to_str()? {
         "apply" => Apply::augment_args(clap::Command::new("apply")),
@@ -115,12 +117,13 @@ fn parse_frequent_command(arguments: &[OsString]) -> Option<ArgMatches> {
 /// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
-    /// The coordinator, https://HOST:PORT, or several of its members, separated by commas. [default: the one from `muster
-    /// login`, or the one that runs on this data directory] --data-dir on the command line takes precedence over
-    /// MUSTER_SERVER.
+    /// The coordinator, https://HOST:PORT, or several of its members, separated by commas.
+    /// [default: the one from `muster login`, or the one that runs on this data directory]
+    /// --data-dir on the command line takes precedence over MUSTER_SERVER.
     #[arg(long, global = true, env = "MUSTER_SERVER", value_name = "URL")]
     pub(crate) server: Option<String>,
-    /// A file with a user token. [default: the one from `muster login`, or the one in the data directory]
+    /// A file with a user token. [default: the one from `muster login`, or the one in the data
+    /// directory]
     #[arg(long, global = true, env = "MUSTER_TOKEN_FILE", value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// Where the coordinator and agent on this machine store their data.
@@ -147,7 +150,8 @@ pub(crate) enum Command {
     Serve(Serve),
     /// Start a coordinator and an agent on this machine.
     Up(Up),
-    /// Stop the coordinator and agent on this machine. Running jobs continue when they are started again.
+    /// Stop the coordinator and agent on this machine. Running jobs continue when they are started
+    /// again.
     Down,
     /// Create or change jobs and other objects from manifests.
     Apply(Apply),
@@ -305,7 +309,8 @@ pub(crate) struct Listeners {
     /// Use TLS on loopback too. It is always used on other addresses.
     #[arg(long)]
     pub(crate) tls: bool,
-    /// The address at which other members, agents and clients reach the gRPC API. [default: that of --listen]
+    /// The address at which other members, agents and clients reach the gRPC API. [default: that of
+    /// --listen]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
     /// Where to store pipeline artifacts: s3://BUCKET/PREFIX, or a directory that all nodes share.
@@ -347,8 +352,8 @@ pub(crate) struct Node {
     /// A YAML file that maps images to environments. [default: DATA_DIR/images.yaml if it exists]
     #[arg(long, value_name = "FILE", env = "MUSTER_IMAGES")]
     pub(crate) images: Option<PathBuf>,
-    /// How to run containers: process (in an environment for the image), container (from the image), or auto (from the image
-    /// if there is no environment for it).
+    /// How to run containers: process (in an environment for the image), container (from the
+    /// image), or auto (from the image if there is no environment for it).
     #[arg(long, value_name = "RUNTIME", default_value = "auto", env = "MUSTER_RUNTIME")]
     pub(crate) runtime: RuntimeChoice,
     /// The socket of the Docker or Podman daemon to run images with. [default: the first usual one
@@ -357,24 +362,26 @@ pub(crate) struct Node {
     pub(crate) engine: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) registries: Registries,
-    /// The directory for PersistentVolumeClaims. Use a file system that all nodes mount to share them between nodes.
-    /// [default: DATA_DIR/agent/claims]
+    /// The directory for PersistentVolumeClaims. Use a file system that all nodes mount to share
+    /// them between nodes. [default: DATA_DIR/agent/claims]
     #[arg(long, value_name = "DIR", env = "MUSTER_CLAIMS_DIR")]
     pub(crate) claims_dir: Option<PathBuf>,
-    /// The limit for cached environments, images, folders and models together, such as 200GB. The least recently used are deleted
-    /// first, and never those in use. [default: 70 % of the file system]
+    /// The limit for cached environments, images, folders and models together, such as 200GB. The
+    /// least recently used are deleted first, and never those in use. [default: 70 % of the file
+    /// system]
     #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = disk_budget)]
     pub(crate) disk_budget: Option<u64>,
-    /// The limit for the log of each replica and start, such as 1GB. A longer log keeps its first MiB and at least half
-    /// of this size at its end. [default: 128Mi]
+    /// The limit for the log of each replica and start, such as 1GB. A longer log keeps its first
+    /// MiB and at least half of this size at its end. [default: 128Mi]
     #[arg(long, value_name = "SIZE", env = "MUSTER_LOG_LIMIT", value_parser = disk_budget)]
     pub(crate) log_limit: Option<u64>,
     /// Do not use control groups. Resource limits are then not enforced.
     #[arg(long)]
     pub(crate) no_cgroups: bool,
-    /// Stop all ranks this long after the last contact to a leader, unless there is no leader: 60s, 5m, or never. The
-    /// coordinator then restarts them on other nodes. Setting it turns off the faster detection by the other nodes of a gang.
-    /// [default: 60s; never, if the coordinator is on this machine]
+    /// Stop all ranks this long after the last contact to a leader, unless there is no leader: 60s,
+    /// 5m, or never. The coordinator then restarts them on other nodes. Setting it turns off the
+    /// faster detection by the other nodes of a gang. [default: 60s; never, if the coordinator is
+    /// on this machine]
     #[arg(long, value_parser = cut_off, value_name = "TIME")]
     pub(crate) cut_off_after: Option<CutOff>,
     /// The port on which other agents ask this agent whether it can reach a leader. [default: any]
@@ -399,11 +406,12 @@ fn cut_off(text: &str) -> Result<CutOff, DurationError> {
 pub(crate) struct Coordinator {
     #[command(flatten)]
     pub(crate) listeners: Listeners,
-    /// Join the cluster of this member instead of creating a new one. Ignored if the data directory already belongs to a
-    /// cluster.
+    /// Join the cluster of this member instead of creating a new one. Ignored if the data directory
+    /// already belongs to a cluster.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
-    /// A file with a join token for the role member, for --join. On loopback without TLS: the other member's token file.
+    /// A file with a join token for the role member, for --join. On loopback without TLS: the other
+    /// member's token file.
     #[arg(long, value_name = "FILE")]
     pub(crate) join_token_file: Option<PathBuf>,
 }
@@ -487,7 +495,8 @@ pub(crate) struct Agent {
     /// The address at which other nodes reach the ranks on this node. [default: detected]
     #[arg(long, value_name = "IP")]
     pub(crate) address: Option<IpAddr>,
-    /// Run the agent and all jobs as this user, if the agent is started by root. Users are then not isolated.
+    /// Run the agent and all jobs as this user, if the agent is started by root. Users are then not
+    /// isolated.
     #[arg(long, value_name = "USER")]
     pub(crate) run_as: Option<String>,
     /// Run each job as its own account, or refuse to start. [default: for root without --run-as]

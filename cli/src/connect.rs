@@ -46,8 +46,8 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
         Some(endpoint) => local_client(global, &endpoint),
         None => Err(Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
-            "no coordinator is configured and none runs here; start one with `muster up`, set one with --server, or log \
-             in with `muster login`",
+            "no coordinator is configured and none runs here; start one with `muster up`, set one \
+             with --server, or log in with `muster login`",
         )),
     }
 }
@@ -147,8 +147,8 @@ fn from_data_dir(server: &str, data: &Path) -> Result<Credentials, Failure> {
     let path = muster_coordinator::operator_path(data);
     if !exists(&path) {
         return Err(Failure::usage(format!(
-            "{server} uses TLS, and you have no credentials for it: log in with `muster login`, set a user token with \
-             --token-file, or, on a member's machine, its --data-dir"
+            "{server} uses TLS, and you have no credentials for it: log in with `muster login`, \
+             set a user token with --token-file, or, on a member's machine, its --data-dir"
         )));
     }
     let identity = Identity::load(&path).map_err(|error| unauthenticated(&error))?;
@@ -174,14 +174,15 @@ fn from_file(server: &str, path: &Path) -> Result<Credentials, Failure> {
     }
     if JoinToken::has_prefix(&token) {
         return Err(Failure::usage(format!(
-            "{} has a join token, not a user token: use it with --join-token-file of `muster agent` or `muster \
-             coordinator`",
+            "{} has a join token, not a user token: use it with --join-token-file of `muster \
+             agent` or `muster coordinator`",
             path.display()
         )));
     }
     if is_tls(server) {
         return Err(Failure::usage(format!(
-            "{} has no user token, which {server} requires; create one with `muster token create --user` on a member",
+            "{} has no user token, which {server} requires; create one with `muster token create \
+             --user` on a member",
             path.display()
         )));
     }
@@ -205,8 +206,9 @@ pub(crate) fn read_token(path: &Path) -> Result<String, Failure> {
         Failure::unreachable(
             ErrorCode::UNAUTHENTICATED,
             format!(
-                "the token {} cannot be read: {error}; set another one with --token-file: the owner's is in the \
-                 coordinator's data directory, and `muster token create` creates others",
+                "the token {} cannot be read: {error}; set another one with --token-file: the \
+                 owner's is in the coordinator's data directory, and `muster token create` creates \
+                 others",
                 path.display()
             ),
         )

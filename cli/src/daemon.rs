@@ -1,4 +1,5 @@
-//! The daemon of a data directory, with a coordinator and possibly an agent. Clients find it by its endpoint file.
+//! The daemon of a data directory, with a coordinator and possibly an agent. Clients find it by its
+//! endpoint file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -83,8 +84,8 @@ impl Endpoint {
         serde_json::from_slice(&fs::read(Self::path(data)).ok()?).ok()
     }
 
-    /// Like [`Endpoint::find_running`], but only if the daemon also responds. A stopping daemon still
-    /// holds the lock for a moment.
+    /// Like [`Endpoint::find_running`], but only if the daemon also responds. A stopping daemon
+    /// still holds the lock for a moment.
     pub(crate) fn find_responding(data: &Path) -> Option<Self> {
         Self::find_running(data).filter(Self::responds)
     }
@@ -170,7 +171,8 @@ pub(crate) enum Locked {
     Other(Endpoint),
 }
 
-/// Locks a data directory, or finds the daemon that runs on it. Waits for one that is starting or stopping.
+/// Locks a data directory, or finds the daemon that runs on it. Waits for one that is starting or
+/// stopping.
 pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
     let started = Instant::now();
     let mut has_reported = false;
@@ -190,7 +192,8 @@ pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
             let pid =
                 Endpoint::find_running(data).map(|endpoint| format!(" (pid {})", endpoint.pid));
             let message = format!(
-                "another muster{} uses {} and does not respond; stop it, or choose another --data-dir",
+                "another muster{} uses {} and does not respond; stop it, or choose another \
+                 --data-dir",
                 pid.unwrap_or_default(),
                 data.display()
             );
@@ -219,7 +222,8 @@ pub(crate) fn start(global: &Global, data: &Path) -> Result<Endpoint, Failure> {
     {
         let endpoint = background(global, data, &previous)?;
         spinner.finish(&format!(
-            "started Muster on this machine again, with `muster up {}` as before it crashed (pid {})",
+            "started Muster on this machine again, with `muster up {}` as before it crashed (pid \
+             {})",
             previous.join(" "),
             endpoint.pid
         ));
@@ -227,8 +231,8 @@ pub(crate) fn start(global: &Global, data: &Path) -> Result<Endpoint, Failure> {
     }
     let endpoint = background(global, data, &arguments)?;
     spinner.finish(&format!(
-        "started a coordinator and an agent on this machine (pid {}, data in {}); they stop after {IDLE_TIMEOUT} \
-         without work, or with `muster down`",
+        "started a coordinator and an agent on this machine (pid {}, data in {}); they stop after \
+         {IDLE_TIMEOUT} without work, or with `muster down`",
         endpoint.pid,
         data.display()
     ));
@@ -308,15 +312,16 @@ pub(crate) fn stop(data: &Path) -> Result<Option<u32>, Failure> {
     Ok(Some(endpoint.pid))
 }
 
-/// Creates a directory that only its owner can access, or removes the permissions of others. The state contains manifests,
-/// which may contain secrets.
+/// Creates a directory that only its owner can access, or removes the permissions of others. The
+/// state contains manifests, which may contain secrets.
 pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let metadata = fs::metadata(path)?;
     if metadata.uid() != rustix::process::geteuid().as_raw() {
         let message = format!(
-            "it belongs to another user (uid {}), who could read and change everything in it; use a directory that you own",
+            "it belongs to another user (uid {}), who could read and change everything in it; use \
+             a directory that you own",
             metadata.uid()
         );
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));

@@ -26,7 +26,8 @@ pub(crate) struct Manifest {
     pub(crate) folder: Option<String>,
 }
 
-/// Reads manifests from files, and from directories all `.yaml`, `.yml` and `.json` files, ordered by name.
+/// Reads manifests from files, and from directories all `.yaml`, `.yml` and `.json` files, ordered
+/// by name.
 pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
     let mut manifests = Vec::new();
     for path in paths {
@@ -90,7 +91,8 @@ fn read(path: &Path) -> Result<Manifest, Failure> {
     let size = file.metadata().map_err(fail)?.len();
     if size > MAX_BYTES {
         let message = format!(
-            "{name} has {size} bytes; a manifest may have 1.5 MiB: keep data in a file that the job reads, and name that file"
+            "{name} has {size} bytes; a manifest may have 1.5 MiB: keep data in a file that the \
+             job reads, and name that file"
         );
         return Err(Failure::refused(ErrorCode::UNREADABLE_MANIFEST, message));
     }

@@ -1,7 +1,8 @@
 //! Runs a program in a replica, with this process's standard input and output.
 //!
-//! If the connection breaks, it is opened again, and both sides continue where they were (`muster/v1/exec.proto`). The
-//! program does not notice when a coordinator or an agent is replaced.
+//! If the connection breaks, it is opened again, and both sides continue where they were
+//! (`muster/v1/exec.proto`). The program does not notice when a coordinator or an agent is
+//! replaced.
 
 mod session;
 mod signals;
@@ -125,7 +126,8 @@ fn write(out: &mut impl Write, bytes: &[u8]) -> Result<(), Failure> {
     Ok(out.write_all(bytes).and_then(|()| out.flush())?)
 }
 
-/// Reads standard input in a separate thread, because reads can block forever. Sends an empty piece at the end.
+/// Reads standard input in a separate thread, because reads can block forever. Sends an empty piece
+/// at the end.
 pub(crate) fn standard_input() -> mpsc::Receiver<Vec<u8>> {
     let (pieces, input) = mpsc::channel(4);
     std::thread::spawn(move || {

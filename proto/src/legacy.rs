@@ -7,8 +7,8 @@
 //! | exec | `ExecConnect` | `Exec` |
 //! | port | `ExecConnect` with `port` | `Exec`, with the bytes as standard input and output |
 //!
-//! A coordinator uses this module for old agents, and an agent uses it for old coordinators. `encode_*` produces the old
-//! messages, and `decode_*` reads them.
+//! A coordinator uses this module for old agents, and an agent uses it for old coordinators.
+//! `encode_*` produces the old messages, and `decode_*` reads them.
 
 use crate::v1::call::Kind;
 use crate::v1::call_input::Body as Input;

@@ -1,7 +1,7 @@
 //! L0: wire types of the native API and the agent sessions, generated without protoc.
 //!
-//! Fields are only ever added; numbers are never reused. The state machine does not depend on this crate:
-//! the coordinator and the agent convert between wire types and the model.
+//! Fields are only ever added; numbers are never reused. The state machine does not depend on this
+//! crate: the coordinator and the agent convert between wire types and the model.
 
 pub mod legacy;
 mod log_cursor;

@@ -96,7 +96,8 @@ impl<'a> Training<'a> {
         pending
     }
 
-    /// Lists the job's folder, without the links that keep the paths of committed checkpoints valid.
+    /// Lists the job's folder, without the links that keep the paths of committed checkpoints
+    /// valid.
     fn entries(self) -> Vec<String> {
         let folder = self.folder();
         let mut entries = names(&folder);

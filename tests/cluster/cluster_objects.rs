@@ -219,7 +219,8 @@ fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
     as_bot(&["get", "pods"]).ok();
     let refused = as_bot(&["create", "configmap", "x"]);
     let expected = format!(
-        "User \"{bot}\" cannot create resource \"configmaps\" in API group \"\" in the namespace \"team\""
+        "User \"{bot}\" cannot create resource \"configmaps\" in API group \"\" in the namespace \
+         \"team\""
     );
     assert!(refused.stderr.contains(&expected), "{refused:?}");
     assert!(as_bot(&["create", "-f", &review]).stderr.contains("cannot create resource"));

@@ -19,8 +19,9 @@ fn a_gang_in_containers_survives_its_agent() {
     // The image is not in the image map, so the engine runs it.
     let gate = instance.data().join("gate");
     std::fs::create_dir(&gate).expect("the directory can be created");
-    let script = "echo rank $RANK of $WORLD_SIZE in $(ls /bin | wc -l) programs; \
-                  while [ ! -e /gate/open ]; do sleep 0.1; done; printf $HOSTNAME > /dev/termination-log; echo through the gate";
+    let script = "echo rank $RANK of $WORLD_SIZE in $(ls /bin | wc -l) programs; while [ ! -e \
+                  /gate/open ]; do sleep 0.1; done; printf $HOSTNAME > /dev/termination-log; echo \
+                  through the gate";
     let job = Job::shell("boxed", 1, script).image(PODMAN_IMAGE).each_template(|template| {
         template["spec"]["volumes"] =
             serde_json::json!([{"name": "gate", "hostPath": {"path": gate}}]);
@@ -75,9 +76,9 @@ fn the_launcher_of_an_mpijob_reaches_the_containers_of_its_workers() {
     instance.start(Role::Agent);
     instance.wait_for_node();
     // Imitate mpirun with programs that the image contains.
-    let script = "for host in $(cut -d' ' -f1 /etc/mpi/hostfile); do \
-                  echo there | $OMPI_MCA_plm_rsh_agent $host 'echo $K_MPI_JOB_ROLE $(cat) $(ls /bin | wc -l)'; done; \
-                  $OMPI_MCA_plm_rsh_agent boxes-worker-1 exit 7; echo $?";
+    let script = "for host in $(cut -d' ' -f1 /etc/mpi/hostfile); do echo there | \
+                  $OMPI_MCA_plm_rsh_agent $host 'echo $K_MPI_JOB_ROLE $(cat) $(ls /bin | wc -l)'; \
+                  done; $OMPI_MCA_plm_rsh_agent boxes-worker-1 exit 7; echo $?";
     let container = |command: &[&str]| serde_json::json!({"name": "mpi", "image": PODMAN_IMAGE, "command": command});
     let replicas = |count: u32, container: serde_json::Value| serde_json::json!({"replicas": count, "template": {"spec": {"containers": [container]}}});
     let manifest = serde_json::json!({

@@ -221,7 +221,8 @@ fn a_service_that_comes_late_stops_trials_early() {
     let service = json!({"algorithmName": "medianstop", "endpoint": address, "dbManager": address});
     configure(&instance, &json!({"runtime": {"earlyStoppings": [service]}}).to_string());
     // The fourth trial is worse than the first three, and never ends unless it is stopped.
-    let script = "echo >> ran; n=$(wc -l < ran); for step in 1 2 3 4; do echo loss=$n; done; [ $n -lt 4 ] || sleep 1000";
+    let script = "echo >> ran; n=$(wc -l < ran); for step in 1 2 3 4; do echo loss=$n; done; [ $n \
+        -lt 4 ] || sleep 1000";
     let text =
         with_script(script).replace("parallelTrialCount: 3", "parallelTrialCount: 1").replace(
             "maxTrialCount: 8",

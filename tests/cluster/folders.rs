@@ -124,7 +124,8 @@ fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replace
 fn running_a_program_again_saves_the_files_of_its_interrupted_run() {
     let instance = Instance::up();
     let folder = instance.data().join("project");
-    // The agent sees this folder, so only a manifest can have it sent. The annotation makes it a run of the program.
+    // The agent sees this folder, so only a manifest can have it sent. The annotation makes it a
+    // run of the program.
     let job = project(instance.data(), "work")
         .with("/metadata/annotations/muster.dev~1run", json!("work"));
     let job = job.write(&folder);

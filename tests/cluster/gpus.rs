@@ -96,7 +96,8 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
     instance.binary = None;
     instance.wait_until_ready();
     let start = |name: &str, workers: u32| {
-        let script = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open $(for one in nvidia?; do cat $one && echo $one; done).; sleep 1000";
+        let script = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open $(for one in nvidia?; do cat \
+            $one && echo $one; done).; sleep 1000";
         let job = Job::shell(name, workers, script).each_template(|template| {
             template["spec"]["containers"][0]["resources"] =
                 json!({"limits": {"nvidia.com/gpu": 1}});

@@ -60,7 +60,8 @@ impl Registry {
         let port = free_port();
         let folder = tempfile::tempdir().expect("a directory");
         let config = format!(
-            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: 127.0.0.1:{port}}}\n",
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: \
+             127.0.0.1:{port}}}\n",
             images.display()
         );
         let file = folder.path().join("config.yml");

@@ -1,4 +1,5 @@
-//! What a job asks of the scheduler: arrays, dependencies, gates, time limits, and Kueue's way to start jobs.
+//! What a job asks of the scheduler: arrays, dependencies, gates, time limits, and Kueue's way to
+//! start jobs.
 
 use std::fs;
 

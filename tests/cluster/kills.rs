@@ -20,7 +20,8 @@ struct Case {
 fn template(folder: &Path, container: &str, stays: bool) -> Value {
     let last = if stays { "exec sleep 600" } else { "exit 0" };
     let script = format!(
-        "if [ $MUSTER_GENERATION = 1 ]; then echo $$$$ > {0}/$MUSTER_REPLICA.new; mv {0}/$MUSTER_REPLICA.new {0}/$MUSTER_REPLICA; exec sleep 600; fi; {last}",
+        "if [ $MUSTER_GENERATION = 1 ]; then echo $$$$ > {0}/$MUSTER_REPLICA.new; mv \
+         {0}/$MUSTER_REPLICA.new {0}/$MUSTER_REPLICA; exec sleep 600; fi; {last}",
         folder.display()
     );
     json!({"spec": {"containers": [{

@@ -619,7 +619,8 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
     assert!(clients.run(&["auth", "whoami"]).ok().stdout.contains("ada"));
     assert!(clients.run(&["get", "pytorchjobs"]).ok().stdout.contains("mine"));
     let refused = clients.run(&["delete", "pytorchjob", "mine"]);
-    let expected = "User \"ada\" cannot delete resource \"pytorchjobs\" in API group \"kubeflow.org\" in the namespace \"default\"";
+    let expected = "User \"ada\" cannot delete resource \"pytorchjobs\" in API group \
+        \"kubeflow.org\" in the namespace \"default\"";
     assert!(refused.stderr.contains(expected), "{refused:?}");
     assert!(clients.run(&["get", "nodes"]).stderr.contains("at the cluster scope"));
     assert_eq!(clients.run(&["auth", "can-i", "delete", "pytorchjobs"]).code, 1);

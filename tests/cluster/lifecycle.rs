@@ -137,8 +137,7 @@ fn suspend_frees_everything_and_resume_goes_on() {
 fn a_job_of_kubernetes_is_suspended_and_resumed_too() {
     let instance = Instance::up();
     let file = instance.data().join("job.yaml");
-    let job = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: held}\nspec:\n  template: {spec: {restartPolicy: Never, \
-               containers: [{name: main, image: busybox, command: [sleep, '1000']}]}}\n";
+    let job = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: held}\nspec:\n  template: {spec: {restartPolicy: Never, containers: [{name: main, image: busybox, command: [sleep, '1000']}]}}\n";
     std::fs::write(&file, job).expect("the data directory is writable");
     instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
     instance.wait_for_phase("held", "Running");
@@ -169,7 +168,8 @@ fn only_what_is_suspended_is_resumed() {
 #[test]
 fn whatever_a_script_forked_ends_with_its_rank() {
     let instance = Instance::up();
-    let script = "(setsid sh -c 'trap \"\" TERM; while :; do sleep 1; done' &) ; nohup sleep 1000 >/dev/null & sleep 0.2; exit 0";
+    let script = "(setsid sh -c 'trap \"\" TERM; while :; do sleep 1; done' &) ; nohup sleep 1000 \
+        >/dev/null & sleep 0.2; exit 0";
     submit(&instance, Job::shell("forks", 2, script));
     instance.wait_for_phase("forks", "Succeeded");
     wait_for_no_processes(&instance);

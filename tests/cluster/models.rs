@@ -142,11 +142,14 @@ fn models_come_from_every_source_and_private_ones_need_their_secret() {
     let secrets = [bucket_secret("bucket", "open-sesame"), bucket_secret("wrong", "a-wrong-key")];
     apply("default", &[secrets.as_slice(), &[account, web]].concat());
     shell(&format!(
-        "curl -fsS --retry 20 --retry-delay 1 --aws-sigv4 aws:amz:us-east-1:s3 -u tester:open-sesame -X PUT \
-         -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' --data-binary 'from a bucket' http://{bucket}/runs/v1/weights"
+        "curl -fsS --retry 20 --retry-delay 1 --aws-sigv4 aws:amz:us-east-1:s3 -u \
+         tester:open-sesame -X PUT -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' --data-binary 'from \
+         a bucket' http://{bucket}/runs/v1/weights"
     ));
-    let training = "import muster\nmuster.init()\nopen('weights', 'w').write('from a job')\nmuster.step(1)\n\
-                    with muster.checkpoint(1) as saved: saved.path('weights').write_text('from a checkpoint')";
+    let training = "import muster\nmuster.init()\nopen('weights', 'w').write('from a \
+                    job')\nmuster.step(1)\n\
+                    with muster.checkpoint(1) as saved: saved.path('weights').write_text('from a \
+                    checkpoint')";
     let run = ["run", "--name", "train", "--image", "busybox", "--", "python3", "-c", training];
     Outcome::of(instance.command(&run).current_dir(folder.path()).output().expect("it runs")).ok();
 

@@ -289,7 +289,8 @@ fn a_drain_goes_on_through_the_death_of_the_leader() {
     let folder = members.agent.data().join("slow");
     std::fs::create_dir(&folder).expect("the directory can be created");
     // The ranks exit after SIGTERM once the file `gate` exists.
-    let script = "trap 'until [ -e gate ]; do sleep 0.1; done; exit 0' TERM; touch $RANK; while :; do sleep 0.1; done";
+    let script = "trap 'until [ -e gate ]; do sleep 0.1; done; exit 0' TERM; touch $RANK; while :; \
+        do sleep 0.1; done";
     let script = format!("cd {}; {script}", folder.display());
     let path = Job::shell("slow", 1, &script).write(members.agent.data());
     members.muster(&["apply", "-f", &path.to_string_lossy()]).ok();

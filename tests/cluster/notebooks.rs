@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use crate::kubernetes::Clients;
 
 const MINIMAL_IMAGE: &str = "ghcr.io/kubeflow/kubeflow/notebook-servers/jupyter:latest";
-/// The status bar names the kernel only once the document has one. A cell that is run earlier is dropped.
+/// The status bar names the kernel only once the document has one. A cell that is run earlier is
+/// dropped.
 const KERNEL_IS_IDLE: &str =
     "document.querySelector('#jp-main-statusbar').textContent.includes('(ipykernel) | Idle')";
 const KERNEL_IS_CONNECTED: &str = "fetch('/notebook/default/notebook/api/kernels')
@@ -111,7 +112,10 @@ impl<'b> Lab<'b> {
         let link = instance.muster(&arguments).ok().json();
         let tab = browser.open(link["url"].as_str().unwrap());
         tab.wait("document.querySelector('#jp-main-dock-panel') != null");
-        tab.run("window.isOld = true; location.replace(location.pathname.replace(/\\/lab(\\/.*)?$/, '/lab?reset'))");
+        tab.run(
+            "window.isOld = true; \
+            location.replace(location.pathname.replace(/\\/lab(\\/.*)?$/, '/lab?reset'))",
+        );
         tab.wait("!window.isOld");
         tab.click(".jp-LauncherCard[data-category=Notebook]", "Python 3");
         tab.wait(KERNEL_IS_IDLE);
@@ -161,7 +165,8 @@ fn kernels_survive_restarts_and_packages_survive_a_stop() {
         lab.expect("count += 1; print(f'{count=}')", expected);
     }
     let server = lab.run("print(server)");
-    let started = "fetch(location.pathname.replace(/\\/lab(\\/.*)?$/, '/api/status')).then(reply => reply.json()).then(status => status.started)";
+    let started = "fetch(location.pathname.replace(/\\/lab(\\/.*)?$/, '/api/status')).then(reply \
+        => reply.json()).then(status => status.started)";
     let before = lab.tab.run(started);
     instance
         .muster(&[
@@ -222,13 +227,15 @@ fn katibs_client_tunes_a_function_from_a_cell() {
         "from kubeflow import katib; client = katib.KatibClient()",
         "def objective(parameters): print('loss=' + parameters['x'])",
         "client.tune('from-a-cell', objective=objective, base_image='none', parameters={'x': katib.search.categorical(['1', '2'])}, \
-         algorithm_name='grid', objective_metric_name='loss', objective_type='minimize', max_trial_count=2, parallel_trial_count=2)",
+         algorithm_name='grid', objective_metric_name='loss', objective_type='minimize', \
+         max_trial_count=2, parallel_trial_count=2)",
         "client.wait_for_experiment_condition('from-a-cell', polling_interval=1);",
     ] {
         let output = lab.run(line);
         assert!(!output.contains("Traceback"), "{line}: {output}");
     }
-    let best = "print('best', client.get_optimal_hyperparameters('from-a-cell').parameter_assignments[0].value)";
+    let best = "print('best', \
+        client.get_optimal_hyperparameters('from-a-cell').parameter_assignments[0].value)";
     lab.expect(best, "best 1");
 }
 

@@ -127,7 +127,8 @@ fn archived_jobs_are_served_like_others() {
         (ended.len() == JOBS && kubectl_lines(&clients, &["get", "pods"]) == 1_000).then_some(())
     });
 
-    // The first pass sees jobs that were archived while the API's cache ran, and the second one a new cache.
+    // The first pass sees jobs that were archived while the API's cache ran, and the second one a
+    // new cache.
     for _ in 0..2 {
         assert_eq!(kubectl_lines(&clients, &["get", "jobs", "--chunk-size", "70"]), JOBS);
         assert_eq!(

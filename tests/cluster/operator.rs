@@ -26,8 +26,8 @@ fn condition<'j>(job: &'j Value, kind: &str) -> Option<&'j Value> {
     conditions.find(|condition| condition["type"] == kind && condition["status"] == "True")
 }
 
-/// Waits until a condition of the job at `path` holds, and returns the job. Fails as soon as the job
-/// does, unless that is expected.
+/// Waits until a condition of the job at `path` holds, and returns the job. Fails as soon as the
+/// job does, unless that is expected.
 #[track_caller]
 fn wait_for_condition(cluster: &Kubernetes, path: &str, kind: &str) -> Value {
     let holds = |job: &Value| condition(job, kind).or(condition(job, "Failed")).is_some();
@@ -115,7 +115,8 @@ fn in_operator_pod(cluster: &Kubernetes, arguments: &[&str]) -> Outcome {
     cluster.kubectl(&[&exec[..], &["muster-operator"], arguments].concat())
 }
 
-/// Creates a volume for the claim of `examples/checkpoints/kubernetes.yaml`, and returns its directory.
+/// Creates a volume for the claim of `examples/checkpoints/kubernetes.yaml`, and returns its
+/// directory.
 fn create_volume(cluster: &Kubernetes) -> PathBuf {
     let data = shared_directory(cluster, "data");
     let spec = json!({
@@ -126,8 +127,8 @@ fn create_volume(cluster: &Kubernetes) -> PathBuf {
     data
 }
 
-/// Applies `examples/checkpoints/kubernetes.yaml`. Returns the file from which each generation reads
-/// its number of steps.
+/// Applies `examples/checkpoints/kubernetes.yaml`. Returns the file from which each generation
+/// reads its number of steps.
 fn submit_checkpointing_example(cluster: &Kubernetes) -> PathBuf {
     let data = create_volume(cluster);
     let script = example("checkpoints/train.py");
@@ -136,7 +137,8 @@ fn submit_checkpointing_example(cluster: &Kubernetes) -> PathBuf {
     let steps = data.join("steps");
     fs::write(&steps, "1000000").expect("the file system is writable");
     let manifest = fs::read_to_string(example("checkpoints/kubernetes.yaml")).expect("an example");
-    let command = "[sh, -c, 'exec python /script/train.py --save-every 10 --print-every 10 --steps `cat steps`']";
+    let command = "[sh, -c, 'exec python /script/train.py --save-every 10 --print-every 10 --steps \
+        `cat steps`']";
     let changed = manifest.replace("[python, /script/train.py]", command);
     assert_ne!(changed, manifest);
     cluster.kubectl_with_input(&["apply", "--filename=-"], &changed).ok();

@@ -154,8 +154,8 @@ fn pipelines_of_upstream_succeed() {
 fn without_a_token_only_the_owners_own_programs_get_in() {
     let instance = Instance::up();
     let client_script = "import http.client, sys; link = http.client.HTTPConnection(sys.argv[1]); \
-               link.request('GET', '/apis/v2beta1/runs', headers=dict(one.split('=') for one in sys.argv[2:])); \
-               print('let in:', link.getresponse().status == 200)";
+               link.request('GET', '/apis/v2beta1/runs', headers=dict(one.split('=') for one in \
+               sys.argv[2:])); print('let in:', link.getresponse().status == 200)";
     for header in ["Accept=*/*", "Origin=null", "X-Forwarded-For=somebody", "Host=example.org"] {
         let printed =
             Command::new("python3").args(["-c", client_script, &instance.http(), header]).output();

@@ -1,4 +1,5 @@
-//! Shared GPUs, topology, and the CPU that is kept for free GPUs, with real agents and declared GPUs.
+//! Shared GPUs, topology, and the CPU that is kept for free GPUs, with real agents and declared
+//! GPUs.
 
 use std::fs;
 

@@ -66,7 +66,8 @@ fn a_program_does_not_notice_that_coordinator_and_agent_are_replaced() {
     let started = instance.data().join("there");
     let file = instance.data().join("go");
     let script = format!(
-        "echo first; touch {}; while [ ! -e {} ]; do sleep 0.1; done; read line; echo $line; exit 5",
+        "echo first; touch {}; while [ ! -e {} ]; do sleep 0.1; done; read line; echo $line; exit \
+         5",
         started.display(),
         file.display()
     );

@@ -120,7 +120,8 @@ fn kubectl_applies_and_lists_the_objects_of_kueue() {
     assert!(applied.stderr.contains("ResourceFlavor plain does not exist"), "{applied:?}");
     let again = clients.run(&["apply", "-f", &file]).ok().stdout;
     assert_eq!(again.matches("unchanged").count(), 5, "{again}");
-    let cycle = "apiVersion: kueue.x-k8s.io/v1beta2\nkind: Cohort\nmetadata: {name: campus}\nspec: {parentName: lab}";
+    let cycle = "apiVersion: kueue.x-k8s.io/v1beta2\nkind: Cohort\nmetadata: {name: campus}\nspec: \
+        {parentName: lab}";
     clients.assert_refused(&["apply", "-f", &write(instance, cycle)], "campus -> lab -> campus");
 
     let job = holder("job", 1)

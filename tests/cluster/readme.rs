@@ -50,7 +50,8 @@ impl Machines {
     fn shell(&self, machine: usize, script: &str) -> Command {
         let home = self.home(machine);
         // A machine does not see the homes of the others.
-        let hide = "for other in ../*; do [ $other -ef . ] || mount -t tmpfs none $other; done; exec sh -ec \"$0\"";
+        let hide = "for other in ../*; do [ $other -ef . ] || mount -t tmpfs none $other; done; \
+            exec sh -ec \"$0\"";
         let mut shell = Command::new("unshare");
         shell.args(["--mount", "sh", "-ec", hide, script]);
         let mut shell = self.net.on(machine, &shell);
@@ -119,7 +120,8 @@ pub(crate) fn block(text: &str) -> String {
 #[test]
 fn the_pipeline() {
     let Some(machines) = Machines::new(1) else { return };
-    // The machine reaches no package index, so the environments of the compiler and the steps are built outside.
+    // The machine reaches no package index, so the environments of the compiler and the steps are
+    // built outside.
     let mut outside = Instance::new();
     outside.environment = vec![("PATH".into(), machines.path.clone())];
     outside.start(Role::Up);

@@ -38,7 +38,8 @@ fn a_script_for_torchrun_trains_with_one_command_and_its_manifest_does_the_same(
                   dist.init_process_group('gloo')\n\
                   total = torch.ones(1)\n\
                   dist.all_reduce(total)\n\
-                  print(f'rank {dist.get_rank()} local {os.environ[\"LOCAL_RANK\"]} of {total.item():.0f}', *sys.argv[1:])\n\
+                  print(f'rank {dist.get_rank()} local {os.environ[\"LOCAL_RANK\"]} of \
+                  {total.item():.0f}', *sys.argv[1:])\n\
                   dist.destroy_process_group()\n";
     let project = Project::new("train.py", script);
     let image = ["--image", "pytorch/pytorch:latest", "--nproc-per-node", "2"];

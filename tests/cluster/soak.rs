@@ -64,7 +64,8 @@ impl Drop for Users {
     }
 }
 
-/// Replaces one daemon after the other with the current version, while a job runs and others arrive.
+/// Replaces one daemon after the other with the current version, while a job runs and others
+/// arrive.
 fn upgrade(machines: &mut Machines) {
     let submit = |machines: &Machines, job: Job| {
         machines.muster(&["apply", "-f", &job.write(machines.shared()).to_string_lossy()]).ok();

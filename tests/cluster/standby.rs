@@ -1,4 +1,5 @@
-//! Restarts and repeated runs are warm without an annotation, and a program cannot tell them from a fresh start.
+//! Restarts and repeated runs are warm without an annotation, and a program cannot tell them from a
+//! fresh start.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -12,7 +12,8 @@ fn write(folder: &Path, path: &str, text: &str) {
     fs::write(path, text).expect("the file system is writable");
 }
 
-/// Runs a shell script in `folder`, with this instance's `muster` on the path and no variables of other programs.
+/// Runs a shell script in `folder`, with this instance's `muster` on the path and no variables of
+/// other programs.
 fn shell(instance: &Instance, folder: &Path, prefix: &[&str], script: &str) -> Outcome {
     let client = instance.command(&[]);
     let mut command = Command::new("env");
@@ -43,7 +44,8 @@ fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
     let root = instance.data().join("user");
     for (folder, name) in [("project", "mylib"), ("built", "built"), ("outside", "outside")] {
         let project = format!(
-            "[project]\nname = '{name}'\nversion = '1'\ndescription = ''\nscripts = {{{name}-train = '{name}:main'}}\n\
+            "[project]\nname = '{name}'\nversion = '1'\ndescription = ''\nscripts = {{{name}-train \
+             = '{name}:main'}}\n\
              [build-system]\nrequires = ['flit_core']\nbuild-backend = 'flit_core.buildapi'\n"
         );
         write(&root, &format!("{folder}/pyproject.toml"), &project);

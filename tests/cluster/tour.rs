@@ -102,7 +102,8 @@ print(request.urlopen(search).read().decode())"#;
 #[test]
 fn a_step_restarts_when_a_rank_is_killed_and_its_run_is_found_by_display_name() {
     let instance = Instance::up();
-    let script = "[ $RANK$MUSTER_GENERATION = 11 ] && exit 137; [ $MUSTER_GENERATION = 1 ] && sleep 300; echo restarted";
+    let script = "[ $RANK$MUSTER_GENERATION = 11 ] && exit 137; [ $MUSTER_GENERATION = 1 ] && \
+        sleep 300; echo restarted";
     let task = json!({"taskInfo": {"name": "train"}, "componentRef": {"name": "train"}});
     let container = json!({"image": "busybox", "command": ["sh", "-c", script]});
     let ranks = json!({"podMetadata": {"annotations": {"muster.dev/world-size": "2"}}});

@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use muster_tests::{Instance, Job, Outcome, Role, until};
 use serde_json::{Value, json};
 
-/// A node with four GPUs, and the users bob and carol, who are editors of namespaces with their names.
+/// A node with four GPUs, and the users bob and carol, who are editors of namespaces with their
+/// names.
 struct SharedCluster {
     instance: Instance,
 }

@@ -45,7 +45,8 @@ fn a_gang_waits_for_its_secret_and_shares_a_config_map_and_a_claim() {
     let job = std::fs::read_to_string(job.write(instance.data())).expect("it was written");
     let all = write(&instance, "all.json", &[settings.to_string(), claim.to_string(), job]);
     let applied = instance.muster(&["apply", "-f", &all]).ok().stdout;
-    let expected = "configmap/settings created\npersistentvolumeclaim/shared created\npytorchjob/reads created\n";
+    let expected = "configmap/settings created\npersistentvolumeclaim/shared \
+        created\npytorchjob/reads created\n";
     assert_eq!(applied, expected);
     assert!(
         instance

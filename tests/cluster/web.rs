@@ -62,7 +62,8 @@ fn session(tab: &Tab<'_>) -> String {
 /// Returns the head of a request such as `GET /`, without the terminating empty line.
 fn request(line: &str, bearer: &str) -> String {
     format!(
-        "{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer {bearer}\r\n"
+        "{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: Bearer \
+         {bearer}\r\n"
     )
 }
 

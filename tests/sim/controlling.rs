@@ -1,5 +1,6 @@
-//! The controllers of a leader, as the daemon runs them, and one of the simulator's own: a series of jobs. Experiments are series
-//! of trials, and runs of pipelines have steps that wait for each other.
+//! The controllers of a leader, as the daemon runs them, and one of the simulator's own: a series
+//! of jobs. Experiments are series of trials, and runs of pipelines have steps that wait for each
+//! other.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ const JOBS_PER_SERIES: usize = 4;
 /// The number of a series' jobs that run at a time.
 const MAX_PARALLEL_JOBS: usize = 2;
 
-/// An experiment as it is stored, with as many trials as a series has jobs. No trial reports a metric.
+/// An experiment as it is stored, with as many trials as a series has jobs. No trial reports a
+/// metric.
 const EXPERIMENT: &str = r#"{
     "metadata": {},
     "spec": {
@@ -251,8 +253,8 @@ pub(crate) fn put(key: ObjectKey, uid: String) -> PutObject {
     PutObject { key, based_on: None, uid, json, held: false, quota: None, owner: None }
 }
 
-/// Describes the first unfinished object: a series with jobs left, an experiment with trials left, a run
-/// that has not ended or has too many steps, or a job whose series is gone.
+/// Describes the first unfinished object: a series with jobs left, an experiment with trials left,
+/// a run that has not ended or has too many steps, or a job whose series is gone.
 pub(crate) fn unsettled(state: &State) -> Option<String> {
     let experiments = state.tables().objects.iter().filter(|(key, _)| key.resource == EXPERIMENTS);
     for (key, experiment) in experiments {

@@ -18,7 +18,8 @@ use crate::time::{SimTime, Span};
 use crate::violation::Violation;
 use crate::wire::SnapshotData;
 
-/// The length of a tick of consensus, and the ticks before an election and between heartbeats, as the daemon has them.
+/// The length of a tick of consensus, and the ticks before an election and between heartbeats, as
+/// the daemon has them.
 pub(crate) const CONSENSUS_TICK: Span = Span::millis(40);
 const ELECTION_AND_HEARTBEAT_TICKS: (u32, u32) = (10, 2);
 /// The offset of all clocks, since a real clock does not start at zero.

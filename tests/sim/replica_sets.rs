@@ -1,4 +1,5 @@
-//! Services: a controller of the simulator's own that takes a set of replicas through a rollout, up, down, and to zero.
+//! Services: a controller of the simulator's own that takes a set of replicas through a rollout,
+//! up, down, and to zero.
 
 use muster_controllers::replica_set::{self, Replacement, ReplicaSet};
 use muster_controllers::{Controller, Outcome, View};
@@ -46,7 +47,8 @@ pub(crate) fn stage(service: &Object) -> Stage {
     STAGES[completed(service).min(STAGES.len() - 1)]
 }
 
-/// Moves on to the next stage when exactly the replicas of the present one exist, and all are ready.
+/// Moves on to the next stage when exactly the replicas of the present one exist, and all are
+/// ready.
 pub(crate) struct Services;
 
 impl Controller for Services {

@@ -1,6 +1,8 @@
-//! Seeded randomness: SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, OOPSLA 2014).
+//! Seeded randomness: SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number
+//! generators, OOPSLA 2014).
 //!
-//! Every kind of fault has its own stream, so that adding a kind does not change the runs of existing seeds.
+//! Every kind of fault has its own stream, so that adding a kind does not change the runs of
+//! existing seeds.
 
 use std::hash::Hasher;
 

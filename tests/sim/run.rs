@@ -50,8 +50,8 @@ pub(crate) fn run(plan: Plan, options: RunOptions) -> Result<Report, String> {
         let tail = world.trace.tail();
         let millis = now.as_millis() + 1;
         format!(
-            "seed {seed}: {violation}\n  at {now}, under {:#?}\n  the last events:\n{tail}  seed {seed}: {violation}\n  \
-             again: cargo xtask sim --seed {seed} --until {millis}",
+            "seed {seed}: {violation}\n  at {now}, under {:#?}\n  the last events:\n{tail}  seed \
+             {seed}: {violation}\n  again: cargo xtask sim --seed {seed} --until {millis}",
             world.plan
         )
     })?;

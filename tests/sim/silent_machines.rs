@@ -1,5 +1,5 @@
-//! How fast the gang of a silent machine runs again with the default timeouts, and which faults must
-//! not restart a gang. The invariants are checked throughout.
+//! How fast the gang of a silent machine runs again with the default timeouts, and which faults
+//! must not restart a gang. The invariants are checked throughout.
 
 use crate::network::Address;
 use crate::plan::{Plan, Programs, Rates};
@@ -142,7 +142,8 @@ fn a_gang_whose_machines_answer_is_not_restarted() {
     }
 }
 
-/// Nothing but a watcher's report can give up a gang here, because no cut outlasts the other timeout.
+/// Nothing but a watcher's report can give up a gang here, because no cut outlasts the other
+/// timeout.
 #[test]
 fn watchers_never_cause_two_live_attempts_while_links_agents_and_leaders_fail() {
     let seeds = if std::env::var_os("MUSTER_TEST_LONG").is_some() { 24 } else { 3 };

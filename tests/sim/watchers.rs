@@ -1,7 +1,7 @@
 //! The connections between shims and their watchers, with the real [`Pulse`] at both ends.
 //!
-//! A machine's kernel acknowledges pulses even while its agent is paused. Each transmission and each
-//! acknowledgement may be lost separately, and is then retried at the next check.
+//! A machine's kernel acknowledges pulses even while its agent is paused. Each transmission and
+//! each acknowledgement may be lost separately, and is then retried at the next check.
 
 use muster_agent_core::{PULSE_INTERVAL, Pulse};
 use muster_coordinator_core::SilentReplica;

@@ -16,7 +16,8 @@ pub fn muster_binary() -> &'static PathBuf {
     })
 }
 
-/// Returns the binary of the last release, which `cargo xtask verify --all` builds, or records a skip.
+/// Returns the binary of the last release, which `cargo xtask verify --all` builds, or records a
+/// skip.
 pub fn released_binary() -> Option<PathBuf> {
     let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
     if binary.is_none() {

@@ -30,7 +30,8 @@ const FLAGS: [&str; 15] = [
     "--disable-component-extensions-with-background-pages",
     "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,PreloadTopChromeWebUI,SpareRendererForSitePerProcess",
     // Resolve only loopback, with `other.test` as a second name for it.
-    "--host-resolver-rules=MAP other.test 127.0.0.1, MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--host-resolver-rules=MAP other.test 127.0.0.1, MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, \
+     EXCLUDE 127.0.0.1, EXCLUDE localhost",
 ];
 
 /// A browser with an empty profile. An error in its console fails the test.

@@ -16,7 +16,8 @@ pub enum SkipCause {
     LongRun,
 }
 
-/// Records that the current test, or a part of it, is skipped: `return skip!(Machine, "needs root")`.
+/// Records that the current test, or a part of it, is skipped:
+/// `return skip!(Machine, "needs root")`.
 #[macro_export]
 macro_rules! skip {
     ($cause:ident, $($reason:tt)+) => {

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 /// The default timeout. Four torch ranks on two busy cores need more than two minutes.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Most polls start a client. Without longer pauses after slow polls, the tests that wait would take
-/// the cores from those that work. Benchmarks are optimized, and keep the precision of short pauses.
+/// Most polls start a client. Without longer pauses after slow polls, the tests that wait would
+/// take the cores from those that work. Benchmarks are optimized, and keep the precision of short
+/// pauses.
 const MAX_POLL_INTERVAL: Duration =
     if cfg!(debug_assertions) { Duration::from_millis(300) } else { MIN_POLL_INTERVAL };
 /// The length of a pause, as a multiple of the time that the poll took.

@@ -160,7 +160,8 @@ fn check_metadata(metadata: &Value) -> Findings {
                 Some(other_layer) if *other_layer < own_layer => {}
                 Some(other_layer) if *other_layer == own_layer && may_use(name, other) => {}
                 Some(other_layer) => findings.push(format!(
-                    "{name} (L{own_layer}) depends on {other} (L{other_layer}): an import may only point down"
+                    "{name} (L{own_layer}) depends on {other} (L{other_layer}): an import may only \
+                     point down"
                 )),
                 None => findings.extend(check_external(name, own_layer, other)),
             }

@@ -1,4 +1,5 @@
-//! Development tasks. `cargo xtask verify` is what CI runs; it never writes to the tree. `cargo xtask fix` may.
+//! Development tasks. `cargo xtask verify` is what CI runs; it never writes to the tree.
+//! `cargo xtask fix` may.
 
 mod dist;
 mod features;

@@ -71,8 +71,8 @@ mod tests {
         );
         assert_eq!(
             skips.report(),
-            "2 tests were skipped, in whole or in part\n  because this machine cannot run them:\n    \
-             mounts: needs root\n  because a package is missing:\n    web: no chromium\n"
+            "2 tests were skipped, in whole or in part\n  because this machine cannot run \
+             them:\n    mounts: needs root\n  because a package is missing:\n    web: no chromium\n"
         );
         assert_eq!(skips.preventable(), ["web must not be skipped in CI: no chromium"]);
     }

@@ -36,8 +36,8 @@ pub enum Error {
     },
     /// The address uses TLS, but no certificate authority is configured.
     #[error(
-        "{address} uses TLS, but no certificate authority is configured for it: log in with `muster login`, or name a user \
-         token with --token-file"
+        "{address} uses TLS, but no certificate authority is configured for it: log in with \
+         `muster login`, or name a user token with --token-file"
     )]
     NoAuthority {
         /// The address as given.
@@ -45,8 +45,8 @@ pub enum Error {
     },
     /// The server answered a plaintext request with a TLS alert.
     #[error(
-        "the server at {address} is not a plaintext coordinator; if it uses TLS, write https://HOST:PORT, and log in with \
-         `muster login` if this machine is not a member"
+        "the server at {address} is not a plaintext coordinator; if it uses TLS, write \
+         https://HOST:PORT, and log in with `muster login` if this machine is not a member"
     )]
     SpeaksTls {
         /// The address as given.
@@ -54,7 +54,8 @@ pub enum Error {
     },
     /// The credentials require TLS, but the address is plaintext.
     #[error(
-        "{address} is a plaintext address, but the token or certificate requires TLS; write it as https://HOST:PORT"
+        "{address} is a plaintext address, but the token or certificate requires TLS; write it as \
+         https://HOST:PORT"
     )]
     Tls {
         /// The address as given.

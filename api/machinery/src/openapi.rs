@@ -13,8 +13,9 @@ use crate::resource::{ResourceInfo, Verb};
 /// the dots.
 pub const OPENAPI_V2: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// The document of version 2 in protobuf: `swagger: "2.0"`, `info: {title: "muster", version: "v1"}`
-/// (`github.com/google/gnostic-models/openapiv2`: fields 1 and 2 of Document, 1 and 2 of Info).
+/// The document of version 2 in protobuf: `swagger: "2.0"`,
+/// `info: {title: "muster", version: "v1"}` (`github.com/google/gnostic-models/openapiv2`: fields 1
+/// and 2 of Document, 1 and 2 of Info).
 pub fn openapi_v2() -> Vec<u8> {
     fn field(number: u8, content: &[u8]) -> Vec<u8> {
         let length = u8::try_from(content.len()).expect("the texts below are short");

@@ -1,7 +1,8 @@
 //! Selectors that filter lists and watches.
 //!
-//! Label selectors are equality and set based, as Kubernetes writes them (`k8s.io/apimachinery/pkg/labels`):
-//! `a=b,c!=d,e in (f,g),h notin (i),j,!k`. Field selectors know `=`, `==` and `!=` (`k8s.io/apimachinery/pkg/fields`).
+//! Label selectors are equality and set based, as Kubernetes writes them
+//! (`k8s.io/apimachinery/pkg/labels`): `a=b,c!=d,e in (f,g),h notin (i),j,!k`. Field selectors know
+//! `=`, `==` and `!=` (`k8s.io/apimachinery/pkg/fields`).
 
 use serde_json::{Map, Value};
 use thiserror::Error;

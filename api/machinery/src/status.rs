@@ -171,7 +171,8 @@ impl ApiStatus {
 
     /// Creates a conflict error for an object that changed since it was read.
     pub fn modified(resource: &ResourceInfo, name: &str) -> Self {
-        let reason = "the object has been modified; please apply your changes to the latest version and try again";
+        let reason = "the object has been modified; please apply your changes to the latest \
+            version and try again";
         Self::conflict(resource, name, reason)
     }
 

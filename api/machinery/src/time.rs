@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 
-/// A time of RFC 3339 in UTC or with an offset, in Unix seconds; fractions are dropped. `None` when it is none, or lies
-/// before 1970.
+/// A time of RFC 3339 in UTC or with an offset, in Unix seconds; fractions are dropped. `None` when
+/// it is none, or lies before 1970.
 pub fn parse_time(text: &str) -> Option<u64> {
     let time: Timestamp = text.parse().ok()?;
     u64::try_from(time.as_second()).ok()
@@ -22,7 +22,8 @@ pub(crate) fn written(seconds: u64, micros: Option<u64>) -> Option<String> {
     Some(if micros.is_some() { format!("{time:.6}") } else { time.to_string() })
 }
 
-/// An age in seconds as `k8s.io/apimachinery/pkg/util/duration.HumanDuration` writes it: two units while it is young.
+/// An age in seconds as `k8s.io/apimachinery/pkg/util/duration.HumanDuration` writes it: two units
+/// while it is young.
 pub fn age(seconds: u64) -> String {
     let minutes = seconds / 60;
     let hours = seconds / 3600;

@@ -10,10 +10,10 @@ use crate::spec::{Component, Container, Task};
 
 /// Returns the cache key of a step.
 ///
-/// The key covers the inputs with their defaults, the output definitions and the program before its placeholders are
-/// resolved. Artifacts count by id, not by content. `run_scope` is the id of the run if the step
-/// uses volumes that exist only for that run, because another run would not see what the step wrote
-/// there.
+/// The key covers the inputs with their defaults, the output definitions and the program before its
+/// placeholders are resolved. Artifacts count by id, not by content. `run_scope` is the id of the
+/// run if the step uses volumes that exist only for that run, because another run would not see
+/// what the step wrote there.
 pub(crate) fn fingerprint(
     pipeline: &str,
     task: &Task,

@@ -10,7 +10,8 @@ use crate::values::{self, TypeError};
 /// Why a step has failed that the deadline of its run has ended or kept from starting.
 pub const DEADLINE_EXCEEDED: &str = "the run exceeded the activeDeadlineSeconds of its pipeline";
 
-/// Why a task cannot start, or why its outputs are not accepted. The message is shown after the name of the task.
+/// Why a task cannot start, or why its outputs are not accepted. The message is shown after the
+/// name of the task.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TaskError {
     #[error(transparent)]

@@ -76,7 +76,8 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// Takes all tasks of a run. Groups are left out, because they only pass on the artifacts of their steps.
+    /// Takes all tasks of a run. Groups are left out, because they only pass on the artifacts of
+    /// their steps.
     pub fn new(tasks: impl IntoIterator<Item = TaskArtifacts>) -> Self {
         let mut steps: Vec<TaskArtifacts> = tasks.into_iter().collect();
         let groups: BTreeSet<String> = steps

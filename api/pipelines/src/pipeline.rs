@@ -74,7 +74,8 @@ impl Pipeline {
                     executor.container.is_none() && executor.importer.is_none()
                 }) {
                     let message = format!(
-                        "names {label}, but deploymentSpec.executors has no container or importer of this name"
+                        "names {label}, but deploymentSpec.executors has no container or importer \
+                         of this name"
                     );
                     problems.push(Problem::new(format!("{path}.executorLabel"), message));
                 }

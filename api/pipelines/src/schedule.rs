@@ -37,8 +37,8 @@ pub enum ScheduleError {
     IntervalTooShort,
     /// The expression has this many fields, instead of five or six.
     #[error(
-        "it has {0} fields, but needs six: second, minute, hour, day, month and day of the week, as in \
-         \"0 30 2 * * *\" for 2:30 each day"
+        "it has {0} fields, but needs six: second, minute, hour, day, month and day of the week, \
+         as in \"0 30 2 * * *\" for 2:30 each day"
     )]
     FieldCount(usize),
     /// A field is invalid.

@@ -102,7 +102,8 @@ fn steps_follow_each_other_and_hand_on_what_they_give() {
             "tasks": {
                 "a": task("say", json!({"inputs": {"parameters": {
                     "pipelinechannel--who": {"componentInputParameter": "who"},
-                    "x": {"runtimeValue": {"constant": "hi \"{{$.inputs.parameters['pipelinechannel--who']}}\""}},
+                    "x": {"runtimeValue": {"constant": "hi \
+                        \"{{$.inputs.parameters['pipelinechannel--who']}}\""}},
                 }}})),
                 "b": task("say", json!({"inputs": output_of("a")})),
                 "c": task("say", json!({"inputs": constant("end"), "dependentTasks": ["b"]})),

@@ -1,4 +1,5 @@
-//! Named changes of an object, such as `suspend` and `retry`, which the command line and the web page offer.
+//! Named changes of an object, such as `suspend` and `retry`, which the command line and the web
+//! page offer.
 
 use serde_json::Value;
 
@@ -32,8 +33,8 @@ impl Action {
         self.count_field.is_some()
     }
 
-    /// Sets the action's fields in an object or a merge patch, and returns whether that changed anything. An absent
-    /// flag counts as false.
+    /// Sets the action's fields in an object or a merge patch, and returns whether that changed
+    /// anything. An absent flag counts as false.
     pub fn apply(&self, object: &mut Value, count: Option<u64>) -> bool {
         let mut has_changed = false;
         for (field, value) in &self.flags {

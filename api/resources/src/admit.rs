@@ -90,7 +90,8 @@ pub enum Rejection {
     },
     /// The update changes immutable fields.
     #[error(
-        "{object} cannot be changed in these fields after its creation; delete it and create it again:{}",
+        "{object} cannot be changed in these fields after its creation; delete it and create it \
+         again:{}",
         format_errors(errors)
     )]
     Immutable {
@@ -343,7 +344,8 @@ fn check_replica_names(gang: &GangSpec, name: &JobName, findings: &mut Findings)
         &FieldPath::root().field("metadata").field("name"),
         name.as_str(),
         format!(
-            "its replica {longest} has {} characters and may have {MAX_LABEL_LEN}; shorten the name by {}",
+            "its replica {longest} has {} characters and may have {MAX_LABEL_LEN}; shorten the \
+             name by {}",
             longest.len(),
             longest.len() - MAX_LABEL_LEN
         ),

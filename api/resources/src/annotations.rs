@@ -1,7 +1,7 @@
 //! Warnings about `muster.dev/` annotations that would have no effect.
 //!
-//! They are never errors, not even with strict field validation: other tools may add annotations, and earlier versions
-//! accepted them.
+//! They are never errors, not even with strict field validation: other tools may add annotations,
+//! and earlier versions accepted them.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,8 @@ pub(crate) const POD_TEMPLATE: &[Scope] = &[Scope::PodTemplate, Scope::Replica];
 /// The longest part of a value that a warning repeats.
 const MAX_SHOWN_CHARS: usize = 80;
 
-/// Checks the `muster.dev/` keys in the `metadata` of an object or a template that has these scopes.
+/// Checks the `muster.dev/` keys in the `metadata` of an object or a template that has these
+/// scopes.
 pub(crate) fn check(metadata: &JsonCursor<'_>, scopes: &[Scope], findings: &mut Findings) {
     for (name, value) in metadata.field("annotations").entries() {
         let warning = match Key::find(name) {
@@ -43,7 +44,8 @@ pub(crate) fn check(metadata: &JsonCursor<'_>, scopes: &[Scope], findings: &mut 
     }
 }
 
-/// Checks what `kfp-kubernetes` adds to the pods of a pipeline's steps, anywhere below a platform spec.
+/// Checks what `kfp-kubernetes` adds to the pods of a pipeline's steps, anywhere below a platform
+/// spec.
 pub(crate) fn check_pipeline_steps(platform: &JsonCursor<'_>, findings: &mut Findings) {
     for (name, value) in platform.entries() {
         match name {
@@ -53,7 +55,8 @@ pub(crate) fn check_pipeline_steps(platform: &JsonCursor<'_>, findings: &mut Fin
     }
 }
 
-/// The warning for a known key on a job that the Kubernetes operator runs, or on one of its templates.
+/// The warning for a known key on a job that the Kubernetes operator runs, or on one of its
+/// templates.
 fn on_kubernetes(key: &Key, scopes: &[Scope], value: &str) -> Option<String> {
     if !key.scopes.contains(&Scope::KubernetesJob) {
         return Some("has no effect on Kubernetes; it needs a Muster cluster".to_owned());
@@ -75,7 +78,8 @@ fn unusable(key: &Key, value: &str) -> Option<String> {
     })
 }
 
-/// The warning for an unknown key that has Muster's prefix, or that is a known key with a mistyped prefix.
+/// The warning for an unknown key that has Muster's prefix, or that is a known key with a mistyped
+/// prefix.
 fn unknown(name: &str) -> Option<String> {
     let (prefix, short_name) = name.split_once('/')?;
     let short_names = || KEYS.iter().filter_map(|key| key.name.strip_prefix(PREFIX));

@@ -1,4 +1,5 @@
-//! Notebook (`kubeflow.org/v1`, `v1beta1` and `v1alpha1`): a pod with a notebook server that runs until it is stopped.
+//! Notebook (`kubeflow.org/v1`, `v1beta1` and `v1alpha1`): a pod with a notebook server that runs
+//! until it is stopped.
 
 mod pod;
 mod request;

@@ -182,7 +182,8 @@ fn find_main(spec: &JsonCursor<'_>, rules: PodRules, findings: &mut Findings) ->
         findings.required(
             containers.path(),
             format!(
-                "must have at least one container with the name {main}; its exit code is the replica's"
+                "must have at least one container with the name {main}; its exit code is the \
+                 replica's"
             ),
         );
         0
@@ -198,7 +199,8 @@ fn is_sidecar(init: &JsonCursor<'_>, findings: &mut Findings) -> bool {
         Some("Always") => {
             findings.note(
                 policy.path(),
-                "it starts together with the containers, after all other init containers, and is not started again",
+                "it starts together with the containers, after all other init containers, and is \
+                 not started again",
             );
             true
         }

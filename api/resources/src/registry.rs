@@ -81,7 +81,8 @@ impl Resource {
         found.ok_or_else(|| UnknownKind::of(api_version, kind))
     }
 
-    /// The resource whose objects are stored under a name such as `roles.rbac.authorization.k8s.io`.
+    /// The resource whose objects are stored under a name such as
+    /// `roles.rbac.authorization.k8s.io`.
     pub fn stored_as(qualified: &str) -> Option<Self> {
         let (plural, group) = qualified.split_once('.').unwrap_or((qualified, ""));
         let is_match =

@@ -86,7 +86,8 @@ pub(crate) trait Definition: Sync {
         Vec::new()
     }
 
-    /// Returns what to validate in place of the update `new`, if it holds leftovers of the stored form.
+    /// Returns what to validate in place of the update `new`, if it holds leftovers of the stored
+    /// form.
     fn prepare_change(&self, _stored: &Value, _new: &Value) -> Option<Value> {
         None
     }
@@ -129,8 +130,8 @@ pub(crate) enum InvalidName {
     PathSegment,
     /// The message is Katib's.
     #[error(
-        "name must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end \
-         with an alphanumeric character (e.g. 'my-name', or 'abc-123')"
+        "name must consist of lower case alphanumeric characters or '-', start with an alphabetic \
+         character, and end with an alphanumeric character (e.g. 'my-name', or 'abc-123')"
     )]
     Experiment,
     #[error("name must have at most {limit} characters")]
@@ -165,7 +166,8 @@ pub enum Access {
     Ordinary,
     /// Viewers may not read them; editors may.
     Confidential,
-    /// Viewers may read them. Only admins of the whole cluster may change them, because they limit a namespace.
+    /// Viewers may read them. Only admins of the whole cluster may change them, because they limit
+    /// a namespace.
     Limiting,
     /// Only admins have access, because these objects control permissions.
     AdminOnly,

@@ -1,8 +1,8 @@
 //! Which fields a manifest may have, their types, and what Muster does with each.
 //!
-//! The tables follow the published schemas (`k8s.io/api/core/v1`, `kubeflow.org/v1`). Checking against
-//! them finds every wrong type and every unknown field, also below fields that Muster does not act
-//! on, as an API server would.
+//! The tables follow the published schemas (`k8s.io/api/core/v1`, `kubeflow.org/v1`). Checking
+//! against them finds every wrong type and every unknown field, also below fields that Muster does
+//! not act on, as an API server would.
 
 pub(crate) mod core;
 #[cfg(test)]
@@ -92,7 +92,8 @@ pub(crate) struct Field {
 enum Support {
     /// The field has an effect. The tests require an example that shows it.
     Used,
-    /// The field asks for nothing, in Kubernetes either: it describes the object, or the server writes it.
+    /// The field asks for nothing, in Kubernetes either: it describes the object, or the server
+    /// writes it.
     Descriptive,
     /// The field causes a warning, except with these values, which ask for what Muster does anyway.
     IgnoredUnless(&'static [&'static str]),

@@ -1,7 +1,7 @@
 //! KServe's resources: InferenceService, InferenceGraph, ServingRuntime and ClusterServingRuntime.
 //!
-//! Admission and the controller read a manifest with the same code: admission reports what it finds, and the
-//! controller takes the resulting [`Template`].
+//! Admission and the controller read a manifest with the same code: admission reports what it
+//! finds, and the controller takes the resulting [`Template`].
 
 mod annotations;
 mod container;

@@ -1,4 +1,5 @@
-//! Prints the reference of annotations: `cargo run -q -p muster-model --example annotations > docs/annotations.md`.
+//! Prints the reference of annotations: `cargo run -q -p muster-model --example annotations >
+//! docs/annotations.md`.
 
 fn main() {
     print!("{}", muster_model::annotations::reference());

@@ -9,8 +9,8 @@ use crate::user::UserName;
 /// The label, with the value `true`, of a node whose agent runs each job as the job's own account.
 pub const ISOLATION_LABEL: &str = "muster.dev/isolates-users";
 
-/// The ids that are reserved for namespaces. They lie above the default ranges of systemd's containers, subordinate
-/// ids and SSSD, and below 2^31, which some programs read as negative.
+/// The ids that are reserved for namespaces. They lie above the default ranges of systemd's
+/// containers, subordinate ids and SSSD, and below 2^31, which some programs read as negative.
 pub const NAMESPACE_IDS: Range<u32> = 2_100_000_000..2_147_000_000;
 
 /// What an agent needs to know to choose the account of a job.
@@ -26,14 +26,16 @@ pub struct JobAccount {
     pub requires_isolation: bool,
 }
 
-/// Whose account a job runs as. The choice between a user and the namespace is made when the job is submitted.
+/// Whose account a job runs as. The choice between a user and the namespace is made when the job is
+/// submitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Identity {
     /// The account that is reserved for the namespace.
     Namespace,
     /// The account that an admin has mapped to the submitter. It must have this uid on every node.
     User { user: UserName, account: String, uid: u32 },
-    /// The submitter's mapping was removed after the job was submitted. The job must not start as anybody else.
+    /// The submitter's mapping was removed after the job was submitted. The job must not start as
+    /// anybody else.
     Unmapped { user: UserName },
 }
 

@@ -58,8 +58,8 @@ pub struct Listening {
     /// An `ncclUniqueId`, if the node has usable GPUs. It is valid only while the process that
     /// created it lives.
     pub nccl_id: Vec<u8>,
-    /// The result of `ncclGetVersion`, if the node has usable GPUs. All ranks of a communicator need
-    /// the same version. Agents of 0.2 do not send it.
+    /// The result of `ncclGetVersion`, if the node has usable GPUs. All ranks of a communicator
+    /// need the same version. Agents of 0.2 do not send it.
     #[serde(default)]
     pub nccl_version: Option<u32>,
     /// Why some of the node's GPUs do not take part.

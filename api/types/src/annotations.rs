@@ -1,8 +1,10 @@
-//! The `muster.dev/` keys of annotations, labels and taints, and the typed options that annotations set.
+//! The `muster.dev/` keys of annotations, labels and taints, and the typed options that annotations
+//! set.
 //!
-//! [`KEYS`] describes every key, and `docs/annotations.md` is generated from it. Admission checks a manifest against
-//! it and stores the annotations of pods in their [`canonical`] spelling, which agents of every version understand.
-//! All other code reads annotations through [`PodOptions`], [`JobOptions`] and [`ExperimentOptions`].
+//! [`KEYS`] describes every key, and `docs/annotations.md` is generated from it. Admission checks a
+//! manifest against it and stores the annotations of pods in their [`canonical`] spelling, which
+//! agents of every version understand. All other code reads annotations through [`PodOptions`],
+//! [`JobOptions`] and [`ExperimentOptions`].
 
 mod options;
 mod reference;
@@ -41,8 +43,8 @@ pub struct InvalidAnnotation {
     pub problem: ValueError,
 }
 
-/// Rewrites the values of known annotations in their canonical spelling, such as `true` for `Yes`. Unknown keys and
-/// unusable values stay as they are.
+/// Rewrites the values of known annotations in their canonical spelling, such as `true` for `Yes`.
+/// Unknown keys and unusable values stay as they are.
 pub fn canonical(mut annotations: BTreeMap<String, String>) -> BTreeMap<String, String> {
     for (key, value) in &mut annotations {
         if let Some(Ok(spelling)) = Key::find(key).map(|key| key.value_type.canonical(value)) {

@@ -60,7 +60,8 @@ pub struct Shards {
     pub count: u32,
     /// The size of their files.
     pub bytes: u64,
-    /// The sum of the first eight bytes of each manifest's SHA-256, so that the order does not matter.
+    /// The sum of the first eight bytes of each manifest's SHA-256, so that the order does not
+    /// matter.
     pub digest: u64,
 }
 

@@ -37,8 +37,8 @@ impl ConditionType {
 }
 
 impl ConditionType {
-    /// The condition's reason, as in the v1 training operators: the job's kind and a word. `holds` is only false for a
-    /// resumed job.
+    /// The condition's reason, as in the v1 training operators: the job's kind and a word. `holds`
+    /// is only false for a resumed job.
     pub fn reason(self, kind: &JobKind, holds: bool) -> String {
         let word = match (self, holds) {
             (Self::Suspended, false) => "Resumed",
@@ -71,9 +71,10 @@ pub struct Condition {
 
 /// A job's conditions, the latest last.
 ///
-/// The rules are those of `kubeflow/trainer` v1 `pkg/util/status.go`: nothing changes if status and reason are the same;
-/// otherwise the condition moves to the end, and keeps its transition time if only the reason changed; Restarting and
-/// Running exclude each other; a final condition sets Running to false; after Failed nothing changes any more.
+/// The rules are those of `kubeflow/trainer` v1 `pkg/util/status.go`: nothing changes if status and
+/// reason are the same; otherwise the condition moves to the end, and keeps its transition time if
+/// only the reason changed; Restarting and Running exclude each other; a final condition sets
+/// Running to false; after Failed nothing changes any more.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Conditions(Vec<Condition>);
@@ -100,7 +101,8 @@ impl Conditions {
         self.0.iter().any(|condition| condition.kind == kind && condition.status)
     }
 
-    /// Sets a condition by the rules above. `new.updated` is the time of the change; `new.transitioned` is ignored.
+    /// Sets a condition by the rules above. `new.updated` is the time of the change;
+    /// `new.transitioned` is ignored.
     pub fn set(&mut self, mut new: Condition) {
         if self.holds(ConditionType::Failed) {
             return;

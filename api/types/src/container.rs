@@ -1,5 +1,5 @@
-//! The pod of a replica: containers, environment and volumes, with the fields that Muster's runtimes support. Field names
-//! follow the Kubernetes `core/v1` PodSpec.
+//! The pod of a replica: containers, environment and volumes, with the fields that Muster's
+//! runtimes support. Field names follow the Kubernetes `core/v1` PodSpec.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,8 @@ pub struct PodSpec {
     pub termination_grace: Millis,
     /// Labels that the node must have.
     pub node_selector: BTreeMap<String, String>,
-    /// `affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution`: one of these terms must hold.
+    /// `affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution`: one of these terms
+    /// must hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_affinity: Option<Vec<NodeTerm>>,
     /// The node taints that the pod tolerates.
@@ -44,7 +45,8 @@ pub struct PodSpec {
     /// Secrets with registry credentials, for images that a container engine pulls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pull_secrets: Vec<String>,
-    /// The thousandths of a GPU that the main container shares with other pods. They are not part of [`Self::request`].
+    /// The thousandths of a GPU that the main container shares with other pods. They are not part
+    /// of [`Self::request`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_share: Option<u16>,
     /// Set if the pod is a replica of a service.
@@ -317,7 +319,8 @@ impl PodSpec {
             selector.insert(GPU_SHARING.to_owned(), "true".to_owned());
         }
         if self.is_service() {
-            // Agents before 0.3 have no tunnels, and would leave the pod's ports open to the network.
+            // Agents before 0.3 have no tunnels, and would leave the pod's ports open to the
+            // network.
             selector.insert(SERVICES.to_owned(), "true".to_owned());
         }
         NodeRules {
@@ -327,8 +330,8 @@ impl PodSpec {
         }
     }
 
-    /// The resources that the replica needs: the sum of its containers, or the largest init container if that is more
-    /// (Kubernetes' effective request).
+    /// The resources that the replica needs: the sum of its containers, or the largest init
+    /// container if that is more (Kubernetes' effective request).
     pub fn request(&self) -> Resources {
         let mut sum = Resources::new();
         for container in &self.containers {

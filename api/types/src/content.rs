@@ -1,7 +1,7 @@
 //! The ConfigMaps, Secrets and PersistentVolumeClaims that pods refer to.
 //!
-//! A gang reads them once for each generation, so that all ranks see the same [`Content`], and stays pending while
-//! something is missing ([`MissingRef`]).
+//! A gang reads them once for each generation, so that all ranks see the same [`Content`], and
+//! stays pending while something is missing ([`MissingRef`]).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,8 @@ use crate::container::{EnvSource, PodSpec, Projection, VolumeSource};
 use crate::ids::ObjectKey;
 use crate::names::Namespace;
 
-/// The keys with registry credentials in a Secret of `imagePullSecrets`: the current format and the old one.
+/// The keys with registry credentials in a Secret of `imagePullSecrets`: the current format and the
+/// old one.
 pub const LOGIN_KEYS: [&str; 2] = [".dockerconfigjson", ".dockercfg"];
 
 /// The kind of an object that a pod refers to.
@@ -44,7 +45,8 @@ pub struct Reference {
     pub optional: bool,
 }
 
-/// The value of an entry, encoded as it was sent. It may be secret, so `Debug` shows only its length.
+/// The value of an entry, encoded as it was sent. It may be secret, so `Debug` shows only its
+/// length.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Datum {
     /// A text.
@@ -148,8 +150,8 @@ impl fmt::Display for MissingRef {
             }
             Self::TooLarge { bytes, limit } => write!(
                 f,
-                "its ConfigMaps and Secrets have {bytes} bytes in total, and {limit} are allowed; put large files on a \
-                 shared volume"
+                "its ConfigMaps and Secrets have {bytes} bytes in total, and {limit} are allowed; \
+                 put large files on a shared volume"
             ),
         }
     }

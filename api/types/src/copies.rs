@@ -37,7 +37,8 @@ impl From<&Checkpoint> for Committed {
     }
 }
 
-/// The copier of rank 0. The others learn each other's addresses from it, so that orders do not grow with the gang.
+/// The copier of rank 0. The others learn each other's addresses from it, so that orders do not
+/// grow with the gang.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirstCopier {
     /// HOST:PORT.

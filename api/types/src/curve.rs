@@ -32,7 +32,8 @@ impl Curves {
         }
     }
 
-    /// Continues the curves with those of a generation. Steps that it has repeated get their new values.
+    /// Continues the curves with those of a generation. Steps that it has repeated get their new
+    /// values.
     pub fn continue_with(&mut self, newer: &Self) {
         for (name, points) in &newer.0 {
             self.continue_curve(name, points);

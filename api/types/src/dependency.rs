@@ -48,7 +48,8 @@ pub struct UnmetDependency {
 /// A text that is not a dependency.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a dependency: write the name of a job, optionally after `success:`, `failure:` or `any:`"
+    "{0:?} is not a dependency: write the name of a job, optionally after `success:`, `failure:` \
+     or `any:`"
 )]
 pub struct InvalidDependency(String);
 
@@ -130,7 +131,8 @@ impl fmt::Display for UnmetDependency {
         };
         write!(
             f,
-            ", but {problem}: run a job of that name, remove the annotation muster.dev/after, or delete this job"
+            ", but {problem}: run a job of that name, remove the annotation muster.dev/after, or \
+             delete this job"
         )
     }
 }

@@ -29,7 +29,8 @@ pub struct EarlySignal {
 pub enum EarlySignalError {
     /// There is no such signal, or a program cannot handle it.
     #[error(
-        "there is no signal {0} that a program can wait for; use one of USR1 USR2 TERM INT HUP QUIT CONT"
+        "there is no signal {0} that a program can wait for; use one of USR1 USR2 TERM INT HUP \
+         QUIT CONT"
     )]
     Name(String),
     /// The part after the `@` is not a number of seconds.

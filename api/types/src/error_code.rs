@@ -4,7 +4,8 @@ use std::fmt;
 
 /// A stable error code, written as `M1004`.
 ///
-/// It is a number and not an enum, so that a client can pass on a code that only a newer coordinator knows.
+/// It is a number and not an enum, so that a client can pass on a code that only a newer
+/// coordinator knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ErrorCode(u16);
 

@@ -24,10 +24,11 @@ pub enum ExitStatus {
         /// Why, and what to do.
         #[serde(rename = "why")]
         reason: String,
-        /// Whether a retry without changes is pointless: for a command that does not exist, but not for a package that
-        /// could not be downloaded.
+        /// Whether a retry without changes is pointless: for a command that does not exist, but not
+        /// for a package that could not be downloaded.
         permanent: bool,
-        /// The cause as data, if it is one that other components act on. Nodes before version 0.3 send none.
+        /// The cause as data, if it is one that other components act on. Nodes before version 0.3
+        /// send none.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cause: Option<StartFailure>,
     },
@@ -40,8 +41,8 @@ pub enum ExitStatus {
     },
     /// It was stopped before it was started.
     NeverStarted,
-    /// Its agent has no record of its end: the machine restarted, or the shim was killed before it could store the exit
-    /// status.
+    /// Its agent has no record of its end: the machine restarted, or the shim was killed before it
+    /// could store the exit status.
     Lost,
 }
 
@@ -69,7 +70,8 @@ pub struct Exit {
     pub message: Option<String>,
 }
 
-/// The likely cause of a failure. It determines whether restarts are limited when there is no `backoffLimit`.
+/// The likely cause of a failure. It determines whether restarts are limited when there is no
+/// `backoffLimit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
     /// The program: an exit code, a crash, too much memory. A restart rarely helps.
@@ -92,8 +94,8 @@ impl ExitStatus {
         }
     }
 
-    /// The exit code as in a shell and in Kubernetes: 128 + n for signal n, 137 for out of memory and lost processes, 128
-    /// if it never started (`StartError` in Kubernetes).
+    /// The exit code as in a shell and in Kubernetes: 128 + n for signal n, 137 for out of memory
+    /// and lost processes, 128 if it never started (`StartError` in Kubernetes).
     pub fn code(&self) -> u16 {
         match self {
             Self::Code(code) => u16::from(*code),
@@ -125,7 +127,8 @@ impl ExitStatus {
             Self::StartFailed { permanent: false, .. } | Self::NeverStarted | Self::Lost => {
                 Cause::Infrastructure
             }
-            // SIGILL, SIGTRAP, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS are caused by the program.
+            // SIGILL, SIGTRAP, SIGABRT, SIGBUS, SIGFPE, SIGSEGV and SIGSYS are caused by the
+            // program.
             Self::Signal(4 | 5 | 6 | 7 | 8 | 11 | 31) => Cause::Program,
             Self::InitFailed { status, .. } => status.cause(),
             Self::Signal(_) => Cause::Infrastructure,

@@ -1,5 +1,5 @@
-//! Errors in fields of a manifest. The types are those of `k8s.io/apimachinery/pkg/util/validation/field`, so that
-//! clients can handle them.
+//! Errors in fields of a manifest. The types are those of
+//! `k8s.io/apimachinery/pkg/util/validation/field`, so that clients can handle them.
 
 use std::fmt;
 

@@ -55,8 +55,8 @@ pub struct RoleSpec {
     /// The files that the job kind adds to every container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileTemplate>,
-    /// How many processes of the main container's command each replica starts, each with its own local rank. 1 unless the
-    /// job uses Muster as its launcher.
+    /// How many processes of the main container's command each replica starts, each with its own
+    /// local rank. 1 unless the job uses Muster as its launcher.
     pub processes: u32,
     /// How the role's replicas are named.
     #[serde(default, skip_serializing_if = "Naming::is_default")]
@@ -90,7 +90,8 @@ impl RoleSpec {
     }
 }
 
-/// How the replicas of a role are named: as upstream names the pods of the kind, without random suffixes.
+/// How the replicas of a role are named: as upstream names the pods of the kind, without random
+/// suffixes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Naming {
     /// `<job>-<role>-<index>`, as the v1 training operators do.
@@ -192,7 +193,8 @@ pub struct GangSpec {
 }
 
 impl GangSpec {
-    /// Whether the job is itself the pod of its only replica, so that no separate pod is shown beside it.
+    /// Whether the job is itself the pod of its only replica, so that no separate pod is shown
+    /// beside it.
     pub fn is_own_replica(&self) -> bool {
         self.roles.iter().any(RoleSpec::has_job_identity)
     }
@@ -238,8 +240,8 @@ impl GangSpec {
         role_and_index.zip(0..).map(|((role, index), rank)| (Rank(rank), role, index))
     }
 
-    /// Whether every replica receives the addresses of all others when a generation starts: to resolve their names, or
-    /// because a template lists them.
+    /// Whether every replica receives the addresses of all others when a generation starts: to
+    /// resolve their names, or because a template lists them.
     pub fn sends_peer_addresses(&self) -> bool {
         self.size() <= MAX_SIZE_WITH_PEER_NAMES || self.mentions_peers()
     }
@@ -249,7 +251,8 @@ impl GangSpec {
         self.roles.iter().flat_map(RoleSpec::templates).any(Template::mentions_peers)
     }
 
-    /// Whether every replica of a role must reserve a port for the generation, because a template of the gang uses it.
+    /// Whether every replica of a role must reserve a port for the generation, because a template
+    /// of the gang uses it.
     pub fn reserves_ports(&self, role: RoleIndex) -> bool {
         self.roles.iter().enumerate().any(|(index, spec)| {
             spec.templates().any(|template| template.mentions_port_of(role, RoleIndex(index)))

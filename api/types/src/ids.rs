@@ -92,7 +92,8 @@ impl fmt::Display for ReplicaId {
     }
 }
 
-/// Part of every order to an agent and every report from it. Messages with an older fence than the gang's are dropped.
+/// Part of every order to an agent and every report from it. Messages with an older fence than the
+/// gang's are dropped.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -108,8 +109,8 @@ impl fmt::Display for Fence {
     }
 }
 
-/// Identifies a mutating request, so that a retry is applied once and gets the first result. A random UUIDv4 from the
-/// client.
+/// Identifies a mutating request, so that a retry is applied once and gets the first result. A
+/// random UUIDv4 from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u64, pub u64);
 
@@ -126,7 +127,8 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// An object's uid, as in Kubernetes: never reused. The leader generates it and puts it into the command.
+/// An object's uid, as in Kubernetes: never reused. The leader generates it and puts it into the
+/// command.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Uid(pub String);

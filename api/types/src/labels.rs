@@ -1,15 +1,17 @@
-//! The syntax of labels (`k8s.io/apimachinery/pkg/util/validation`), and of changes as in `kubectl label`: `key=value`
-//! sets a label, `key-` removes it.
+//! The syntax of labels (`k8s.io/apimachinery/pkg/util/validation`), and of changes as in
+//! `kubectl label`: `key=value` sets a label, `key-` removes it.
 
 use thiserror::Error;
 
 use crate::names::is_dns1123_subdomain;
 
 /// The rule of [`is_label_key`].
-pub const LABEL_KEY: &str = "a key has up to 63 letters, digits, '-', '_' or '.', starts and ends with a letter or digit, and may follow a DNS name and '/'";
+pub const LABEL_KEY: &str = "a key has up to 63 letters, digits, '-', '_' or '.', starts and ends \
+    with a letter or digit, and may follow a DNS name and '/'";
 
 /// The rule of [`is_label_value`].
-pub const LABEL_VALUE: &str = "a label has up to 63 letters, digits, '-', '_' or '.', and starts and ends with a letter or digit";
+pub const LABEL_VALUE: &str = "a label has up to 63 letters, digits, '-', '_' or '.', and starts \
+    and ends with a letter or digit";
 
 /// Whether a text is a valid key of a label or annotation, or the name of a resource.
 pub fn is_label_key(text: &str) -> bool {

@@ -1,5 +1,5 @@
-//! What the coordinator sends to an agent about a replica: the parts that are known when it is prepared, and those that
-//! are known when its generation starts.
+//! What the coordinator sends to an agent about a replica: the parts that are known when it is
+//! prepared, and those that are known when its generation starts.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +12,8 @@ use crate::names::JobKey;
 use crate::template::Peer;
 use crate::time::{Millis, Timestamp};
 
-/// A replica has been killed once neither its [`Watcher`] nor a leader has had contact with its node for this long.
-/// Shims of all versions rely on it, so it must never become shorter.
+/// A replica has been killed once neither its [`Watcher`] nor a leader has had contact with its
+/// node for this long. Shims of all versions rely on it, so it must never become shorter.
 pub const SILENCE_TIMEOUT: Millis = Millis(11_000);
 
 /// The agent on another node of the gang that tells the leader when a replica's machine is silent.
@@ -70,7 +70,8 @@ pub struct LaunchSpec {
     pub replicas_on_node: u32,
     /// Whether this replica runs the gang's rendezvous store (rank 0 of a gang that has one).
     pub holds_store: bool,
-    /// Whether the replica must reserve a port before it reports ready, so that other replicas learn about it.
+    /// Whether the replica must reserve a port before it reports ready, so that other replicas
+    /// learn about it.
     #[serde(default)]
     pub reserves_port: bool,
     /// The HOST:PORT addresses at which the agents of the gang's other nodes report whether they
@@ -80,7 +81,8 @@ pub struct LaunchSpec {
     /// The replica's watcher, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watcher: Option<Watcher>,
-    /// The peer address of an agent that fetches the same image and folder earlier, and is asked first.
+    /// The peer address of an agent that fetches the same image and folder earlier, and is asked
+    /// first.
     #[serde(rename = "image_from", default, skip_serializing_if = "Option::is_none")]
     pub fetch_from: Option<String>,
     /// For a fraction of a GPU: the replicas of the node with the same number share one device.
@@ -89,13 +91,14 @@ pub struct LaunchSpec {
     /// Whether the cluster has no other node.
     #[serde(default)]
     pub only_node: bool,
-    /// The directory from which the manifest was submitted. It is the default `workingDir` of containers, and relative
-    /// ones start from it, as in Slurm.
+    /// The directory from which the manifest was submitted. It is the default `workingDir` of
+    /// containers, and relative ones start from it, as in Slurm.
     pub submit_dir: Option<String>,
     /// The job's deadline, by the coordinator's clock.
     #[serde(rename = "ends", default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Timestamp>,
-    /// The contents of ConfigMaps and Secrets that the replica uses: the same for all ranks of a generation.
+    /// The contents of ConfigMaps and Secrets that the replica uses: the same for all ranks of a
+    /// generation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contents: Vec<Content>,
     /// The metrics to collect from this replica, if any.

@@ -1,7 +1,8 @@
 //! L0: the domain types of Muster: ids, quantities, gang specifications, phases and reasons.
 //!
-//! Everything here is plain data with pure functions: no I/O, no clock, no randomness. The crate does not depend on the
-//! wire format (`muster-proto`) or on manifests (`muster-kinds`); both are converted to these types.
+//! Everything here is plain data with pure functions: no I/O, no clock, no randomness. The crate
+//! does not depend on the wire format (`muster-proto`) or on manifests (`muster-kinds`); both are
+//! converted to these types.
 
 mod access;
 mod account;

@@ -51,7 +51,8 @@ pub enum MetricsSource {
     Prometheus { port: u16, path: String },
     /// The program sends them to Katib's `DBManager`.
     Pushed,
-    /// Files that are read whole when the main container has ended, and reported as [`crate::StepOutputs`].
+    /// Files that are read whole when the main container has ended, and reported as
+    /// [`crate::StepOutputs`].
     Files {
         /// Their paths, by the names under which they are reported.
         paths: BTreeMap<String, String>,
@@ -79,7 +80,8 @@ const METRICS_VOLUME: &str = "muster-metrics";
 const NAMESPACE_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 
 impl PodSpec {
-    /// Returns the mount of the main container that holds a folder, and adds an empty volume if there is none.
+    /// Returns the mount of the main container that holds a folder, and adds an empty volume if
+    /// there is none.
     pub fn mount_metrics_folder(&mut self, folder: &str) -> Option<VolumeMount> {
         let folder = Some(folder.trim_end_matches('/')).filter(|folder| !folder.is_empty())?;
         let mounts = &mut self.containers[self.main].mounts;

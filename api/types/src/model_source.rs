@@ -142,7 +142,8 @@ pub enum ModelLocation {
         /// The Secret with the credentials. Without one, requests are anonymous.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         secret: Option<String>,
-        /// The entry of the Secret that holds all settings as JSON, as in KServe's `storage-config`.
+        /// The entry of the Secret that holds all settings as JSON, as in KServe's
+        /// `storage-config`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         secret_key: Option<String>,
         /// Settings that are not secret, named like the variables of the storage's own tools.

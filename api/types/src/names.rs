@@ -1,8 +1,8 @@
 //! Validated names of jobs, namespaces and nodes.
 //!
-//! The rules are those of Kubernetes (`k8s.io/apimachinery/pkg/util/validation`): a DNS-1123 label for namespaces, and a
-//! DNS-1123 subdomain for nodes and jobs. Most kinds of jobs want a DNS-1035 label, because their replicas' names are host
-//! names.
+//! The rules are those of Kubernetes (`k8s.io/apimachinery/pkg/util/validation`): a DNS-1123 label
+//! for namespaces, and a DNS-1123 subdomain for nodes and jobs. Most kinds of jobs want a DNS-1035
+//! label, because their replicas' names are host names.
 
 use std::fmt;
 
@@ -28,13 +28,16 @@ impl NameError {
     pub fn rule(&self) -> &'static str {
         match self {
             Self::Label(_) => {
-                "must be at most 63 lower-case letters, digits or '-', start with a letter and end with a letter or digit"
+                "must be at most 63 lower-case letters, digits or '-', start with a letter and end \
+                 with a letter or digit"
             }
             Self::Namespace(_) => {
-                "must be at most 63 lower-case letters, digits or '-', starting and ending with a letter or digit"
+                "must be at most 63 lower-case letters, digits or '-', starting and ending with a \
+                 letter or digit"
             }
             Self::Subdomain(_) => {
-                "must be at most 253 lower-case letters, digits, '-' or '.', each part starting and ending with a letter or digit"
+                "must be at most 253 lower-case letters, digits, '-' or '.', each part starting \
+                 and ending with a letter or digit"
             }
         }
     }

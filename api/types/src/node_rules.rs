@@ -1,4 +1,5 @@
-//! Scheduling constraints of a pod template: `nodeSelector`, required `nodeAffinity` and tolerations, as in `core/v1`.
+//! Scheduling constraints of a pod template: `nodeSelector`, required `nodeAffinity` and
+//! tolerations, as in `core/v1`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,7 +46,8 @@ pub enum NameRule {
     IsNot(String),
 }
 
-/// A term of a node affinity: all of its requirements must match. A term without requirements matches no node.
+/// A term of a node affinity: all of its requirements must match. A term without requirements
+/// matches no node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct NodeTerm {
     /// `matchExpressions`.
@@ -106,8 +108,9 @@ pub struct Excluded {
 impl NodeRules {
     /// Why the role cannot use a node.
     ///
-    /// A `NoExecute` taint must be tolerated without a time limit. Kubernetes would schedule the pod and evict it when
-    /// `tolerationSeconds` are over; a gang would do that again and again, and lose its work each time.
+    /// A `NoExecute` taint must be tolerated without a time limit. Kubernetes would schedule the
+    /// pod and evict it when `tolerationSeconds` are over; a gang would do that again and again,
+    /// and lose its work each time.
     pub fn obstacle(&self, node: NodeFacts<'_>) -> Option<Obstacle> {
         let forbidding = node.taints.iter().filter(|taint| taint.effect.forbids());
         if let Some(taint) =
@@ -157,8 +160,8 @@ impl NodeRules {
         }
     }
 
-    /// How long a `NoExecute` taint is tolerated: zero if it is not, `None` without a time limit. The first matching
-    /// toleration counts, as in Kubernetes.
+    /// How long a `NoExecute` taint is tolerated: zero if it is not, `None` without a time limit.
+    /// The first matching toleration counts, as in Kubernetes.
     pub fn toleration_period(&self, taint: &Taint) -> Option<Millis> {
         let first = self.tolerations.iter().find(|toleration| toleration.covers(taint));
         first.map_or(Some(Millis(0)), |toleration| toleration.duration)

@@ -6,7 +6,8 @@ pub enum JobOrigin {
     /// As a manifest. Messages name its fields and annotations.
     #[default]
     Manifest,
-    /// With `muster run -- PROGRAM`. Messages name its flags, because the owner has never seen the manifest.
+    /// With `muster run -- PROGRAM`. Messages name its flags, because the owner has never seen the
+    /// manifest.
     CommandLine,
 }
 
@@ -22,7 +23,8 @@ impl JobOrigin {
         }
     }
 
-    /// A phrase such as ` in container trainer`, with a leading space. Empty for a command line, which names no container.
+    /// A phrase such as ` in container trainer`, with a leading space. Empty for a command line,
+    /// which names no container.
     pub fn container_phrase(self, preposition: &str, name: &str) -> String {
         self.choose(format!(" {preposition} container {name}"), String::new())
     }

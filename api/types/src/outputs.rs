@@ -1,6 +1,7 @@
 //! What a step of a pipeline returns.
 //!
-//! Version 0.2 requests, reports and stores outputs as metrics. All conversions from and to that form are here.
+//! Version 0.2 requests, reports and stores outputs as metrics. All conversions from and to that
+//! form are here.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +15,18 @@ const ERROR_METRIC: &str = "/trouble";
 /// The outputs of a step, which its shim reads when the main container has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StepOutputs {
-    /// The contents of the requested files that exist, by their names. A folder reads as its entries, joined by `/`.
+    /// The contents of the requested files that exist, by their names. A folder reads as its
+    /// entries, joined by `/`.
     pub values: BTreeMap<String, String>,
-    /// Why the values are incomplete: the last lines of a program that has failed, or that a file is too large.
+    /// Why the values are incomplete: the last lines of a program that has failed, or that a file
+    /// is too large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
 impl StepOutputs {
-    /// Returns the specification that makes a shim read these paths, by name. Shims of 0.2 understand it, too.
+    /// Returns the specification that makes a shim read these paths, by name. Shims of 0.2
+    /// understand it, too.
     pub fn request(paths: BTreeMap<String, String>) -> MetricsSpec {
         MetricsSpec {
             rank: Rank(0),

@@ -1,5 +1,5 @@
-//! The phases of jobs, gangs and replicas, and their transitions. `can_become` implements the diagrams; an invariant of the
-//! replicated state checks every change against it.
+//! The phases of jobs, gangs and replicas, and their transitions. `can_become` implements the
+//! diagrams; an invariant of the replicated state checks every change against it.
 
 use serde::{Deserialize, Serialize};
 
@@ -89,7 +89,8 @@ impl JobPhase {
 pub enum GangPhase {
     /// Waiting for a placement.
     Waiting,
-    /// Placed; agents prepare environments, volumes and ports. The generation starts when all are ready.
+    /// Placed; agents prepare environments, volumes and ports. The generation starts when all are
+    /// ready.
     Preparing,
     /// The generation has started: all ranks were told to start.
     Running,

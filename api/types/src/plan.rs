@@ -1,4 +1,5 @@
-//! The scheduler's output: the actions that it proposes, and the outlook of the jobs that still wait.
+//! The scheduler's output: the actions that it proposes, and the outlook of the jobs that still
+//! wait.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::wait::Wait;
 /// A proposal of the scheduler. The state machine checks it again before it is committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Admits a waiting gang to its queue and binds it to nodes in one step, so that quota is never granted without room.
+    /// Admits a waiting gang to its queue and binds it to nodes in one step, so that quota is never
+    /// granted without room.
     Bind(Placement),
     /// Gives a gang under repair the slots of all its ranks, including those that it keeps.
     Rebind(Placement),

@@ -41,8 +41,8 @@ impl RestartPolicy {
         }
     }
 
-    /// Like [`Self::verdict`], for a job with this origin. `muster run -- PROGRAM` promises not to repeat a program that
-    /// exits with an error of its own, such as 255.
+    /// Like [`Self::verdict`], for a job with this origin. `muster run -- PROGRAM` promises not to
+    /// repeat a program that exits with an error of its own, such as 255.
     pub fn verdict_for(self, origin: JobOrigin, status: &ExitStatus) -> Verdict {
         match (self, origin, status) {
             // A shell reports signal n of its child as 128 + n, and the standard signals end at 31.
@@ -67,7 +67,8 @@ impl RestartPolicy {
 /// Which replicas are removed once the job has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum CleanPodPolicy {
-    /// Keep all replica records; ranks that are still running have their grace period to exit by themselves.
+    /// Keep all replica records; ranks that are still running have their grace period to exit by
+    /// themselves.
     #[default]
     None,
     /// Stop and remove the replicas that still run.
@@ -79,10 +80,12 @@ pub enum CleanPodPolicy {
 /// `spec.runPolicy`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RunPolicy {
-    /// How many restarts are allowed before the job fails. `None`: there is no limit for restarts caused by the
-    /// infrastructure, and a limit for consecutive failures of the program (see `muster_state`).
+    /// How many restarts are allowed before the job fails. `None`: there is no limit for restarts
+    /// caused by the infrastructure, and a limit for consecutive failures of the program (see
+    /// `muster_state`).
     pub backoff_limit: Option<u32>,
-    /// How long the job may run since it was created or last resumed. Time in the queue does not count.
+    /// How long the job may run since it was created or last resumed. Time in the queue does not
+    /// count.
     pub active_deadline: Option<Millis>,
     /// How long the finished job is kept.
     pub ttl_after_finished: Option<Millis>,

@@ -1,9 +1,9 @@
 //! Kubernetes quantities (`500m`, `1.5Gi`, `2e3`) as exact fixed-point numbers.
 //!
 //! Grammar and suffixes are those of `resource.Quantity` in `k8s.io/apimachinery`: a signed
-//! decimal number followed by a binary suffix (`Ki` .. `Ei`), a decimal suffix (`n u m k M G T P E`)
-//! or a decimal exponent (`e3`, `E3`). Values are stored in nano-units (10^-9), the smallest unit upstream; more digits are
-//! rounded up, as upstream does.
+//! decimal number followed by a binary suffix (`Ki` .. `Ei`), a decimal suffix
+//! (`n u m k M G T P E`) or a decimal exponent (`e3`, `E3`). Values are stored in nano-units
+//! (10^-9), the smallest unit upstream; more digits are rounded up, as upstream does.
 
 use std::fmt;
 use std::str::FromStr;
@@ -26,7 +26,8 @@ pub enum QuantityError {
     NoNumber,
     /// The number has an unknown suffix.
     #[error(
-        "has the unknown suffix {0:?}; use one of Ki Mi Gi Ti Pi Ei, n u m k M G T P E, or an exponent such as e3"
+        "has the unknown suffix {0:?}; use one of Ki Mi Gi Ti Pi Ei, n u m k M G T P E, or an \
+         exponent such as e3"
     )]
     Suffix(String),
     /// The value does not fit.

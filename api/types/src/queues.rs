@@ -33,11 +33,13 @@ pub struct CohortName(pub String);
 
 /// Everything that the owner has configured. The default is a cluster without queues or classes.
 ///
-/// Objects may refer to others that do not exist, because they are created and deleted in any order.
+/// Objects may refer to others that do not exist, because they are created and deleted in any
+/// order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SchedulerConfig {
     pub queues: BTreeMap<QueueName, ClusterQueue>,
-    /// The Cohort objects. A cohort also exists, without quota of its own, while something names it.
+    /// The Cohort objects. A cohort also exists, without quota of its own, while something names
+    /// it.
     pub cohorts: BTreeMap<CohortName, Member>,
     /// By namespace and name. No inner map is empty.
     pub local_queues: BTreeMap<String, BTreeMap<String, LocalQueue>>,
@@ -111,7 +113,8 @@ pub struct Preemption {
     pub within_queue: PreemptionPolicy,
     /// Applies to the jobs of other queues that borrow.
     pub reclaim: PreemptionPolicy,
-    /// If set, a job that must borrow may preempt borrowers with a lower priority that is at most this.
+    /// If set, a job that must borrow may preempt borrowers with a lower priority that is at most
+    /// this.
     pub while_borrowing_up_to: Option<i32>,
 }
 
@@ -132,7 +135,8 @@ pub struct Fungibility {
     pub avoids_borrowing: bool,
     /// Whether it preempts before it tries the next flavor.
     pub preempts_early: bool,
-    /// Whether it would rather preempt within its nominal quota than borrow, when no flavor is free.
+    /// Whether it would rather preempt within its nominal quota than borrow, when no flavor is
+    /// free.
     pub prefers_preemption: bool,
 }
 
@@ -183,7 +187,8 @@ pub struct PriorityClass {
     pub value: i32,
     pub is_global_default: bool,
     pub never_preempts: bool,
-    /// If this or `namespaces` is not empty, only jobs of these users or in those namespaces may name the class.
+    /// If this or `namespaces` is not empty, only jobs of these users or in those namespaces may
+    /// name the class.
     pub users: Vec<String>,
     pub namespaces: Vec<String>,
 }

@@ -1,5 +1,5 @@
-//! Why the coordinator refuses a request. Every reason has a code with a page in `docs/errors/`, and a message that says
-//! what is wrong and what to do.
+//! Why the coordinator refuses a request. Every reason has a code with a page in `docs/errors/`,
+//! and a message that says what is wrong and what to do.
 
 use std::fmt;
 
@@ -180,7 +180,8 @@ impl fmt::Display for Reason {
             }
             Self::AlreadyExists { job } => write!(
                 f,
-                "{job} already exists; use `muster apply` to change it, another name, or delete it first"
+                "{job} already exists; use `muster apply` to change it, another name, or delete it \
+                 first"
             ),
             Self::JobNotFound { job } => {
                 write!(f, "{job} not found; `muster get -A` lists all jobs")
@@ -191,16 +192,22 @@ impl fmt::Display for Reason {
             Self::Immutable { job, errors } => {
                 write!(
                     f,
-                    "{job} cannot be changed in these fields after its creation; delete it and create it again:"
+                    "{job} cannot be changed in these fields after its creation; delete it and \
+                     create it again:"
                 )?;
                 write_errors(f, errors)
             }
             Self::BeingDeleted { job } => write!(
                 f,
-                "{job} is being deleted; wait until it is gone (`muster wait --for=delete`) and try again"
+                "{job} is being deleted; wait until it is gone (`muster wait --for=delete`) and \
+                 try again"
             ),
             Self::Finished { job } => {
-                write!(f, "{job} has ended; `muster resume` continues it, or delete it and create it again")
+                write!(
+                    f,
+                    "{job} has ended; `muster resume` continues it, or delete it and create \
+                    it again"
+                )
             }
             Self::StalePlan { reason } => write!(f, "the plan is out of date: {reason}"),
             Self::NodeInUse { node } => {
@@ -208,20 +215,22 @@ impl fmt::Display for Reason {
             }
             Self::NodeNotCordoned { node } => write!(
                 f,
-                "node {node} is schedulable, so an evicted gang could return to it at once; cordon it first with \
-                 `muster nodes cordon {node}`"
+                "node {node} is schedulable, so an evicted gang could return to it at once; cordon \
+                 it first with `muster nodes cordon {node}`"
             ),
-            Self::CannotCheckpoint { reason } => write!(f, "the job cannot save a checkpoint: {reason}"),
+            Self::CannotCheckpoint { reason } => {
+                write!(f, "the job cannot save a checkpoint: {reason}")
+            }
             Self::CannotPin { reason } => write!(f, "the pin cannot be changed: {reason}"),
             Self::CheckpointInUse { checkpoint } => write!(
                 f,
-                "{checkpoint} is the latest checkpoint of a job whose ranks are running or still stopping; suspend the job, \
-                 and try again when they have stopped"
+                "{checkpoint} is the latest checkpoint of a job whose ranks are running or still \
+                 stopping; suspend the job, and try again when they have stopped"
             ),
             Self::RestartForbidden { job } => write!(
                 f,
-                "{job} has restartPolicy Never, but an evicted gang starts again on other nodes; use --force to allow \
-                 that, or wait until the job has ended"
+                "{job} has restartPolicy Never, but an evicted gang starts again on other nodes; \
+                 use --force to allow that, or wait until the job has ended"
             ),
             Self::NodeValueConflict { node, existing } => write!(
                 f,
@@ -236,37 +245,41 @@ impl fmt::Display for Reason {
             }
             Self::MemberAddressTaken { member, address } => write!(
                 f,
-                "member {member} already uses the address {address}; remove it first with `muster members remove \
-                 {member}`, or set another address for this one with --advertise"
+                "member {member} already uses the address {address}; remove it first with `muster \
+                 members remove {member}`, or set another address for this one with --advertise"
             ),
             Self::TooManyMembers { limit } => write!(
                 f,
-                "a cluster has at most {limit} members, and three or five are best; remove one first"
+                "a cluster has at most {limit} members, and three or five are best; remove one \
+                 first"
             ),
             Self::LastMember { member } => {
                 write!(f, "member {member} is the last one; add another before you remove it")
             }
-            Self::Conflict { job, reason } => write!(f, "{job} is not the one in the manifest: {reason}"),
+            Self::Conflict { job, reason } => {
+                write!(f, "{job} is not the one in the manifest: {reason}")
+            }
             Self::TooLarge { bytes, limit } => write!(
                 f,
-                "the change is too large: {bytes} bytes of records, and one log entry can have {limit}; use fewer \
-                 replicas, smaller manifests or fewer documents at a time"
+                "the change is too large: {bytes} bytes of records, and one log entry can have \
+                 {limit}; use fewer replicas, smaller manifests or fewer documents at a time"
             ),
             Self::TokenRefused { fault } => f.write_str(match fault {
                 TokenFault::Unknown => {
-                    "the token is unknown: it was removed, is damaged, or belongs to another cluster; an admin can \
-                     create a new one with `muster token create`"
+                    "the token is unknown: it was removed, is damaged, or belongs to another \
+                     cluster; an admin can create a new one with `muster token create`"
                 }
                 TokenFault::Expired => {
-                    "the token has expired; an admin can create a new one with `muster token create`, and a longer \
-                     --ttl if necessary"
+                    "the token has expired; an admin can create a new one with `muster token \
+                     create`, and a longer --ttl if necessary"
                 }
                 TokenFault::Used => {
-                    "the token has been used as often as allowed; if that was not you, remove the machines that joined \
-                     with it; create a new one with `muster token create`"
+                    "the token has been used as often as allowed; if that was not you, remove the \
+                     machines that joined with it; create a new one with `muster token create`"
                 }
                 TokenFault::OtherRole => {
-                    "the token is for another role; create one with `muster token create --role agent` or `--role member`"
+                    "the token is for another role; create one with `muster token create --role \
+                     agent` or `--role member`"
                 }
             }),
             Self::TokenExists { token } => {
@@ -285,21 +298,27 @@ impl fmt::Display for Reason {
             ),
             Self::QuotaExceeded { quota, over } => write!(
                 f,
-                "exceeded quota: {quota}, {}; wait until other jobs have ended, request less, or ask for a higher quota",
+                "exceeded quota: {quota}, {}; wait until other jobs have ended, request less, or \
+                 ask for a higher quota",
                 over.join("; ")
             ),
             Self::TooManyTokens { limit } => {
-                write!(f, "there are already {limit} tokens; remove some with `muster token remove`")
+                write!(
+                    f,
+                    "there are already {limit} tokens; remove some with `muster token \
+                    remove`"
+                )
             }
             Self::MembersTooOld { needed, feature } => write!(
                 f,
-                "every member of the coordinator needs version {needed} or newer for {feature}; `muster members` shows \
-                 their versions. Upgrade the older ones and try again"
+                "every member of the coordinator needs version {needed} or newer for {feature}; \
+                 `muster members` shows their versions. Upgrade the older ones and try again"
             ),
             Self::NodeNameTaken { node, address } => write!(
                 f,
-                "the name {node} belongs to another agent, last seen at {address}; set another name with --node-name, or, \
-                 if that machine will not return, release the name with `muster nodes remove {node}`"
+                "the name {node} belongs to another agent, last seen at {address}; set another \
+                 name with --node-name, or, if that machine will not return, release the name with \
+                 `muster nodes remove {node}`"
             ),
         }
     }

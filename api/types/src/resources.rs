@@ -1,7 +1,7 @@
 //! Amounts of resources: requests of replicas and capacities of nodes.
 //!
-//! Amounts are integers in a base unit: millicores for `cpu`, bytes for `memory`, `ephemeral-storage` and `hugepages-*`,
-//! devices for everything else.
+//! Amounts are integers in a base unit: millicores for `cpu`, bytes for `memory`,
+//! `ephemeral-storage` and `hugepages-*`, devices for everything else.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -55,8 +55,8 @@ impl ResourceName {
         *self == Self::nvidia_gpu() || self.0.starts_with(MIG_PREFIX)
     }
 
-    /// Whether it is an extended resource, which is counted in whole devices and whose request and limit must be equal
-    /// (in Kubernetes: a qualified name outside of `kubernetes.io`).
+    /// Whether it is an extended resource, which is counted in whole devices and whose request and
+    /// limit must be equal (in Kubernetes: a qualified name outside of `kubernetes.io`).
     pub fn is_extended(&self) -> bool {
         self.unit() == Unit::Devices
     }
@@ -70,7 +70,8 @@ impl ResourceName {
         }
     }
 
-    /// A quantity of this resource in its base unit; `None` if it is negative, too large, or a fraction of a device.
+    /// A quantity of this resource in its base unit; `None` if it is negative, too large, or a
+    /// fraction of a device.
     pub fn amount(&self, quantity: Quantity) -> Option<u64> {
         match self.unit() {
             Unit::Millicores => quantity.millis(),
@@ -153,8 +154,8 @@ impl From<&str> for ResourceName {
     }
 }
 
-/// Amounts by resource name. Missing names count as zero, and zero amounts are not stored, so that equal contents compare
-/// equal.
+/// Amounts by resource name. Missing names count as zero, and zero amounts are not stored, so that
+/// equal contents compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Resources(BTreeMap<ResourceName, u64>);

@@ -33,21 +33,25 @@ pub struct SchedulingPolicy {
     /// The jobs that must end before this one starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependencies: Vec<Dependency>,
-    /// Kueue's limit of the running time. Unlike `activeDeadlineSeconds`, it does not start anew after a suspension.
+    /// Kueue's limit of the running time. Unlike `activeDeadlineSeconds`, it does not start anew
+    /// after a suspension.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub execution_limit: Option<Millis>,
-    /// Set if the job is an array. [`crate::GangSpec::parallelism`] is then set too, and is a ceiling.
+    /// Set if the job is an array. [`crate::GangSpec::parallelism`] is then set too, and is a
+    /// ceiling.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub array: Option<ArrayPolicy>,
 }
 
-/// The limits of an array: a job whose replicas, called indexes, are placed, stopped and retried one by one.
+/// The limits of an array: a job whose replicas, called indexes, are placed, stopped and retried
+/// one by one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ArrayPolicy {
     /// The running time of each index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_limit: Option<Millis>,
-    /// How often each index is retried. With this limit, the other indexes continue after one has failed for good.
+    /// How often each index is retried. With this limit, the other indexes continue after one has
+    /// failed for good.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff_limit: Option<u32>,
     /// How many indexes may fail for good before the others are stopped.
@@ -55,7 +59,8 @@ pub struct ArrayPolicy {
     pub max_failed: Option<u32>,
 }
 
-/// A request to keep replicas in one domain, such as a rack. Each variant holds the node label that names the domains.
+/// A request to keep replicas in one domain, such as a rack. Each variant holds the node label that
+/// names the domains.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TopologyRequest {
     /// The replicas wait until one domain has room for all of them.

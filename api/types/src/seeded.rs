@@ -1,4 +1,5 @@
-//! Bugs that the simulator must catch. Builds with debug assertions contain them, and only the simulator turns one on.
+//! Bugs that the simulator must catch. Builds with debug assertions contain them, and only the
+//! simulator turns one on.
 
 /// Whether a seeded bug is on.
 #[cfg(not(debug_assertions))]

@@ -28,8 +28,8 @@ pub struct Endpoint {
     pub name: String,
     /// The TCP port, which is private to the pod.
     pub port: u16,
-    /// Whether the server listens on the Unix socket that `MUSTER_ENDPOINT_SOCKET` names instead. Probes and tunnels
-    /// still refer to it by `port`. A pod has at most one such endpoint.
+    /// Whether the server listens on the Unix socket that `MUSTER_ENDPOINT_SOCKET` names instead.
+    /// Probes and tunnels still refer to it by `port`. A pod has at most one such endpoint.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_socket: bool,
 }
@@ -62,13 +62,14 @@ impl PodSpec {
         self.service.is_some()
     }
 
-    /// Whether the shim makes the pod's TCP ports private, which works only for its own descendants.
+    /// Whether the shim makes the pod's TCP ports private, which works only for its own
+    /// descendants.
     pub fn has_private_ports(&self) -> bool {
         self.service.as_ref().is_some_and(|service| service.tcp_ports().next().is_some())
     }
 
-    /// Makes the pod a replica of a service. Without a readiness probe, it is ready once its first endpoint accepts
-    /// connections.
+    /// Makes the pod a replica of a service. Without a readiness probe, it is ready once its first
+    /// endpoint accepts connections.
     pub fn make_service(&mut self, service: ServiceSpec) {
         let has_probe = |probes: &Probes| probes.readiness.is_some();
         if let Some(endpoint) = service.endpoints.first()

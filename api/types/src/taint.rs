@@ -1,4 +1,5 @@
-//! Taints and tolerations, as in Kubernetes (`core/v1` Taint and Toleration, and the syntax of `kubectl taint`).
+//! Taints and tolerations, as in Kubernetes (`core/v1` Taint and Toleration, and the syntax of
+//! `kubectl taint`).
 
 use std::fmt;
 
@@ -69,7 +70,8 @@ pub enum TaintChange {
 pub enum TaintError {
     /// The syntax is wrong.
     #[error(
-        "{0:?} is not a valid taint: write key=value:EFFECT or key:EFFECT to set one, key:EFFECT- or key- to remove it"
+        "{0:?} is not a valid taint: write key=value:EFFECT or key:EFFECT to set one, key:EFFECT- \
+         or key- to remove it"
     )]
     Shape(String),
     /// The key is invalid.

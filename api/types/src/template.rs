@@ -1,7 +1,8 @@
 //! Templates for values that are known only when a generation starts: ranks, addresses, ports.
 //!
-//! A job kind defines its variables once per role, with placeholders that the agent fills in when the generation starts.
-//! So the replicated state has one template per role, not one environment for each of 10,000 ranks.
+//! A job kind defines its variables once per role, with placeholders that the agent fills in when
+//! the generation starts. So the replicated state has one template per role, not one environment
+//! for each of 10,000 ranks.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,16 +14,16 @@ pub struct EnvTemplate {
     /// The variable's name.
     pub name: String,
     pub value: Template,
-    /// Whether a variable of the same name in the manifest takes precedence. Otherwise the injected one does, like a later
-    /// duplicate in Kubernetes.
+    /// Whether a variable of the same name in the manifest takes precedence. Otherwise the injected
+    /// one does, like a later duplicate in Kubernetes.
     pub user_wins: bool,
 }
 
 /// A file that a job kind adds to the containers of a role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileTemplate {
-    /// The absolute path at which the program expects it. A runtime that cannot put it there uses another folder, and
-    /// [`Variable::FilesRoot`] has that folder.
+    /// The absolute path at which the program expects it. A runtime that cannot put it there uses
+    /// another folder, and [`Variable::FilesRoot`] has that folder.
     pub path: String,
     /// Its permission bits, such as `0o555`.
     pub mode: u32,
@@ -142,8 +143,8 @@ pub fn host_of(address: &str) -> String {
 pub enum Variable {
     /// The replica's rank in the gang (torchrun's node rank).
     Rank,
-    /// The process's rank in the gang: rank x processes per replica + local rank. The same as `Rank` with one process per
-    /// replica.
+    /// The process's rank in the gang: rank x processes per replica + local rank. The same as
+    /// `Rank` with one process per replica.
     ProcessRank,
     /// The process's rank in its replica.
     LocalRank,
@@ -163,14 +164,16 @@ pub enum Variable {
     Generation,
     /// The job's uid.
     JobUid,
-    /// The number of threads for a process: the replica's CPU share divided by its processes, at least 1.
+    /// The number of threads for a process: the replica's CPU share divided by its processes, at
+    /// least 1.
     Threads,
     /// The address of the replica's node, without brackets. Known before the generation starts.
     NodeAddress,
-    /// The prefix of the paths of the role's files: empty if the runtime could create them at their paths, else a folder.
-    /// Known before the generation starts.
+    /// The prefix of the paths of the role's files: empty if the runtime could create them at their
+    /// paths, else a folder. Known before the generation starts.
     FilesRoot,
-    /// The URL for progress reports. Runtimes without such an endpoint do not set variables that use it.
+    /// The URL for progress reports. Runtimes without such an endpoint do not set variables that
+    /// use it.
     ReportUrl,
     /// The folder with `ca.crt` and `token` for progress reports.
     ReportFolder,

@@ -94,8 +94,9 @@ impl Topology {
         free.iter().copied().filter(|gpu| best.contains(gpu)).collect()
     }
 
-    /// `NCCL_IB_HCA` for a node with InfiniBand beside slower RoCE, which NCCL would mix. Elsewhere NCCL chooses.
-    /// It excludes the RoCE ports, so that InfiniBand ports that come up later are used.
+    /// `NCCL_IB_HCA` for a node with InfiniBand beside slower RoCE, which NCCL would mix. Elsewhere
+    /// NCCL chooses. It excludes the RoCE ports, so that InfiniBand ports that come up later are
+    /// used.
     pub fn nccl_ib_hca(&self) -> Option<String> {
         let nics_with = |transport| self.nics.iter().filter(move |nic| nic.transport == transport);
         let fastest = |transport| nics_with(transport).filter_map(|nic| nic.mbps).max();

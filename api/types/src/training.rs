@@ -24,7 +24,8 @@ pub struct TrainingSettings {
     pub folder: String,
     /// The folder or URI to which checkpoints are uploaded.
     pub upload: Option<String>,
-    /// Whether the folder is on each node's own disk without `upload`, so that copiers only exchange the shards.
+    /// Whether the folder is on each node's own disk without `upload`, so that copiers only
+    /// exchange the shards.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replicate: bool,
     /// The number of checkpoints to keep.
@@ -106,7 +107,8 @@ pub struct TrainingReport {
     pub adopted: Option<Fence>,
 }
 
-/// The earliest step at which a replica can save. Its processes wait there until the gang's step is known.
+/// The earliest step at which a replica can save. Its processes wait there until the gang's step is
+/// known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     pub request: SaveId,
@@ -181,7 +183,8 @@ pub struct TrainingOrder {
     /// This replica's part in a restart with survivors.
     pub recovery: Option<Recovery>,
     /// Set for a preempted replica whose job has asked for a signal. The replica gets that signal
-    /// with its stop order, and SIGTERM this much later. The order's grace period includes this time.
+    /// with its stop order, and SIGTERM this much later. The order's grace period includes this
+    /// time.
     pub signal_lead: Option<Millis>,
 }
 

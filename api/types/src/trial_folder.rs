@@ -1,7 +1,8 @@
-//! The trial folder: a volume for checkpoints that starts as a copy of another job's, and lasts as long as its own job.
+//! The trial folder: a volume for checkpoints that starts as a copy of another job's, and lasts as
+//! long as its own job.
 //!
-//! It is stored as a host path that does not exist, which the agent replaces. An agent before 0.3 therefore fails the
-//! trial, instead of training it from the beginning.
+//! It is stored as a host path that does not exist, which the agent replaces. An agent before 0.3
+//! therefore fails the trial, instead of training it from the beginning.
 
 use crate::annotations::PARENT_JOB;
 use crate::container::{HostPathKind, PodSpec, Volume, VolumeMount, VolumeSource};
@@ -16,7 +17,8 @@ fn volume(path: &str) -> Volume {
 }
 
 impl PodSpec {
-    /// Mounts a trial folder at `path` in the main container. It starts as a copy of that of the job `parent`.
+    /// Mounts a trial folder at `path` in the main container. It starts as a copy of that of the
+    /// job `parent`.
     pub fn add_trial_folder(&mut self, path: &str, parent: Option<&Uid>) {
         self.volumes.push(volume(PLACEHOLDER));
         let mount =

@@ -21,7 +21,8 @@ pub struct UsageRate {
 }
 
 impl UsageRate {
-    /// The rate of a request plus `gpu_share` thousandths of a shared GPU. A MIG slice counts as its part of a GPU.
+    /// The rate of a request plus `gpu_share` thousandths of a shared GPU. A MIG slice counts as
+    /// its part of a GPU.
     pub fn of(request: &Resources, gpu_share: u16) -> Self {
         let mut rate = Self { milli_gpus: gpu_share.into(), milli_cpus: 0 };
         for (name, amount) in request.iter() {
@@ -43,8 +44,9 @@ impl UsageRate {
         }
     }
 
-    /// The thousandths of a GPU that this rate counts as in [`RecentUsage`]. Without GPUs it counts for its cores, and
-    /// for at least one, so that users of a cluster without GPUs take turns as well.
+    /// The thousandths of a GPU that this rate counts as in [`RecentUsage`]. Without GPUs it counts
+    /// for its cores, and for at least one, so that users of a cluster without GPUs take turns as
+    /// well.
     pub fn weight(self) -> u64 {
         match self.milli_gpus {
             0 => self.milli_cpus.max(1000) / CORES_PER_GPU,

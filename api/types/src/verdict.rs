@@ -1,5 +1,5 @@
-//! The rules for the end of a generation: which rank is blamed, whether the gang may restart, and whether its job has
-//! succeeded. The coordinator and the Kubernetes operator both apply them.
+//! The rules for the end of a generation: which rank is blamed, whether the gang may restart, and
+//! whether its job has succeeded. The coordinator and the Kubernetes operator both apply them.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,8 +47,9 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Combines this failure with the `earlier` ones of its generation. The first rank that failed is blamed, unless it
-    /// only reacted to a later one: its error reports a lost peer, or the later rank was lost or killed externally.
+    /// Combines this failure with the `earlier` ones of its generation. The first rank that failed
+    /// is blamed, unless it only reacted to a later one: its error reports a lost peer, or the
+    /// later rank was lost or killed externally.
     #[must_use]
     pub fn after(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };

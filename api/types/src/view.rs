@@ -57,8 +57,8 @@ pub struct JobView {
     pub time_limit: Option<Millis>,
     /// The running time of earlier placements.
     pub earlier_run_time: Millis,
-    /// The set, if the job is a replica of a service. Such a job is not expected to end, and its queue does not limit
-    /// its time.
+    /// The set, if the job is a replica of a service. Such a job is not expected to end, and its
+    /// queue does not limit its time.
     pub service_set: Option<Box<str>>,
     pub saving: Saving,
     /// The room that preemptions are freeing for this job.
@@ -74,8 +74,9 @@ pub enum Demand {
     Blocked(Wait),
     /// All replicas must be placed at once.
     Gang,
-    /// A stopped gang keeps `placed` and needs slots for its other ranks. An elastic gang takes what fits, down to
-    /// `min_size` ranks. The first `replaceable` ranks existed before and may use hot spares.
+    /// A stopped gang keeps `placed` and needs slots for its other ranks. An elastic gang takes
+    /// what fits, down to `min_size` ranks. The first `replaceable` ranks existed before and may
+    /// use hot spares.
     Repair { min_size: u32, max_size: u32, replaceable: u32 },
     /// A running elastic gang would restart to use more of its optional replicas.
     Growth,

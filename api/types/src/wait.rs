@@ -99,7 +99,8 @@ pub enum Wait {
     NoGpuShare { role: String, needs: u16, largest: u16 },
     /// A replica would use the CPU or memory that is kept for free GPUs.
     KeptForGpus { role: String, resource: ResourceName, per_gpu: u64 },
-    /// The replicas that require one domain would fit into the free resources, but not into one domain.
+    /// The replicas that require one domain would fit into the free resources, but not into one
+    /// domain.
     NoFreeDomain {
         /// The node label that names the domains.
         label: String,
@@ -141,7 +142,8 @@ pub struct Shortage {
 }
 
 impl Wait {
-    /// The job that this one waits for. The message does not name it, because not every reader may list it.
+    /// The job that this one waits for. The message does not name it, because not every reader may
+    /// list it.
     pub fn other_job(&self) -> Option<JobId> {
         match self {
             Self::BehindOlder { job } | Self::Reserved { job, .. } => Some(*job),
@@ -207,7 +209,8 @@ impl fmt::Display for Wait {
             }
             Self::NeverFits { role, shortage } => write!(
                 f,
-                "needs {} on one node for each {role} replica; the largest node has {}{}: request less or add a larger node",
+                "needs {} on one node for each {role} replica; the largest node has {}{}: request \
+                 less or add a larger node",
                 shortage.amount(shortage.needs),
                 shortage.resource.show(shortage.largest),
                 on_node(shortage.node.as_ref()),
@@ -226,13 +229,15 @@ impl fmt::Display for Wait {
             Self::NodesUnavailable { replicas, would_fit, excluded } => {
                 write!(
                     f,
-                    "only {would_fit} of {replicas} replicas would fit into the nodes that can be used now"
+                    "only {would_fit} of {replicas} replicas would fit into the nodes that can be \
+                     used now"
                 )?;
                 write_excluded(f, excluded)
             }
             Self::ClusterTooSmall { replicas, would_fit, request } => write!(
                 f,
-                "only {would_fit} of {replicas} replicas would fit into the empty cluster; each further one needs {request}: use fewer replicas or add nodes"
+                "only {would_fit} of {replicas} replicas would fit into the empty cluster; each \
+                 further one needs {request}: use fewer replicas or add nodes"
             ),
             Self::BehindOlder { .. } => f.write_str("waiting behind another job"),
             Self::Reserved { gap, .. } => {
@@ -278,7 +283,8 @@ impl fmt::Display for Wait {
             ),
             Self::KeptForGpus { role, resource, per_gpu } => write!(
                 f,
-                "role {role} does not fit beside the {} {resource} kept for each free GPU: request less {resource} or more GPUs",
+                "role {role} does not fit beside the {} {resource} kept for each free GPU: request \
+                 less {resource} or more GPUs",
                 resource.show(*per_gpu),
             ),
             Self::NoFreeDomain { label, replicas, would_fit, domain } => {
@@ -293,10 +299,12 @@ impl fmt::Display for Wait {
                 match domain {
                     Some(domain) => write!(
                         f,
-                        "the largest, {domain}, holds only {would_fit} when it is empty: use fewer replicas, require a higher level, or make the topology preferred"
+                        "the largest, {domain}, holds only {would_fit} when it is empty: use fewer \
+                         replicas, require a higher level, or make the topology preferred"
                     ),
                     None => f.write_str(
-                        "no suitable node has this label: correct the topology request, or label the nodes",
+                        "no suitable node has this label: correct the topology request, or label \
+                         the nodes",
                     ),
                 }
             }
@@ -340,8 +348,8 @@ mod tests {
         };
         assert_eq!(
             wait.to_string(),
-            "needs 4x nvidia.com/gpu on one node for role Worker; 1 of 3 replicas fit now, then the \
-             largest free block is 2 (node a); not used: 2 nodes cordoned"
+            "needs 4x nvidia.com/gpu on one node for role Worker; 1 of 3 replicas fit now, then \
+             the largest free block is 2 (node a); not used: 2 nodes cordoned"
         );
     }
 }

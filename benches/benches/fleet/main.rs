@@ -114,7 +114,8 @@ fn main() {
         let size = agents * each;
         let start = gang.start.as_secs_f64();
         println!(
-            "a gang of {size} on {agents} agents: start {start:.2} s; barrier {median:.0} ms, p99 {p99:.0} ms"
+            "a gang of {size} on {agents} agents: start {start:.2} s; barrier {median:.0} ms, p99 \
+             {p99:.0} ms"
         );
     }
     let (agents, replicas, ends) = if is_measurement() { (1_000, 16, 10) } else { (4, 4, 2) };

@@ -223,7 +223,8 @@ fn measure(runtime: &Runtime, generator: &Generator) {
     let cpu = cpu_time(cluster.pids()[0]) - cpu_before;
     let record = lock();
     println!(
-        "{}: {} jobs in {} queues finished after {:.1} s; submitted after {:.1} s; {} preemptions; coordinator {cpu:.1} s of CPU",
+        "{}: {} jobs in {} queues finished after {:.1} s; submitted after {:.1} s; {} preemptions; \
+         coordinator {cpu:.1} s of CPU",
         generator.name,
         arrivals.len(),
         generator.queues(),

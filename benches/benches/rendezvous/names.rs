@@ -47,8 +47,8 @@ impl Names {
     /// Wraps a command so that it runs with this configuration.
     pub(crate) fn seen_by(&self, command: &Command) -> Command {
         let file = |name: &str| -> PathBuf { self.directory.path().join(name) };
-        let script = "mount --bind \"$0\" /etc/resolv.conf && mount --bind \"$1\" /etc/nsswitch.conf \
-                      && shift && exec \"$@\"";
+        let script = "mount --bind \"$0\" /etc/resolv.conf && mount --bind \"$1\" \
+                      /etc/nsswitch.conf && shift && exec \"$@\"";
         let mut changed = Command::new("unshare");
         changed
             .args(["--mount", "sh", "-c", script])

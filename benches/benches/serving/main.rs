@@ -223,7 +223,8 @@ fn overload(serving: &Serving, has_nginx: bool) {
         let peak = goodput(target, 48, 2);
         let twice = goodput(target, 100, 12);
         println!(
-            "| good answers/s of a model that takes 20 ms, {name} | {peak:.1} of 48 | {twice:.1} of 100 |"
+            "| good answers/s of a model that takes 20 ms, {name} | {peak:.1} of 48 | {twice:.1} \
+             of 100 |"
         );
     };
     report("Muster", &serving.serve("slow", &own_server(20, 1)));
@@ -348,7 +349,8 @@ fn idle(serving: &mut Serving) {
     pause(Duration::from_secs(rounds(6) as u64));
     let restarted = megabytes(serving) - before;
     println!(
-        "| {count} services at zero, coordinator | {after:.1} MB more; {restarted:.1} MB after a restart | {share:.2} % of a core |"
+        "| {count} services at zero, coordinator | {after:.1} MB more; {restarted:.1} MB after a \
+         restart | {share:.2} % of a core |"
     );
     assert_eq!(serving.list("inferenceservices").len(), count);
 }

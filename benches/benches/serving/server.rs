@@ -30,7 +30,8 @@ fn read_message(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
     }
 }
 
-/// Accepts every request, and works on one at a time for `work`, whether or not its client has left.
+/// Accepts every request, and works on one at a time for `work`, whether or not its client has
+/// left.
 pub(crate) fn serve(port: u16, work: Duration) {
     static WORK_LOCK: Mutex<()> = Mutex::new(());
     let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");

@@ -43,7 +43,8 @@ pub(crate) fn all() -> Vec<Function> {
     ]
 }
 
-/// Functions of integers, choices and logarithmic ranges. Bad settings of all but the first give huge losses.
+/// Functions of integers, choices and logarithmic ranges. Bad settings of all but the first give
+/// huge losses.
 pub(crate) fn mixed() -> Vec<Function> {
     let boosting = vec![
         logarithmic("eta", Kind::Double, "0.001", "1"),
@@ -72,7 +73,8 @@ pub(crate) fn mixed() -> Vec<Function> {
     functions
 }
 
-/// Functions whose best values lie next to a region in which trials fail, and one whose trials fail at random.
+/// Functions whose best values lie next to a region in which trials fail, and one whose trials fail
+/// at random.
 pub(crate) fn failing() -> Vec<Function> {
     let width = || Parameter::number("width", Kind::Int, "1", "1000");
     let wide = vec![width(), Parameter::number("y", Kind::Double, "0", "1")];
@@ -98,7 +100,8 @@ fn numbers<const N: usize>(assignments: &Assignments, names: [&str; N]) -> [f64;
     names.map(|name| assignments[name].parse().expect("a number"))
 }
 
-/// Like the loss of gradient boosting, in which the rate and the number of trees make up for each other.
+/// Like the loss of gradient boosting, in which the rate and the number of trees make up for each
+/// other.
 fn trees(assignments: &Assignments) -> f64 {
     let [eta, trees, depth, sample, l2] =
         numbers(assignments, ["eta", "trees", "depth", "sample", "l2"]);
@@ -127,7 +130,8 @@ fn perplexity(assignments: &Assignments) -> f64 {
     20.0 * (rate + capacity + schedule + 0.1 * (batch / 128.0).log10().powi(2)).exp()
 }
 
-/// [`perplexity`], of which three trials in ten fail. The last bits of the rate stand in for chance.
+/// [`perplexity`], of which three trials in ten fail. The last bits of the rate stand in for
+/// chance.
 fn flaky(assignments: &Assignments) -> f64 {
     let [lr] = numbers(assignments, ["lr"]);
     if lr.to_bits() % 1_009 < 303 { f64::NAN } else { perplexity(assignments) }

@@ -149,7 +149,8 @@ async fn measure<W: Writer>(writers: Vec<W>, program: &str, totals: &mut Totals)
 fn print(what: &str, load: Load, totals: &Totals) {
     let Load { clients, connections } = load;
     println!(
-        "{what}, {clients} clients on {connections} connections: {:.0} writes/s, p50 {:.2} ms, p99 {:.2} ms, {:.0} us of the members' processor time each",
+        "{what}, {clients} clients on {connections} connections: {:.0} writes/s, p50 {:.2} ms, p99 \
+         {:.2} ms, {:.0} us of the members' processor time each",
         f64::from(totals.writes) / totals.seconds,
         totals.took.median() * 1e3,
         totals.took.quantile(0.99) * 1e3,

@@ -1,8 +1,8 @@
-//! The time of a decision and the scheduler's memory, with 12,500 nodes, 140,000 running replicas and
-//! 50,000 waiting jobs of 1,000 users.
+//! The time of a decision and the scheduler's memory, with 12,500 nodes, 140,000 running replicas
+//! and 50,000 waiting jobs of 1,000 users.
 //!
-//! A decision is the end of a job, a new submission, a round, and the updates that follow from it. The
-//! argument `queues` adds 200 queues in 20 cohorts, and `priorities` three priority classes and
+//! A decision is the end of a job, a new submission, a round, and the updates that follow from it.
+//! The argument `queues` adds 200 queues in 20 cohorts, and `priorities` three priority classes and
 //! preemptible jobs.
 
 mod fixtures;

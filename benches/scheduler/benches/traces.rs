@@ -1,7 +1,7 @@
 //! Replays traces with the default policy, as `muster queue replay` does, and times the replays.
 //!
-//! Each argument is `PATH:GPUS[:TEAMS[:SPEED]]`, with teams separated by commas. `--preemptible` makes
-//! all jobs preemptible.
+//! Each argument is `PATH:GPUS[:TEAMS[:SPEED]]`, with teams separated by commas. `--preemptible`
+//! makes all jobs preemptible.
 
 mod fixtures;
 

@@ -45,8 +45,9 @@ impl Run {
         {
             if word != "-" && !Path::new(word).exists() {
                 return Err(Failure::usage(format!(
-                    "--resume {word}: there is no such manifest; name the program too, as in `muster run --resume {word} \
-                     -- python train.py`, or continue the job unchanged with `muster resume {word}`"
+                    "--resume {word}: there is no such manifest; name the program too, as in \
+                     `muster run --resume {word} -- python train.py`, or continue the job \
+                     unchanged with `muster resume {word}`"
                 )));
             }
             paths.insert(0, word.into());
@@ -64,8 +65,8 @@ impl Run {
                 program.command.iter().filter(|_| all_are_manifests && program.module.is_none());
             if program.command.is_empty() && program.module.is_none() {
                 return Err(Failure::usage(
-                    "there is nothing to run: name a program, as in `muster run -- python train.py`, or a manifest, as in \
-                     `muster run job.yaml`",
+                    "there is nothing to run: name a program, as in `muster run -- python \
+                     train.py`, or a manifest, as in `muster run job.yaml`",
                 ));
             }
             return Ok(files.map(PathBuf::from).collect());
@@ -80,7 +81,8 @@ impl Run {
         }
         if !program.command.is_empty() || program.module.is_some() {
             let message = format!(
-                "{} is a manifest, which already specifies what to run; pass either the manifest or a program",
+                "{} is a manifest, which already specifies what to run; pass either the manifest \
+                 or a program",
                 first.display()
             );
             return Err(Failure::usage(message));
@@ -124,7 +126,8 @@ pub(super) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Opti
         _ => String::new(),
     };
     let message = format!(
-        "{option} is not an option of `muster run`{suggestion}; options of your program come after it: {}\n",
+        "{option} is not an option of `muster run`{suggestion}; options of your program come after \
+         it: {}\n",
         reorder(&arguments)
     );
     Some(clap::Error::raw(ErrorKind::UnknownArgument, message))

@@ -23,16 +23,17 @@ pub(crate) enum NodesCommand {
     Cordon(NodeNames),
     /// Mark nodes as schedulable.
     Uncordon(NodeNames),
-    /// Cordon nodes and evict all gangs that have ranks there. A gang stops as a whole and is scheduled again, which does not
-    /// count as a failure. Returns when nothing runs on the nodes any more.
+    /// Cordon nodes and evict all gangs that have ranks there. A gang stops as a whole and is
+    /// scheduled again, which does not count as a failure. Returns when nothing runs on the nodes
+    /// any more.
     Drain(Drain),
     /// Run an all-reduce across nodes, with NCCL on their free GPUs or otherwise over TCP, and find
     /// the node or link that makes it fail.
     Check(CheckNodes),
     /// Set (key=value) or remove (key-) labels of a node. They survive restarts of the agent.
     Label(NodeChanges),
-    /// Set (key=value:EFFECT, key:EFFECT) or remove (key:EFFECT-, key-) taints of a node. Effects are NoSchedule,
-    /// PreferNoSchedule and NoExecute.
+    /// Set (key=value:EFFECT, key:EFFECT) or remove (key:EFFECT-, key-) taints of a node. Effects
+    /// are NoSchedule, PreferNoSchedule and NoExecute.
     Taint(NodeChanges),
     /// Permanently remove an unreachable node. Make sure that nothing runs on it any more.
     Remove {

@@ -70,7 +70,8 @@ pub(crate) struct CreateNotebook {
     /// The memory to reserve, such as 8Gi.
     #[arg(long, value_name = "SIZE", default_value = "1Gi")]
     pub(crate) memory: String,
-    /// The image whose environment JupyterLab runs in. [default: Kubeflow's jupyter-scipy; with GPUs, its PyTorch image]
+    /// The image whose environment JupyterLab runs in. [default: Kubeflow's jupyter-scipy; with
+    /// GPUs, its PyTorch image]
     #[arg(long)]
     pub(crate) image: Option<String>,
     /// Further Python packages, such as "transformers, pandas==2.2".

@@ -40,20 +40,22 @@ pub(crate) struct Get {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("filter").multiple(true).conflicts_with("files"))]
 pub(crate) struct Delete {
-    /// NAME..., TYPE/NAME... or TYPE NAME...; the default type is a job. With --all or a filter: TYPE[,TYPE...].
+    /// NAME..., TYPE/NAME... or TYPE NAME...; the default type is a job. With --all or a filter:
+    /// TYPE[,TYPE...].
     #[arg(value_name = "JOB", required_unless_present_any = ["files", "filter"])]
     pub(crate) jobs: Vec<String>,
     /// Delete the objects in these manifests.
     #[arg(long = "filename", short = 'f', value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
-    /// Delete all objects of the type in the namespace, including running ones. Like the filters, this leaves out
-    /// steps and trials, which go with their run or experiment.
+    /// Delete all objects of the type in the namespace, including running ones. Like the filters,
+    /// this leaves out steps and trials, which go with their run or experiment.
     #[arg(long, group = "filter")]
     pub(crate) all: bool,
     /// Delete the objects with these labels: app=x,tier in (a,b).
     #[arg(long, short = 'l', group = "filter")]
     pub(crate) selector: Option<String>,
-    /// Delete the objects that ended at least this long ago, such as 30d. 0s selects all that have ended.
+    /// Delete the objects that ended at least this long ago, such as 30d. 0s selects all that have
+    /// ended.
     #[arg(long, value_name = "DURATION", value_parser = age, group = "filter")]
     pub(crate) older_than: Option<Duration>,
     /// Delete the objects in this phase, such as Succeeded or Failed.
@@ -94,7 +96,8 @@ pub(crate) enum Cascade {
 /// `muster retention`
 #[derive(Debug, Args)]
 pub(crate) struct Retention {
-    /// How long to keep everything after it has ended, such as 30d, or `forever`. The options override it.
+    /// How long to keep everything after it has ended, such as 30d, or `forever`. The options
+    /// override it.
     #[arg(value_name = "PERIOD", value_parser = period)]
     pub(crate) all: Option<Period>,
     /// The period for jobs, with their logs and events.

@@ -26,22 +26,24 @@ pub(crate) struct Queue {
 pub(crate) enum QueueCommand {
     /// List the queues with their quotas, usage and waiting jobs. This is the default.
     List,
-    /// Create or replace a team's queue. The jobs of the namespace NAME, or of --namespace, then wait in it.
+    /// Create or replace a team's queue. The jobs of the namespace NAME, or of --namespace, then
+    /// wait in it.
     Create(Box<CreateQueue>),
     /// Delete a queue. Its running jobs continue.
     Delete {
         /// The name of the queue.
         name: String,
     },
-    /// Run the scheduler on a trace of jobs in virtual time, to try a policy. This needs no cluster.
+    /// Run the scheduler on a trace of jobs in virtual time, to try a policy. This needs no
+    /// cluster.
     Replay(ReplayTrace),
 }
 
 /// `muster queue replay`
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReplayTrace {
-    /// A CSV file with the columns submit, duration (both in seconds), gpus and team, or the output of
-    /// `muster usage --records -o csv`. `-` is standard input.
+    /// A CSV file with the columns submit, duration (both in seconds), gpus and team, or the output
+    /// of `muster usage --records -o csv`. `-` is standard input.
     pub(crate) trace: PathBuf,
     /// The GPUs of the cluster.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]

@@ -9,8 +9,8 @@ use super::Output;
 /// `muster run`
 #[derive(Debug, Args)]
 #[command(
-    override_usage = "muster run [OPTIONS] -- PROGRAM [ARG]...\n       muster run [OPTIONS] -m MODULE [-- ARG...]\n       \
-                      muster run [OPTIONS] FILE..."
+    override_usage = "muster run [OPTIONS] -- PROGRAM [ARG]...\n       muster run [OPTIONS] -m \
+                      MODULE [-- ARG...]\n       muster run [OPTIONS] FILE..."
 )]
 pub(crate) struct Run {
     /// Manifest files or directories; - is standard input.
@@ -75,12 +75,12 @@ pub(crate) struct Program {
     /// nodes.
     #[arg(long, short = 'N', visible_alias = "nnodes", value_name = "N")]
     pub(crate) nodes: Option<String>,
-    /// Processes on each node: a number, gpu (one for each GPU), cpu (one for each core), or auto (gpu if there are any,
-    /// else cpu). [default: one for each GPU, else one]
+    /// Processes on each node: a number, gpu (one for each GPU), cpu (one for each core), or auto
+    /// (gpu if there are any, else cpu). [default: one for each GPU, else one]
     #[arg(long, alias = "nproc_per_node", value_name = "K")]
     pub(crate) nproc_per_node: Option<String>,
-    /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: that of the queue, else all; one for each
-    /// process, if --nproc-per-node is a number; one with --array]
+    /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: that of the queue,
+    /// else all; one for each process, if --nproc-per-node is a number; one with --array]
     #[arg(long, value_name = "N")]
     pub(crate) gpus: Option<String>,
     /// Cores on each node. [default: those that are free]
@@ -95,7 +95,8 @@ pub(crate) struct Program {
     /// Use only nodes with this label.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     pub(crate) node_selector: Vec<String>,
-    /// Mount a path of the nodes, or a claim, which is created if it is missing: /mnt/sets:/data:ro, results:/out.
+    /// Mount a path of the nodes, or a claim, which is created if it is missing:
+    /// /mnt/sets:/data:ro, results:/out.
     #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
     pub(crate) volume: Vec<String>,
     /// The job's name. [default: that of the script]
@@ -107,15 +108,16 @@ pub(crate) struct Program {
     /// A file with one environment variable per line.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// Which variables of this shell the program gets. Secrets, and variables that describe this machine, stay behind.
+    /// Which variables of this shell the program gets. Secrets, and variables that describe this
+    /// machine, stay behind.
     #[arg(long, value_enum, default_value_t, ignore_case = true, value_name = "WHICH")]
     pub(crate) export: Export,
-    /// A variable of this shell, such as HF_TOKEN, to pass on in a Secret that is deleted with the job. A lower-case
-    /// name is an existing Secret, whose keys become variables.
+    /// A variable of this shell, such as HF_TOKEN, to pass on in a Secret that is deleted with the
+    /// job. A lower-case name is an existing Secret, whose keys become variables.
     #[arg(long, value_name = "VARIABLE|SECRET")]
     pub(crate) secret: Vec<String>,
-    /// The image to run in. [default: your virtual environment or uv project, or else one with PyTorch and your
-    /// requirements.txt]
+    /// The image to run in. [default: your virtual environment or uv project, or else one with
+    /// PyTorch and your requirements.txt]
     #[arg(long)]
     pub(crate) image: Option<String>,
     /// A Python version, such as 3.12, or the path of an interpreter or a virtual environment.
@@ -128,7 +130,8 @@ pub(crate) struct Program {
     /// A file with packages to install, as for pip.
     #[arg(long, value_name = "FILE")]
     pub(crate) requirements: Vec<PathBuf>,
-    /// End the training after it has run for this time: minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
+    /// End the training after it has run for this time: minutes, HOURS:MINUTES:SECONDS or
+    /// DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
     #[arg(long, short, value_name = "TIME")]
     pub(crate) time: Option<String>,
     /// Send the program a signal this many seconds (60 by default) before --time is up or a
@@ -139,14 +142,16 @@ pub(crate) struct Program {
     /// of its own; without a limit for ranks that were killed or lost with their node]
     #[arg(long, alias = "max_restarts", value_name = "N")]
     pub(crate) max_restarts: Option<u32>,
-    /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or 0-90:10. With %8
-    /// at the end, at most 8 run at a time.
+    /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or
+    /// 0-90:10. With %8 at the end, at most 8 run at a time.
     #[arg(long, value_name = "INDEXES", conflicts_with_all = ["nodes", "nproc_per_node", "pty", "resume", "topology"])]
     pub(crate) array: Option<String>,
-    /// Start after this job has succeeded; failure:JOB after it has failed, any:JOB after it has ended.
+    /// Start after this job has succeeded; failure:JOB after it has failed, any:JOB after it has
+    /// ended.
     #[arg(long, value_name = "JOB", value_delimiter = ',')]
     pub(crate) after: Vec<String>,
-    /// The queue to wait in; `muster queue` lists them. [default: the queue named default, if there is one]
+    /// The queue to wait in; `muster queue` lists them. [default: the queue named default, if there
+    /// is one]
     #[arg(long, value_name = "QUEUE")]
     pub(crate) queue: Option<String>,
     /// The name of a priority class.
@@ -155,8 +160,8 @@ pub(crate) struct Program {
     /// Use any idle resources, and give way when another job needs them.
     #[arg(long)]
     pub(crate) preemptible: bool,
-    /// Use nodes that have the same value of this label, such as rack. With preferred:LABEL, use as few values as
-    /// possible instead of waiting.
+    /// Use nodes that have the same value of this label, such as rack. With preferred:LABEL, use as
+    /// few values as possible instead of waiting.
     #[arg(long, value_name = "[preferred:]LABEL")]
     pub(crate) topology: Option<String>,
     /// Run the program in a terminal, such as a shell on a GPU, and delete the job when it ends.
@@ -175,11 +180,13 @@ pub(super) const SEARCH_OPTIONS_HEADING: &str = "Options for a search";
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = SEARCH_OPTIONS_HEADING)]
 pub(crate) struct Search {
-    /// Try values for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 or optimizer=sgd,adam. Each
-    /// trial gets --NAME=VALUE, or the value in place of {NAME} in the command or in --env.
+    /// Try values for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 or
+    /// optimizer=sgd,adam. Each trial gets --NAME=VALUE, or the value in place of {NAME} in the
+    /// command or in --env.
     #[arg(long = "search", value_name = "NAME=VALUES", conflicts_with_all = ["array", "pty", "resume", "exit_code"])]
     pub(crate) parameters: Vec<String>,
-    /// The metric to minimize. The program prints METRIC=NUMBER or gives it to muster.step, and its last value counts.
+    /// The metric to minimize. The program prints METRIC=NUMBER or gives it to muster.step, and its
+    /// last value counts.
     #[arg(long, value_name = "METRIC", requires = "parameters")]
     pub(crate) minimize: Vec<String>,
     /// The metric to maximize.
@@ -194,8 +201,8 @@ pub(crate) struct Search {
     /// How many trials run at a time. [default: 3]
     #[arg(long, value_name = "N", requires = "parameters", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) parallel: Option<u32>,
-    /// The search algorithm, such as random, grid or bayesianoptimization. [default: grid if the trials suffice for all
-    /// combinations, else multivariate-tpe]
+    /// The search algorithm, such as random, grid or bayesianoptimization. [default: grid if the
+    /// trials suffice for all combinations, else multivariate-tpe]
     #[arg(long, value_name = "NAME", requires = "parameters")]
     pub(crate) algorithm: Option<String>,
     /// Stop trials that are worse than the median of the finished ones.

@@ -7,10 +7,11 @@ use super::Output;
 /// `muster serve`
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
-    /// A file or folder; an address such as hf://OWNER/MODEL, s3://BUCKET/PATH or run://RUN/TASK/OUTPUT; JOB for
-    /// its latest checkpoint; or JOB:PATH for a file that it wrote.
+    /// A file or folder; an address such as hf://OWNER/MODEL, s3://BUCKET/PATH or
+    /// run://RUN/TASK/OUTPUT; JOB for its latest checkpoint; or JOB:PATH for a file that it wrote.
     pub(crate) model: String,
-    /// The service's name. A service of this name gets the model as its new version. [default: that of the model]
+    /// The service's name. A service of this name gets the model as its new version. [default: that
+    /// of the model]
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// The model's format. [default: found from its files]
@@ -34,11 +35,13 @@ pub(crate) struct Serve {
     /// Memory for each replica, such as 16G. A replica that uses more is restarted.
     #[arg(long, visible_alias = "mem", value_name = "SIZE")]
     pub(crate) memory: Option<String>,
-    /// Packages to install besides the model's library, or other versions: "my-features, scikit-learn==1.5.2".
+    /// Packages to install besides the model's library, or other versions: "my-features,
+    /// scikit-learn==1.5.2".
     #[arg(long, value_name = "PACKAGES")]
     pub(crate) packages: Vec<String>,
-    /// A variable of this shell, such as HF_TOKEN or AWS_ENDPOINT_URL, with which the model is fetched. It is kept in a
-    /// Secret that is deleted with the service. A lower-case name is an existing Secret.
+    /// A variable of this shell, such as HF_TOKEN or AWS_ENDPOINT_URL, with which the model is
+    /// fetched. It is kept in a Secret that is deleted with the service. A lower-case name is an
+    /// existing Secret.
     #[arg(long, value_name = "VARIABLE|SECRET", value_delimiter = ',')]
     pub(crate) secret: Vec<String>,
     /// Do not wait until the model has loaded.

@@ -20,7 +20,8 @@ pub(crate) enum TokenCommand {
     Create(TokenCreate),
     /// List all tokens, without their secrets.
     List(Output),
-    /// Remove tokens. Machines that have joined with them stay in the cluster; use `token revoke` for those.
+    /// Remove tokens. Machines that have joined with them stay in the cluster; use `token revoke`
+    /// for those.
     Remove {
         /// The ids of the tokens, as shown by `muster token list`.
         #[arg(required = true, value_name = "ID")]

@@ -8,7 +8,8 @@ use jiff::tz::Offset;
 /// `muster usage`
 #[derive(Debug, Args)]
 pub(crate) struct Usage {
-    /// What to group by: any of user, namespace (or team), queue and gpu-type, and one of hour, day, week and month.
+    /// What to group by: any of user, namespace (or team), queue and gpu-type, and one of hour,
+    /// day, week and month.
     #[arg(
         long,
         value_name = "FIELD,..",
@@ -18,7 +19,8 @@ pub(crate) struct Usage {
         hide_possible_values = true
     )]
     pub(crate) by: Vec<UsageField>,
-    /// The start of the report: a time ago such as 12h or 7d, a date in UTC such as 2026-10-01, an RFC 3339 time, or all.
+    /// The start of the report: a time ago such as 12h or 7d, a date in UTC such as 2026-10-01, an
+    /// RFC 3339 time, or all.
     #[arg(long, value_name = "TIME", value_parser = unix_millis, default_value = "30d")]
     pub(crate) since: u64,
     /// The end of the report, which is not included. [default: now]
@@ -27,7 +29,8 @@ pub(crate) struct Usage {
     /// Show only this user.
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Show all namespaces that you may view. This is the default unless --namespace is on the command line.
+    /// Show all namespaces that you may view. This is the default unless --namespace is on the
+    /// command line.
     #[arg(long, short = 'A')]
     pub(crate) all_namespaces: bool,
     /// List each attempt instead of sums. `muster queue replay` reads the CSV.
@@ -68,7 +71,9 @@ pub(crate) enum UsageFormat {
 
 fn unix_millis(text: &str) -> Result<u64, String> {
     parse_time(text, Timestamp::now()).ok_or_else(|| {
-        "write a time ago such as 12h or 7d, a date such as 2026-10-01, a time such as 2026-10-01T09:00:00+02:00, or all".into()
+        "write a time ago such as 12h or 7d, a date such as 2026-10-01, a time such as \
+         2026-10-01T09:00:00+02:00, or all"
+            .into()
     })
 }
 

@@ -32,11 +32,13 @@ const SECTIONS: [Section; 4] = [
             ),
             (
                 "MUSTER_FATAL_XIDS",
-                "XIDs to add to or remove from those that [withdraw a GPU](gpus.md#broken-gpus), such as `109,-74`",
+                "XIDs to add to or remove from those that [withdraw a GPU](gpus.md#broken-gpus), \
+                 such as `109,-74`",
             ),
             (
                 "MUSTER_STANDBY_AFTER",
-                "The seconds after which the agent prepares a job's [standby](warm-starts.md), or `never`; 10 by default",
+                "The seconds after which the agent prepares a job's [standby](warm-starts.md), or \
+                 `never`; 10 by default",
             ),
             (
                 "MUSTER_SYSFS",
@@ -44,15 +46,18 @@ const SECTIONS: [Section; 4] = [
             ),
             (
                 "MUSTER_CHECKPOINT_UPLOAD",
-                "In a job: the default of `upload` in `muster.init`; see [checkpoint storage](checkpoint-storage.md)",
+                "In a job: the default of `upload` in `muster.init`; see [checkpoint \
+                 storage](checkpoint-storage.md)",
             ),
             (
                 "MUSTER_ALLOW_EPHEMERAL_CHECKPOINTS",
-                "On Kubernetes: with `1` or `true`, `muster.init` accepts a folder that is deleted with the pod",
+                "On Kubernetes: with `1` or `true`, `muster.init` accepts a folder that is deleted \
+                 with the pod",
             ),
             (
                 "OTEL_EXPORTER_OTLP_ENDPOINT",
-                "Turns on the export of [traces](operations.md); the other standard `OTEL_` variables apply too",
+                "Turns on the export of [traces](operations.md); the other standard `OTEL_` \
+                 variables apply too",
             ),
         ],
     },
@@ -71,7 +76,8 @@ const SECTIONS: [Section; 4] = [
             ("MUSTER_ROLE_INDEX", "The index of the replica within its role"),
             (
                 "MUSTER_RANK",
-                "The index of the replica within the gang. It equals torch's `RANK` only with one process per replica",
+                "The index of the replica within the gang. It equals torch's `RANK` only with one \
+                 process per replica",
             ),
             ("MUSTER_LOCAL_RANK", "The index of the process within its replica"),
             ("MUSTER_GANG_SIZE", "The number of replicas in the gang"),
@@ -101,7 +107,8 @@ const SECTIONS: [Section; 4] = [
             ("MUSTER_ENDPOINT_SOCKET", "In the stock model server: the Unix socket to listen on"),
             (
                 "MUSTER_GATEWAY",
-                "In a [notebook](notebooks.md#jobs-from-a-cell): the URL at which it calls services",
+                "In a [notebook](notebooks.md#jobs-from-a-cell): the URL at which it calls \
+                 services",
             ),
             ("MUSTER_GIT_COMMIT", "With `muster run -- PROGRAM` in a git repository: its commit"),
             ("MUSTER_GIT_DIRTY", "`true` if tracked files differed from that commit, else `false`"),
@@ -124,7 +131,8 @@ const SECTIONS: [Section; 4] = [
             ("MUSTER_AGENT_SOCKET", "The socket through which `muster rsh` reaches the agent"),
             (
                 "MUSTER_RECORD_SOCKET",
-                "On Kubernetes: the socket through which rank 0 stores the commit record for its sidecar",
+                "On Kubernetes: the socket through which rank 0 stores the commit record for its \
+                 sidecar",
             ),
             (
                 "MUSTER_SIDECAR_KEY",
@@ -158,7 +166,8 @@ fn collect_flag_rows(command: &Command, rows: &mut BTreeMap<String, String>) {
 fn render() -> String {
     let mut page = format!(
         "# Environment variables\n\n<!-- Generated: {REGENERATE} -->\n\n\
-         Each job kind also gets the variables of its Kubeflow operator, such as `MASTER_ADDR` and `TF_CONFIG`.\n\n\
+         Each job kind also gets the variables of its Kubeflow operator, such as `MASTER_ADDR` and \
+         `TF_CONFIG`.\n\n\
          ## Defaults for flags\n\nA flag on the command line takes precedence.\n\n\
          | variable | flag | meaning |\n|---|---|---|\n"
     );

@@ -13,8 +13,8 @@ pub(crate) struct Web {
     /// Only print the link.
     #[arg(long)]
     pub(crate) no_open: bool,
-    /// Serve the page on this port of 127.0.0.1 until Ctrl-C. For a coordinator on another machine the default is 7452, or any
-    /// free port if that is taken.
+    /// Serve the page on this port of 127.0.0.1 until Ctrl-C. For a coordinator on another machine
+    /// the default is 7452, or any free port if that is taken.
     #[arg(long)]
     pub(crate) port: Option<u16>,
     #[command(flatten)]

@@ -34,7 +34,8 @@ pub(super) async fn run(global: &Global, args: &Account) -> Result<ExitCode, Fai
             delete(&client, "", &target, DeleteOptions::default()).await?;
             line(format!("unixaccount/{user} deleted"));
             print_message(format!(
-                "Running replicas of {user} go on, but their jobs cannot start or restart on nodes that isolate users."
+                "Running replicas of {user} go on, but their jobs cannot start or restart on nodes \
+                 that isolate users."
             ));
         }
         AccountCommand::List(output) => {
@@ -61,7 +62,8 @@ async fn map(
     let local_uid = || Some(User::from_name(account).ok()??.uid.as_raw());
     let uid = uid.or_else(local_uid).ok_or_else(|| {
         Failure::usage(format!(
-            "this machine has no account {account}; pass the uid that it has on the nodes with --uid"
+            "this machine has no account {account}; pass the uid that it has on the nodes with \
+             --uid"
         ))
     })?;
     let mapping = json!({
@@ -127,8 +129,8 @@ fn changed_policy(spec: &Value, names: &[String], is_required: bool) -> Result<V
         (false, true) => listed.extend(names.iter().map(String::as_str)),
         (false, false) if is_everywhere => {
             return Err(Failure::usage(
-                "isolation is required in all namespaces; lift that with `muster account require-isolation --off`, and \
-                 then name those that need it",
+                "isolation is required in all namespaces; lift that with `muster account \
+                 require-isolation --off`, and then name those that need it",
             ));
         }
         (false, false) => listed.retain(|name| !names.iter().any(|lifted| lifted == name)),
@@ -143,7 +145,8 @@ async fn name_nodes_without_isolation(client: &Client, consequence: &str) -> Res
     let count = others.count();
     if count > 0 {
         print_message(format!(
-            "warning: nodes that do not isolate users {consequence}: {count} of {}; `muster nodes` shows which",
+            "warning: nodes that do not isolate users {consequence}: {count} of {}; `muster nodes` \
+             shows which",
             nodes.len()
         ));
     }

@@ -37,8 +37,8 @@ fn start_failure_with_hint(error: &Error, file: Option<&Path>) -> Failure {
     match (error, file.filter(|file| !muster_trust::exists(file))) {
         (Error::Enrol(EnrolError::NoToken(MissingCertificate::NeverJoined)), Some(file)) => {
             Failure::usage(format!(
-                "there is no join token at {}, and this agent has no certificate yet: create a token with `muster token create \
-             --role agent` on a member",
+                "there is no join token at {}, and this agent has no certificate yet: create a \
+             token with `muster token create --role agent` on a member",
                 file.display()
             ))
         }
@@ -55,7 +55,8 @@ fn access(global: &Global, args: &Args, data: &Path) -> Result<Access, Failure> 
         let token = read_token(&path)?;
         if JoinToken::has_prefix(&token) || UserToken::has_prefix(&token) {
             return Err(Failure::usage(format!(
-                "{} has a token for TLS: use --server https://HOST:PORT, and --join-token-file for a join token",
+                "{} has a token for TLS: use --server https://HOST:PORT, and --join-token-file for \
+                 a join token",
                 path.display()
             )));
         }

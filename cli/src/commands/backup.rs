@@ -99,7 +99,8 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
         "start it with `muster coordinator` or `muster up`; other members join it as new members",
     );
     print_message(
-        "make sure that no member of the old cluster is running: agents cannot tell the clusters apart",
+        "make sure that no member of the old cluster is running: agents cannot tell the clusters \
+         apart",
     );
     Ok(ExitCode::SUCCESS)
 }

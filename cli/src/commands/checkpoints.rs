@@ -224,7 +224,8 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
     }
     if upload.is_none() && !folder.is_dir() {
         let message = format!(
-            "this machine does not see {}; run the command on a node, or pass its path with --folder",
+            "this machine does not see {}; run the command on a node, or pass its path with \
+             --folder",
             folder.display()
         );
         return Err(Failure::refused(ErrorCode::NOT_FOUND, message));

@@ -90,7 +90,8 @@ fn join(args: &Args) -> Result<Option<Join>, Failure> {
     };
     let through =
         through.split_once("://").map_or(&**through, |(_, rest)| rest).trim_end_matches('/');
-    // The flags may stay in a unit file after the token was used: a member of a cluster ignores them.
+    // The flags may stay in a unit file after the token was used: a member of a cluster ignores
+    // them.
     let token = read_token(file)?;
     let with =
         if JoinToken::has_prefix(&token) {

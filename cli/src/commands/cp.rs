@@ -133,7 +133,8 @@ pub(super) struct WrittenFiles<'a> {
     has_started: bool,
     /// Whether ranks may still be writing, for example a checkpoint while they stop.
     pub(super) is_active: bool,
-    /// Whether the job may have run on other nodes before. Only the nodes of its last placement can be read.
+    /// Whether the job may have run on other nodes before. Only the nodes of its last placement can
+    /// be read.
     pub(super) may_have_moved: bool,
 }
 
@@ -176,8 +177,9 @@ impl<'a> WrittenFiles<'a> {
         let has_started =
             summary.generation > 0 && (has_condition("Running") || !has_condition("Created"));
         let known = client.explain(api::ExplainRequest { kind, namespace, name }).await?.replicas;
-        // The coordinator forgets the replicas of a suspended job, and those that cleanPodPolicy removes. In a
-        // batch Job, the replicas that it does not know are usually completions that never started.
+        // The coordinator forgets the replicas of a suspended job, and those that cleanPodPolicy
+        // removes. In a batch Job, the replicas that it does not know are usually completions that
+        // never started.
         let mut forgotten = Vec::new();
         if known.is_empty() || job.kind != "Job" {
             for role in &summary.roles {
@@ -197,8 +199,9 @@ impl<'a> WrittenFiles<'a> {
         Ok(Some(Self { client, job, replicas, has_started, is_active, may_have_moved }))
     }
 
-    /// Copies the files into a directory, and fails if they exceed `max_bytes`. If several nodes have a file of
-    /// the same name, the first one gets that name and the others go to a folder named after their replica.
+    /// Copies the files into a directory, and fails if they exceed `max_bytes`. If several nodes
+    /// have a file of the same name, the first one gets that name and the others go to a folder
+    /// named after their replica.
     pub(super) async fn fetch(&self, to: &Path, mut max_bytes: u64) -> Result<Fetched, Failure> {
         let message = format!("copying to {}", to.display());
         let to = std::path::absolute(to)?;

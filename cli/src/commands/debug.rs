@@ -1,7 +1,7 @@
 //! `muster debug bundle`: logs and state for a bug report, without secrets.
 //!
-//! Values of variables, commands and annotations may be secret and are left out of manifests. Tokens and keys are never
-//! read. If something is not available, its file says why.
+//! Values of variables, commands and annotations may be secret and are left out of manifests.
+//! Tokens and keys are never read. If something is not available, its file says why.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};

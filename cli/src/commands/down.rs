@@ -38,7 +38,8 @@ pub(super) fn run(global: &Global) -> Result<ExitCode, Failure> {
             drop(spinner);
             print_message(if daemon::has_agent(&data) {
                 format!(
-                    "an agent runs on {}, without a coordinator: stop it where it was started, with Ctrl-C or systemctl",
+                    "an agent runs on {}, without a coordinator: stop it where it was started, \
+                     with Ctrl-C or systemctl",
                     data.display()
                 )
             } else {

@@ -81,7 +81,8 @@ pub(super) async fn serve(global: &Global, args: &ServeExperiments) -> Result<Ex
         Some(TrialMetrics { client, namespace: global.namespace.clone() })
     } else {
         print_message(format!(
-            "suggestions are served at {address}, without authentication; early stopping and metrics of trials are served only on loopback"
+            "suggestions are served at {address}, without authentication; early stopping and \
+             metrics of trials are served only on loopback"
         ));
         None
     };

@@ -150,8 +150,8 @@ pub(super) async fn send_with(
 ) -> Result<String, Failure> {
     if contains_home(directory) {
         let reason = format!(
-            "the nodes do not see {}, and it is not sent, because it may contain keys and passwords; put the program into a folder of \
-             its own",
+            "the nodes do not see {}, and it is not sent, because it may contain keys and \
+             passwords; put the program into a folder of its own",
             directory.display()
         );
         return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
@@ -310,8 +310,8 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
     print_message(text);
     if !scan.credentials.is_empty() {
         print_message(format!(
-            "warning: files that may hold secrets are sent, and stay in the caches of the cluster: {}; add them to \
-             .musterignore, and use --secret",
+            "warning: files that may hold secrets are sent, and stay in the caches of the cluster: \
+             {}; add them to .musterignore, and use --secret",
             scan.credentials[..scan.credentials.len().min(MAX_NAMES_SHOWN)].join(", ")
         ));
     }

@@ -271,7 +271,8 @@ impl Follower {
         let status = (summary.phase.clone(), summary.generation, detail);
         let line = format!("{}{}", self.prefix, status_line(summary));
         let now = Instant::now();
-        // The first reason to wait is often outdated: `muster run` creates claims and Secrets after the job.
+        // The first reason to wait is often outdated: `muster run` creates claims and Secrets after
+        // the job.
         let is_provisional = is_waiting && self.printed_line.is_empty();
         let is_major = status != self.printed_status && !is_provisional;
         let is_minor = !is_major && line != self.printed_line;
@@ -329,8 +330,8 @@ impl Follower {
         }
     }
 
-    /// Prints the remaining output. The logs of a job that has ended are closed; those of a suspended job stay open for its
-    /// next generation.
+    /// Prints the remaining output. The logs of a job that has ended are closed; those of a
+    /// suspended job stay open for its next generation.
     async fn drain(&mut self, logs: &mut Option<LogStream>) {
         let rest = async {
             while let Ok(Some(chunk)) = next_chunk_if_open(logs).await {

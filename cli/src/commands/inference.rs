@@ -30,7 +30,8 @@ pub(super) fn is_type(kind: &str, resource: &str) -> bool {
     matches!(Resource::named(kind)[..], [named] if named.info().qualified() == resource)
 }
 
-/// Resolves a bare name that no unfinished job has: to the service of that name, or to the pod of such a notebook.
+/// Resolves a bare name that no unfinished job has: to the service of that name, or to the pod of
+/// such a notebook.
 pub(super) async fn qualify(client: &Client, global: &Global, target: Target) -> Target {
     let get = |kind: &str| {
         let kind = kind.to_owned();
@@ -137,7 +138,8 @@ fn print_replicas(replicas: Vec<Replica>) {
     print_rows(&TextTable { header, rows: rows.collect() });
 }
 
-/// Returns the conditions that say whether the service answers and is up to date, if they do not hold.
+/// Returns the conditions that say whether the service answers and is up to date, if they do not
+/// hold.
 fn unmet(status: &ServiceStatus) -> [Option<&Condition>; 2] {
     let [ready, latest] =
         [ConditionType::Ready, ConditionType::LatestDeploymentReady].map(|kind| {
@@ -277,7 +279,8 @@ pub(super) async fn explain(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints the logs of a service's replicas. `args.replicas` selects those whose names contain one of them.
+/// Prints the logs of a service's replicas. `args.replicas` selects those whose names contain one
+/// of them.
 pub(super) async fn logs(
     client: &Client,
     global: &Global,

@@ -27,8 +27,9 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
         return Err(Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
             format!(
-                "no coordinator is running on {}, which must have the cluster's certificate authority: start it with `muster \
-                 up`, or, on a member's machine, set its data directory with --data-dir",
+                "no coordinator is running on {}, which must have the cluster's certificate \
+                 authority: start it with `muster up`, or, on a member's machine, set its data \
+                 directory with --data-dir",
                 data.display()
             ),
         ));
@@ -65,7 +66,8 @@ fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
     let file = match (&global.token_file, is_tls) {
         (Some(file), _) => file.clone(),
         (None, false) => muster_coordinator::token_path(data),
-        // The operator's certificate is valid for a day and renewed in its file, so clients read it every time.
+        // The operator's certificate is valid for a day and renewed in its file, so clients read it
+        // every time.
         (None, true) => {
             let program = std::env::current_exe()?;
             return Ok(json!({"exec": {
@@ -92,7 +94,8 @@ fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
     Ok(json!({"token": token}))
 }
 
-/// The operator's certificate as an ExecCredential (`k8s.io/client-go/pkg/apis/clientauthentication/v1`).
+/// The operator's certificate as an ExecCredential
+/// (`k8s.io/client-go/pkg/apis/clientauthentication/v1`).
 fn credential(data: &Path) -> Result<Value, Failure> {
     let path = muster_coordinator::operator_path(data);
     if !exists(&path) {

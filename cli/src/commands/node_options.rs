@@ -94,12 +94,14 @@ pub(super) fn registry_config(args: &Registries) -> muster_images::Registries {
     }
 }
 
-/// Shims have another working directory, so the path must be absolute. It need not exist yet, if it is mounted later.
+/// Shims have another working directory, so the path must be absolute. It need not exist yet, if it
+/// is mounted later.
 fn absolute(path: &Path) -> Result<std::path::PathBuf, Failure> {
     std::path::absolute(path).map_err(|error| Failure::usage(format!("--claims-dir: {error}")))
 }
 
-/// The directory of the environments. All data directories of a user share it, because environments are large.
+/// The directory of the environments. All data directories of a user share it, because environments
+/// are large.
 pub(super) fn environments_root(data: &Path) -> std::path::PathBuf {
     if let Some(root) = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|root| !root.is_empty()) {
         return root.into();

@@ -69,7 +69,8 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
             }
             if let Some(claim) = notebooks::NotebookPod::of(&deleted).implicit_claim {
                 print_message(format!(
-                    "Its files stay in the claim {claim}; a notebook of the same name gets them back."
+                    "Its files stay in the claim {claim}; a notebook of the same name gets them \
+                     back."
                 ));
             }
         }
@@ -110,7 +111,8 @@ impl Notebooks<'_> {
         let name = &args.open.notebook.name;
         if self.client.get(self.request(name)).await.is_ok() {
             let message = format!(
-                "notebook {name} exists; open it with `muster notebook open {name}`, or give the new one another name"
+                "notebook {name} exists; open it with `muster notebook open {name}`, or give the \
+                 new one another name"
             );
             return Err(Failure::refused(ErrorCode::CONFLICT, message));
         }

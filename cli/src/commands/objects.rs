@@ -64,7 +64,8 @@ pub(super) async fn write(
     if reply.refused.is_empty() { Ok(()) } else { Err(refused(&manifest, &reply.refused)) }
 }
 
-/// Applies the objects that `change` reads and modifies, and starts over if somebody else was faster.
+/// Applies the objects that `change` reads and modifies, and starts over if somebody else was
+/// faster.
 pub(super) async fn update(
     client: &Client,
     subject: &str,

@@ -1,4 +1,5 @@
-//! Remembers which lines of each log were printed, so that they are not printed twice after reconnecting.
+//! Remembers which lines of each log were printed, so that they are not printed twice after
+//! reconnecting.
 
 use std::collections::BTreeMap;
 

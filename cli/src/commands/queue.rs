@@ -52,8 +52,8 @@ fn refuse_queue_of_team(queue: &Value) -> Result<(), Failure> {
     let name = metadata(queue, "name");
     let team = team["name"].as_str().unwrap_or_default();
     Err(Failure::usage(format!(
-        "the queue {name} belongs to the team {team}; change its GPUs with `muster team update {team}`, and its \
-         other settings with `kubectl edit clusterqueue {name}`"
+        "the queue {name} belongs to the team {team}; change its GPUs with `muster team update \
+         {team}`, and its other settings with `kubectl edit clusterqueue {name}`"
     )))
 }
 
@@ -82,8 +82,9 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
     }
     if running + waiting > 0 {
         print_message(format!(
-            "warning: the queue had {running} running and {waiting} waiting jobs. Running jobs continue. Waiting jobs \
-             start without a quota, unless they name the queue and other queues exist"
+            "warning: the queue had {running} running and {waiting} waiting jobs. Running jobs \
+             continue. Waiting jobs start without a quota, unless they name the queue and other \
+             queues exist"
         ));
     }
     print_results(results, format)

@@ -1,8 +1,9 @@
-//! `muster rsh [--container NAME] [SSH OPTIONS] HOST COMMAND...`: the remote shell with which `mpirun` and `mpiexec` start
-//! their daemons.
+//! `muster rsh [--container NAME] [SSH OPTIONS] HOST
+//! COMMAND...`: the remote shell with which `mpirun` and `mpiexec` start their daemons.
 //!
-//! It runs in a rank. HOST is another replica of the gang, as in the host file; the agent of this node forwards the command.
-//! It runs as long as the command, also while there is no coordinator, and exits with its exit code.
+//! It runs in a rank. HOST is another replica of the gang, as in the host file; the agent of this
+//! node forwards the command. It runs as long as the command, also while there is no coordinator,
+//! and exits with its exit code.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -66,8 +67,8 @@ fn login_shell() -> String {
     if is_csh { shell.display().to_string() } else { "/bin/sh".to_owned() }
 }
 
-/// Replaces the remote shell's path, which exists only in this replica. `mpirun` passes it to its daemons, which refuse to
-/// start if it does not exist, but never use it.
+/// Replaces the remote shell's path, which exists only in this replica. `mpirun` passes it to its
+/// daemons, which refuse to start if it does not exist, but never use it.
 fn replace_shell_paths(command: String, shells: impl Iterator<Item = String>) -> String {
     let paths = shells.filter(|shell| shell.starts_with('/'));
     paths.fold(command, |command, shell| command.replace(&shell, "/bin/sh"))

@@ -95,7 +95,8 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     if !manifests.is_empty() {
         if args.detach && args.rm {
             print_message(
-                "warning: --rm has no effect on manifests with --detach; set ttlSecondsAfterFinished in the manifest",
+                "warning: --rm has no effect on manifests with --detach; set \
+                 ttlSecondsAfterFinished in the manifest",
             );
         }
         return run_files(global, args, &manifests).await;
@@ -181,12 +182,14 @@ async fn submit_and_follow(
     submit: impl Future<Output = Result<Vec<api::Ref>, Failure>>,
 ) -> Result<ExitCode, Failure> {
     let interrupts = Interrupts::listen()?;
-    // Without --detach, the first interrupt suspends the jobs once they are submitted; the second one exits.
+    // Without --detach, the first interrupt suspends the jobs once they are submitted; the second
+    // one exits.
     let interrupted = interrupts.reached(if args.detach { 1 } else { 2 });
     let first_interrupt = async {
         interrupts.reached(1).await;
         print_message(
-            "interrupted: the job is suspended once it is submitted; press Ctrl-C again to exit at once",
+            "interrupted: the job is suspended once it is submitted; press Ctrl-C again to exit at \
+             once",
         );
         std::future::pending::<()>().await
     };
@@ -254,8 +257,8 @@ async fn submit_and_follow(
     Ok(ExitCode::from(worst))
 }
 
-/// Creates the jobs of a manifest. An existing job of the same name is replaced if it has ended, and followed if it is
-/// running with the same manifest; otherwise this fails.
+/// Creates the jobs of a manifest. An existing job of the same name is replaced if it has ended,
+/// and followed if it is running with the same manifest; otherwise this fails.
 async fn create(
     client: &Client,
     global: &Global,
@@ -355,8 +358,8 @@ async fn replace(client: &Client, job: &api::Ref, phase: &str) -> Result<Existin
     print_message(format!("replacing {} from an earlier run ({phase})", job.name));
     if let Ok(Some(checkpoint)) = training::latest_checkpoint(client, job).await {
         print_message(format!(
-            "the earlier run had a checkpoint of step {}, whose files are kept; without --resume, this run starts from \
-             the beginning",
+            "the earlier run had a checkpoint of step {}, whose files are kept; without --resume, \
+             this run starts from the beginning",
             checkpoint.step
         ));
     }

@@ -1,6 +1,7 @@
 //! Decides as whom an agent runs its jobs: each as its own account, or all as one user.
 //!
-//! In the second case the whole agent switches to that user, because installing packages for environments runs their code.
+//! In the second case the whole agent switches to that user, because installing packages for
+//! environments runs their code.
 
 use std::ffi::CString;
 use std::os::unix::fs::DirBuilderExt;
@@ -25,11 +26,12 @@ pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Resu
     }
     let is_required = is_shared || args.isolate_users;
     if !isolation::is_possible() {
-        let problem = "root cannot isolate users here: it may not mount file systems, or is in a user namespace";
+        let problem = "root cannot isolate users here: it may not mount file systems, or is in a \
+            user namespace";
         if is_required {
             return Err(Failure::usage(format!(
-                "{problem}; start the agent outside a container or in a privileged one, or run all jobs as one user with \
-                 --run-as USER"
+                "{problem}; start the agent outside a container or in a privileged one, or run all \
+                 jobs as one user with --run-as USER"
             )));
         }
         tracing::warn!("{problem}; all jobs run as root");
@@ -37,8 +39,8 @@ pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Resu
     }
     if !is_required && isolation::was_used_without(agent) {
         tracing::warn!(
-            "all jobs run as root, as they have with this data directory before; start the agent with --isolate-users to \
-             change that, or with --run-as root to keep it"
+            "all jobs run as root, as they have with this data directory before; start the agent \
+             with --isolate-users to change that, or with --run-as root to keep it"
         );
         return Ok(false);
     }

@@ -1,4 +1,5 @@
-//! The runs of `muster run -- PROGRAM`: those whose jobs exist, and earlier ones from the data directory.
+//! The runs of `muster run -- PROGRAM`: those whose jobs exist, and earlier ones from the data
+//! directory.
 
 use std::path::PathBuf;
 use std::time::Duration;

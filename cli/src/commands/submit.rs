@@ -72,7 +72,8 @@ pub(super) fn is_bad_manifest(refusal: &api::Refused) -> bool {
     )
 }
 
-/// Checks several manifests before the first one is applied, so that nothing is applied if one is invalid.
+/// Checks several manifests before the first one is applied, so that nothing is applied if one is
+/// invalid.
 pub(crate) async fn check_all(
     client: &Client,
     namespace: &str,

@@ -131,7 +131,8 @@ async fn remove(client: &Client, team: &str) -> Result<(), Failure> {
         wait_until_gone(client, &api::Ref { kind, namespace: String::new(), name, uid }).await?;
     } else if !namespace.is_null() {
         print_message(format!(
-            "The namespace is older than the team and stays, with its jobs; `muster delete namespace {team}` deletes it."
+            "The namespace is older than the team and stays, with its jobs; `muster delete \
+             namespace {team}` deletes it."
         ));
     }
     line(format!("team/{team} deleted"));

@@ -32,8 +32,8 @@ pub(super) async fn run(global: &Global, args: &Token) -> Result<ExitCode, Failu
             line(format!("the certificates of {subject} are revoked"));
             if !known {
                 print_message(format!(
-                    "there is no {subject} at the moment; `muster nodes`, `muster members` and `muster token list` show the \
-                     names"
+                    "there is no {subject} at the moment; `muster nodes`, `muster members` and \
+                     `muster token list` show the names"
                 ));
             }
         }
@@ -76,22 +76,22 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
                 (Some(_), _) => {
                     let server = client.address();
                     format!(
-                        "this token is not shown again; the user should save it in a file with mode 600 and run\n  muster \
-                         --token-file FILE login {server}"
+                        "this token is not shown again; the user should save it in a file with \
+                         mode 600 and run\n  muster --token-file FILE login {server}"
                     )
                 }
                 (None, Some("member")) => {
                     let server = client.address();
                     let server = server.rsplit('/').next().unwrap_or_default();
                     format!(
-                        "this token is not shown again, and gives access to the cluster's key; save it in a file with mode \
-                         600 on the new machine and run\n  muster coordinator --listen ADDR --join {server} \
-                         --join-token-file FILE"
+                        "this token is not shown again, and gives access to the cluster's key; \
+                         save it in a file with mode 600 on the new machine and run\n  muster \
+                         coordinator --listen ADDR --join {server} --join-token-file FILE"
                     )
                 }
                 _ => format!(
-                    "this token is not shown again; save it in a file with mode 600 on the new node and run\n  muster \
-                     --server {} agent --join-token-file FILE",
+                    "this token is not shown again; save it in a file with mode 600 on the new \
+                     node and run\n  muster --server {} agent --join-token-file FILE",
                     client.address()
                 ),
             });

@@ -110,14 +110,16 @@ pub(super) async fn of(client: &Client, object: &api::Object) -> Result<Option<V
     }
 }
 
-/// Returns the job's last checkpoint if that was aborted. Returns `None` as well if the job cannot be read.
+/// Returns the job's last checkpoint if that was aborted. Returns `None` as well if the job cannot
+/// be read.
 pub(super) async fn last_aborted(client: &Client, job: &api::Ref) -> Option<Aborted> {
     let api::Ref { kind, namespace, name, .. } = job.clone();
     let reply = client.training(api::TrainingRequest { kind, namespace, name }).await.ok()?;
     decode::<TrainingStatus>(&reply.json).ok()?.last_aborted
 }
 
-/// Returns the checkpoint from which a job would resume. Damaged ones count, because they are verified again.
+/// Returns the checkpoint from which a job would resume. Damaged ones count, because they are
+/// verified again.
 pub(super) async fn latest_checkpoint(
     client: &Client,
     job: &api::Ref,

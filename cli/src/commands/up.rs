@@ -70,8 +70,8 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
             && !take_over_node(&agent_config.data, &agent)?
         {
             return Err(Failure::usage(format!(
-                "the node {name} belongs to another agent; choose another --node-name, or start `muster coordinator` and \
-                 free the name with `muster nodes remove {name}`"
+                "the node {name} belongs to another agent; choose another --node-name, or start \
+                 `muster coordinator` and free the name with `muster nodes remove {name}`"
             )));
         }
         let agent = Agent::open(agent_config, supervisor.tasks().clone())
@@ -143,8 +143,8 @@ fn detach(global: &Global, args: &Up, data: &std::path::Path) -> Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs a daemon, with the highest possible limit of open files. Two workers, so that one blocked task does not delay all
-/// others.
+/// Runs a daemon, with the highest possible limit of open files. Two workers, so that one blocked
+/// task does not delay all others.
 pub(super) fn run_daemon<T>(
     daemon: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
@@ -158,7 +158,8 @@ pub(super) fn run_daemon<T>(
     result
 }
 
-/// Runs until there is a signal or an essential task fails, then shuts down gracefully. A second signal stops it at once.
+/// Runs until there is a signal or an essential task fails, then shuts down gracefully. A second
+/// signal stops it at once.
 pub(super) async fn supervise(
     supervisor: Supervisor,
     signals: Signals,

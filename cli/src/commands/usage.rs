@@ -76,7 +76,8 @@ pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failu
     };
     if reply.summarized_attempts > 0 {
         print_message(format!(
-            "warning: {} older attempts in this time are kept only as sums; `muster usage` without --records includes them",
+            "warning: {} older attempts in this time are kept only as sums; `muster usage` without \
+             --records includes them",
             reply.summarized_attempts
         ));
     }

@@ -74,7 +74,8 @@ pub(super) async fn run(global: &Global, args: &Wait) -> Result<ExitCode, Failur
     Ok(ExitCode::SUCCESS)
 }
 
-/// A service never ends, so it has succeeded once its latest revision serves, and a graph once it is ready.
+/// A service never ends, so it has succeeded once its latest revision serves, and a graph once it
+/// is ready.
 async fn wait_for_any_kind(
     client: &Client,
     namespace: &str,
@@ -215,7 +216,8 @@ impl Goal {
                 Ok(Self::Condition { name: name.into(), value: value.into() })
             }
             _ => Err(Failure::usage(format!(
-                "--for={text} cannot be waited for; write condition=NAME[=VALUE], phase=PHASE or delete"
+                "--for={text} cannot be waited for; write condition=NAME[=VALUE], phase=PHASE or \
+                 delete"
             ))),
         }
     }

@@ -89,7 +89,8 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
         (Ok(listener), _) => Ok(listener),
         (Err(_), None) => Ok(bind(0).await?),
         (Err(error), Some(port)) => Err(Failure::usage(format!(
-            "cannot listen on 127.0.0.1:{port}: {error}; choose another --port, or leave it out to get a free one"
+            "cannot listen on 127.0.0.1:{port}: {error}; choose another --port, or leave it out to \
+             get a free one"
         ))),
     }
 }
@@ -106,7 +107,8 @@ pub(super) fn show_link(link: &str, format: Format, no_open: bool) -> Result<(),
     }
     if no_open || !open(link) {
         print_message(
-            "open the link within ten minutes; it works once. From another machine, forward its port with `ssh -L` first",
+            "open the link within ten minutes; it works once. From another machine, forward its \
+             port with `ssh -L` first",
         );
     }
     Ok(())

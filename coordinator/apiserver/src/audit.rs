@@ -1,9 +1,10 @@
 //! The audit log: one line for every change, exec and refusal through any API.
 //!
-//! Each listener runs a request inside an [`Entry`]. The code that learns who the caller is, or which objects the
-//! request concerns, adds that with the functions of this module, which do nothing outside of a request. The entry is
-//! written when the request ends, even if the client has gone away. Bodies, queries and error messages are never
-//! recorded, because they can contain secrets.
+//! Each listener runs a request inside an [`Entry`]. The code that learns who the caller is, or
+//! which objects the request concerns, adds that with the functions of this module, which do
+//! nothing outside of a request. The entry is written when the request ends, even if the client has
+//! gone away. Bodies, queries and error messages are never recorded, because they can contain
+//! secrets.
 
 mod entry;
 mod file;

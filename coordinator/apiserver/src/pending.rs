@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 
 use crate::access::{AccessRequest, Caller};
 
-/// Positions beyond this one are described approximately and without the jobs ahead. Otherwise each start of a job would
-/// change the pods of all jobs behind it, and wake their watchers.
+/// Positions beyond this one are described approximately and without the jobs ahead. Otherwise each
+/// start of a job would change the pods of all jobs behind it, and wake their watchers.
 const MAX_EXACT_POSITION: u32 = 20;
 
-/// The outlook of each waiting job, as of the last scheduling round. Only the leader has this; a new
-/// leader recomputes it.
+/// The outlook of each waiting job, as of the last scheduling round. Only the leader has this; a
+/// new leader recomputes it.
 #[derive(Debug, Default)]
 pub struct PendingReasons {
     by_job: Mutex<BTreeMap<JobId, Pending>>,
@@ -87,7 +87,8 @@ fn estimate(pending: &Pending) -> Option<Timestamp> {
 #[derive(Debug, Clone, Copy)]
 pub enum Reader<'r> {
     Caller(&'r Caller),
-    /// Everybody who can read this namespace, as for a pod or an event, which is rendered once for all readers.
+    /// Everybody who can read this namespace, as for a pod or an event, which is rendered once for
+    /// all readers.
     Namespace(&'r Namespace),
 }
 
@@ -121,7 +122,8 @@ pub fn wait_text(state: &State, wait: &Wait, reader: Reader<'_>) -> String {
     }
 }
 
-/// Describes a job's place in line, the jobs ahead of it and its estimated start, as far as they are known.
+/// Describes a job's place in line, the jobs ahead of it and its estimated start, as far as they
+/// are known.
 pub fn outlook_text(state: &State, pending: &Pending, reader: Reader<'_>) -> String {
     let place = Place::of(pending).map(|place| match place {
         Place::Exact { position: 1, .. } => "first in line".to_owned(),

@@ -1,4 +1,5 @@
-//! What the queues hold and who waits in them. None of this is stored: it is computed from the jobs.
+//! What the queues hold and who waits in them. None of this is stored: it is computed from the
+//! jobs.
 
 mod status;
 mod workload;
@@ -69,7 +70,8 @@ impl Overview {
         RESOURCES_WITH_STATUS.contains(&resource.info().qualified().as_str())
     }
 
-    /// Follows the changes of these objects and jobs, and returns the objects whose status may differ.
+    /// Follows the changes of these objects and jobs, and returns the objects whose status may
+    /// differ.
     pub(crate) fn update(
         &mut self,
         state: &State,
@@ -183,7 +185,8 @@ pub(crate) fn is_config(key: &ObjectKey) -> bool {
     CONFIG_RESOURCES.contains(&key.resource.as_str())
 }
 
-/// Applies the current versions of these objects, and returns whether the configuration has changed.
+/// Applies the current versions of these objects, and returns whether the configuration has
+/// changed.
 pub(crate) fn apply_objects<'k>(
     config: &mut SchedulerConfig,
     state: &State,

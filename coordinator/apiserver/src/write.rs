@@ -251,7 +251,8 @@ fn runtimes(state: &State, writes: &[Write]) -> Runtimes {
     })
 }
 
-/// Returns the runtimes that an InferenceService can use: those that exist or are in the same request.
+/// Returns the runtimes that an InferenceService can use: those that exist or are in the same
+/// request.
 fn serving_runtimes(state: &State, writes: &[Write], service: &Write) -> ServingRuntimes {
     if service.resource.info().kind != "InferenceService" {
         return ServingRuntimes::default();
@@ -268,7 +269,8 @@ fn serving_runtimes(state: &State, writes: &[Write], service: &Write) -> Serving
     muster_controllers::serving_runtimes(state, namespace, pending.collect())
 }
 
-/// Returns the PodGroups that a job can refer to: those of its namespace that exist or are in the same request.
+/// Returns the PodGroups that a job can refer to: those of its namespace that exist or are in the
+/// same request.
 fn pod_groups(state: &State, writes: &[Write], job: &Write) -> PodGroups {
     if !job.resource.starts_jobs() {
         return PodGroups::new();

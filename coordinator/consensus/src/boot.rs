@@ -41,7 +41,8 @@ pub struct Boot {
 pub enum Error {
     /// The entries after the base are not contiguous.
     #[error(
-        "the log has a gap: after {after} comes {found}; restore this member from a backup, or remove it, empty its directory and add it again"
+        "the log has a gap: after {after} comes {found}; restore this member from a backup, or \
+         remove it, empty its directory and add it again"
     )]
     Gap {
         /// The entry before the gap.
@@ -51,7 +52,8 @@ pub enum Error {
     },
     /// Terms may only grow along the log and may not exceed the hard state's.
     #[error(
-        "the entry at {at} does not fit: terms only grow along a log and the newest known term is {newest}"
+        "the entry at {at} does not fit: terms only grow along a log and the newest known term is \
+         {newest}"
     )]
     Terms {
         /// The entry that breaks the rule.
@@ -73,7 +75,8 @@ pub enum Error {
     },
     /// The application is behind the snapshot or ahead of the log.
     #[error(
-        "the applied state is at {applied}, outside of the snapshot at {snapshot} and the last entry at {last}: rebuild it from the snapshot"
+        "the applied state is at {applied}, outside of the snapshot at {snapshot} and the last \
+         entry at {last}: rebuild it from the snapshot"
     )]
     AppliedOutside {
         /// The applied index that the application reported.
@@ -85,7 +88,8 @@ pub enum Error {
     },
     /// The commit index is beyond the end of the log.
     #[error(
-        "the log ends at {last} but {commit} was committed: acknowledged entries are lost; remove this member, empty its directory and add it again"
+        "the log ends at {last} but {commit} was committed: acknowledged entries are lost; remove \
+         this member, empty its directory and add it again"
     )]
     LogLost {
         /// The stored commit index.

@@ -101,7 +101,8 @@ impl Config {
             return invalid(
                 "max_receive_bytes",
                 format!(
-                    "is {} and must be at least {needed}, or valid messages from peers could be rejected",
+                    "is {} and must be at least {needed}, or valid messages from peers could be \
+                     rejected",
                     self.max_receive_bytes
                 ),
             );

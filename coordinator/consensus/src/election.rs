@@ -1,8 +1,8 @@
 //! Campaigns, leadership transfers, and fast failover after a leader's process dies.
 //!
-//! An unresponsive leader is replaced after an election timeout. When its process has died, the machine that it ran on
-//! closes its connections and refuses new ones. The driver reports this with [`Node::report_dead`], and the voters replace it
-//! at once:
+//! An unresponsive leader is replaced after an election timeout. When its process has died, the
+//! machine that it ran on closes its connections and refuses new ones. The driver reports this with
+//! [`Node::report_dead`], and the voters replace it at once:
 //!
 //! ```text
 //!   report_dead --> forget the leader, so that pre-votes are granted
@@ -11,9 +11,9 @@
 //!                     '-- otherwise: campaign after a few ticks, with a different delay for each voter
 //! ```
 //!
-//! A false report is harmless while a majority still follows the leader and rejects the pre-vote. If a
-//! majority gets the report, it costs one election. The new leader then hears from the supposedly dead
-//! member and ignores such reports for a while, which prevents repeated elections.
+//! A false report is harmless while a majority still follows the leader and rejects the pre-vote.
+//! If a majority gets the report, it costs one election. The new leader then hears from the
+//! supposedly dead member and ignores such reports for a while, which prevents repeated elections.
 
 use muster_model::seeded_bug;
 use raft::StateRole;
@@ -182,7 +182,8 @@ impl Node {
     pub(crate) fn step_down_if_not_voter(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader && !raft.prs().conf().voters().contains(raft.id) {
-            // The others should learn at once that the entry which removed this member is committed.
+            // The others should learn at once that the entry which removed this member is
+            // committed.
             raft.bcast_append();
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);

@@ -51,7 +51,8 @@ pub enum ChangeError {
     /// One change at a time (Raft thesis, section 4.1): an earlier one, or an entry from before
     /// this leader's election, is not applied yet.
     #[error(
-        "an earlier membership change may still be under way; try again when entry {until} is applied"
+        "an earlier membership change may still be under way; try again when entry {until} is \
+         applied"
     )]
     Pending {
         /// The index that must be applied first.
@@ -113,7 +114,8 @@ pub struct CompactError {
 /// Why a snapshot cannot be sent to followers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ThisError)]
 #[error(
-    "the snapshot at {at} is outside the applied log ({base} to {applied}), so followers could not continue from it"
+    "the snapshot at {at} is outside the applied log ({base} to {applied}), so followers could not \
+     continue from it"
 )]
 pub struct SupplySnapshotError {
     /// The position of the snapshot.

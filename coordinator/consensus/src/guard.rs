@@ -55,7 +55,8 @@ pub enum Error {
     NotAMember(MemberId),
     /// The leader believes that this member stores entries that it does not have.
     #[error(
-        "the leader says that this member holds entry {commit}, but its log ends at {last}: acknowledged entries were lost; remove this member, empty its directory and add it again"
+        "the leader says that this member holds entry {commit}, but its log ends at {last}: \
+         acknowledged entries were lost; remove this member, empty its directory and add it again"
     )]
     LogLost {
         /// The commit index that the leader sent.

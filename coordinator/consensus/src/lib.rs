@@ -30,20 +30,21 @@
 //!   and on this one. Entries are delivered without gaps, in order, once (again only after a
 //!   restart, from [`Boot::applied`] on).
 //! - **Delivery counts as applying** as far as Raft is concerned. Membership changes take effect
-//!   inside the node at that moment, and a restart recovers the membership by replaying the log from
-//!   the snapshot.
-//! - **A sole voter** becomes leader at once and uses the same steps: propose, write, commit, apply.
-//! - **Snapshots**: the driver takes them and, once they are durable, calls [`Node::compact`]. A follower that
-//!   needs one shows up in [`Node::snapshot_request`], and [`Node::supply_snapshot`] provides it. The
-//!   payload is opaque: the state itself, or a handle for a transfer outside Raft.
+//!   inside the node at that moment, and a restart recovers the membership by replaying the log
+//!   from the snapshot.
+//! - **A sole voter** becomes leader at once and uses the same steps: propose, write, commit,
+//!   apply.
+//! - **Snapshots**: the driver takes them and, once they are durable, calls [`Node::compact`]. A
+//!   follower that needs one shows up in [`Node::snapshot_request`], and [`Node::supply_snapshot`]
+//!   provides it. The payload is opaque: the state itself, or a handle for a transfer outside Raft.
 //! - **Equal inputs give equal outputs.** Election timeouts are a pure function of seed, member and
 //!   term; the random number that the `raft` crate draws is overwritten before it is used.
 //! - **Peer messages are checked** before Raft sees them; the module `guard` says what is checked
 //!   and what is trusted.
 //!
 //! This wraps the `raft` crate (TiKV's raft-rs 0.7, protobuf codec). None of its types leaves this
-//! crate, so that it can be replaced; `docs/adr/0004-raft-rs-behind-muster-consensus.md` says why it
-//! was chosen. Messages and membership entries use its encoding and are opaque to other crates.
+//! crate, so that it can be replaced; `docs/adr/0004-raft-rs-behind-muster-consensus.md` says why
+//! it was chosen. Messages and membership entries use its encoding and are opaque to other crates.
 
 mod boot;
 mod config;

@@ -62,7 +62,8 @@ pub enum Error {
     Bytes(&'static str),
     /// The membership was written by a newer version.
     #[error(
-        "this membership has format {found} and this program reads up to {FORMAT_VERSION}: use a newer one"
+        "this membership has format {found} and this program reads up to {FORMAT_VERSION}: use a \
+         newer one"
     )]
     Newer {
         /// The version in the bytes.

@@ -19,8 +19,9 @@ pub trait Controller: Send + Sync {
     /// Returns the resource, as [`ObjectKey::resource`] names it.
     fn resource(&self) -> &'static str;
 
-    /// Returns the resources that the controller reads besides its own. A change of such an object reconciles the
-    /// controller's objects in the same namespace, or all of them if it has no namespace.
+    /// Returns the resources that the controller reads besides its own. A change of such an object
+    /// reconciles the controller's objects in the same namespace, or all of them if it has no
+    /// namespace.
     fn dependencies(&self) -> &'static [&'static str] {
         &[]
     }
@@ -55,7 +56,8 @@ pub struct View<'v> {
 impl View<'_> {
     /// Returns the object's `spec`, parsed once for each version of its manifest.
     ///
-    /// Returns `None` if it is not a `T`, which admission rules out for the resource's own spec type.
+    /// Returns `None` if it is not a `T`, which admission rules out for the resource's own spec
+    /// type.
     pub fn spec<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         self.parse_once(|| self.object.spec())
     }
@@ -84,7 +86,8 @@ impl View<'_> {
         Uid([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
     }
 
-    /// Returns `metadata.ownerReferences` for a dependent of this object, which is of the given kind.
+    /// Returns `metadata.ownerReferences` for a dependent of this object, which is of the given
+    /// kind.
     pub fn owner_references(&self, api_version: &str, kind: &str) -> Value {
         json!([owner_reference(api_version, kind, &self.key.name, &self.object.uid)])
     }

@@ -208,7 +208,8 @@ impl Experiment<'_> {
                     }
                     outcome.step.put = started.trials;
                     if is_exhausted {
-                        let message = "Experiment has succeeded because suggestion service has reached the end";
+                        let message = "Experiment has succeeded because suggestion service has \
+                            reached the end";
                         return self.finish(status, "ExperimentSuggestionEndReached", message);
                     }
                 }

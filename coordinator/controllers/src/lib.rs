@@ -7,8 +7,9 @@
 //!        -> one command: the whole step is committed or none of it; decide() validates it
 //! ```
 //!
-//! A leader that dies halfway neither loses nor repeats anything: committed steps show in the state, and the others
-//! are computed from it again. So nothing here is persisted: a new leader reconciles every object once.
+//! A leader that dies halfway neither loses nor repeats anything: committed steps show in the
+//! state, and the others are computed from it again. So nothing here is persisted: a new leader
+//! reconciles every object once.
 //!
 //! The leader's loop and the simulator drive the same [`Manager`].
 

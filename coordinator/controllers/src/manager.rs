@@ -91,8 +91,8 @@ struct Tracked {
 }
 
 impl Tracked {
-    /// Drops the answers that a committed step was based on. Pending questions remain, and so do answers that arrived
-    /// while the step was in flight.
+    /// Drops the answers that a committed step was based on. Pending questions remain, and so do
+    /// answers that arrived while the step was in flight.
     fn step_committed(&mut self) {
         self.refused = None;
         for question in std::mem::take(&mut self.used) {
@@ -196,7 +196,8 @@ impl Manager {
         self.wakes.earliest()
     }
 
-    /// Returns the number of objects for which the manager holds cached data, questions or a refusal.
+    /// Returns the number of objects for which the manager holds cached data, questions or a
+    /// refusal.
     pub fn tracked_objects(&self) -> usize {
         self.objects.len()
     }

@@ -1,4 +1,5 @@
-//! The controller of Kubeflow's notebooks. It keeps one replica running until the notebook is stopped.
+//! The controller of Kubeflow's notebooks. It keeps one replica running until the notebook is
+//! stopped.
 
 mod idle;
 mod status;
@@ -91,7 +92,8 @@ impl Controller for Notebooks {
     }
 }
 
-/// Returns an upstream on the port of a gateway on loopback, so that the URLs of services work in a cell as they are.
+/// Returns an upstream on the port of a gateway on loopback, so that the URLs of services work in a
+/// cell as they are.
 fn loopback_gateway(view: &View<'_>, pod: &NotebookPod) -> Option<Upstream> {
     let port = view.state.gateway_url()?.strip_prefix("http://127.0.0.1:")?.parse().ok()?;
     let is_free = port != pod.endpoint.port && pod.upstreams.iter().all(|it| it.port != port);
@@ -104,7 +106,8 @@ fn node_of<'v>(view: &View<'v>, job: JobId) -> Option<&'v Node> {
 
 /// Whether the pod has to be held to the node that has its claims.
 ///
-/// A replica that has found that node by itself is left as it is, because a changed template would restart it.
+/// A replica that has found that node by itself is left as it is, because a changed template would
+/// restart it.
 fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
     let spec = &pod.template["spec"];
     let mut volumes = spec["volumes"].as_array().into_iter().flatten();
@@ -126,7 +129,8 @@ fn must_return_to(view: &View<'_>, pod: &NotebookPod, home: &str) -> bool {
     })
 }
 
-/// Creates the claim of the home directory if it is missing. It has no owner, because it outlives the notebook.
+/// Creates the claim of the home directory if it is missing. It has no owner, because it outlives
+/// the notebook.
 fn create_claim(view: &View<'_>, name: &str) -> Option<PutOwned> {
     let namespace = view.key.namespace.clone();
     let key = ObjectKey { resource: CLAIM_RESOURCE.into(), namespace, name: name.into() };

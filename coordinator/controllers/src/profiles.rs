@@ -1,5 +1,6 @@
-//! The controller of Kubeflow's profiles. It creates a team's namespace with its roles, service accounts, quota and
-//! queue, and restores what is deleted. The profile owns them, so they are collected with it.
+//! The controller of Kubeflow's profiles. It creates a team's namespace with its roles, service
+//! accounts, quota and queue, and restores what is deleted. The profile owns them, so they are
+//! collected with it.
 
 mod parts;
 
@@ -57,7 +58,8 @@ impl Controller for Profiles {
                 }
                 Err(error) => errors.push(error),
             }
-            // Nothing can be created in a namespace that is being deleted, and the namespace comes first.
+            // Nothing can be created in a namespace that is being deleted, and the namespace comes
+            // first.
             if matches!(&errors[..], [Error::Deleting(key)] if key.resource == "namespaces") {
                 break;
             }

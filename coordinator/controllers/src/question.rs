@@ -46,7 +46,8 @@ pub enum Answer {
     Activity(Activity),
     /// Whether all of the files exist.
     FilesExist(bool),
-    /// There is no answer, for this reason. The question is asked again at the object's next [`wake`](crate::Outcome::wake).
+    /// There is no answer, for this reason. The question is asked again at the object's next
+    /// [`wake`](crate::Outcome::wake).
     Unavailable(String),
 }
 

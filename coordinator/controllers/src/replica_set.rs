@@ -1,7 +1,7 @@
 //! Keeps a number of replicas of a pod template running, for the controllers of services.
 //!
-//! Each replica is a `Pod` that the object owns. The state restarts it and moves it by itself; this module only creates
-//! and deletes replicas, and sums up their condition.
+//! Each replica is a `Pod` that the object owns. The state restarts it and moves it by itself; this
+//! module only creates and deletes replicas, and sums up their condition.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,8 @@ pub struct ReplicaSet<'a> {
 pub enum Replacement {
     /// The old replica stops once its successor is ready.
     StartFirst,
-    /// The successor starts once the old replica has stopped, as when both would write the same files.
+    /// The successor starts once the old replica has stopped, as when both would write the same
+    /// files.
     StopFirst,
 }
 
@@ -100,8 +101,8 @@ struct Plan {
     delete: BTreeSet<JobId>,
 }
 
-/// Adds to `outcome` what brings the object's replicas closer to `sets`, and returns the condition of each set by name.
-/// The replicas of any other set are deleted.
+/// Adds to `outcome` what brings the object's replicas closer to `sets`, and returns the condition
+/// of each set by name. The replicas of any other set are deleted.
 pub fn reconcile(
     view: &View<'_>,
     sets: &[ReplicaSet<'_>],
@@ -243,7 +244,8 @@ fn plan(members: &[Member], wanted: usize, replacement: Replacement) -> Plan {
     Plan { create: wanted.saturating_sub(updated).min(room), delete }
 }
 
-/// Admits the pod of a new replica, under the first name that neither a pod nor one of `pending` has.
+/// Admits the pod of a new replica, under the first name that neither a pod nor one of `pending`
+/// has.
 fn new_replica(
     view: &View<'_>,
     set: &ReplicaSet<'_>,
@@ -279,8 +281,8 @@ fn new_replica(
 }
 
 impl ReplicaSet<'_> {
-    /// Changes with everything that a replica is made from, except for the ports that lead to the gateway. They follow
-    /// its URL, and the loss of a member must not end a notebook's kernels.
+    /// Changes with everything that a replica is made from, except for the ports that lead to the
+    /// gateway. They follow its URL, and the loss of a member must not end a notebook's kernels.
     fn digest(&self) -> String {
         let upstreams: Vec<&Upstream> =
             self.upstreams.iter().filter(|upstream| upstream.route != GATEWAY_ROUTE).collect();

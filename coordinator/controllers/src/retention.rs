@@ -104,7 +104,8 @@ fn expiries(state: &State, policy: Retention) -> impl Iterator<Item = (Owned, Ti
     jobs.chain(objects)
 }
 
-/// A job is kept if its owner or its own time to live decides when it goes, or if it has a pinned checkpoint.
+/// A job is kept if its owner or its own time to live decides when it goes, or if it has a pinned
+/// checkpoint.
 fn is_exempt(state: &State, target: &Owned) -> bool {
     let Owned::Job(job) = *target else { return false };
     let tables = state.tables();
@@ -120,7 +121,8 @@ fn recently_ended(state: &State) -> impl Iterator<Item = (JobId, Timestamp)> {
     ended.filter(move |(id, _)| state.may_archive(*id))
 }
 
-/// Returns a full batch of the oldest jobs. The jobs of an unfinished owner stay, because its controller keeps reading them.
+/// Returns a full batch of the oldest jobs. The jobs of an unfinished owner stay, because its
+/// controller keeps reading them.
 fn jobs_to_archive(state: &State) -> Option<Vec<JobId>> {
     let is_unfinished = |owner: &Uid| {
         let key = state.object_by_uid(owner);

@@ -100,12 +100,14 @@ impl Runs {
             return None;
         }
         Some(format!(
-            "the run's artifacts go to {root}, the data directory of the member that leads now. They are not replicated and \
-             are in no backup; start the coordinators with --pipeline-root, naming a bucket or a shared folder"
+            "the run's artifacts go to {root}, the data directory of the member that leads now. \
+             They are not replicated and are in no backup; start the coordinators with \
+             --pipeline-root, naming a bucket or a shared folder"
         ))
     }
 
-    /// Returns the root of a run that names none. Jobs with accounts of their own cannot open a private one.
+    /// Returns the root of a run that names none. Jobs with accounts of their own cannot open a
+    /// private one.
     fn default_root(&self, view: &View<'_>) -> &str {
         let mut nodes = view.state.tables().nodes.iter();
         let isolates = nodes.any(|(_, node)| node.label(muster_model::ISOLATION_LABEL).is_some());

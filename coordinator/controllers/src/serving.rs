@@ -1,7 +1,7 @@
 //! The controllers of KServe's InferenceServices and InferenceGraphs.
 //!
-//! Each revision of a component is one replica set and one backend of the gateway. The revisions are
-//! stored in the status, so a new leader continues a rollout where it was.
+//! Each revision of a component is one replica set and one backend of the gateway. The revisions
+//! are stored in the status, so a new leader continues a rollout where it was.
 
 mod component;
 mod graph;
@@ -21,10 +21,12 @@ use serde_json::Value;
 pub use self::graph::InferenceGraphs;
 pub use self::service::InferenceServices;
 
-/// How often to look again for something whose creation does not wake the controller, such as a checkpoint.
+/// How often to look again for something whose creation does not wake the controller, such as a
+/// checkpoint.
 const RETRY_INTERVAL: Millis = Millis(5_000);
 
-/// Returns the runtimes that the services of a namespace can use. `pending` are runtimes that are about to be stored.
+/// Returns the runtimes that the services of a namespace can use. `pending` are runtimes that are
+/// about to be stored.
 pub fn serving_runtimes(state: &State, namespace: &str, pending: Vec<Value>) -> ServingRuntimes {
     let stored = state.objects_in(RUNTIMES, namespace).chain(state.objects_of(CLUSTER_RUNTIMES));
     let mut stored: Vec<_> = stored.map(|(_, object)| object).collect();

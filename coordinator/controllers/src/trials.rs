@@ -184,7 +184,8 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
     Some(Step { fail: vec![FailJob { job, message }], ..step })
 }
 
-/// Returns whether a condition is one of Katib's defaults, which only a job that has ended can meet.
+/// Returns whether a condition is one of Katib's defaults, which only a job that has ended can
+/// meet.
 fn needs_end(condition: &str) -> bool {
     let kind = condition.strip_prefix("status.conditions.#(type==\"");
     let kind = kind.and_then(|rest| rest.strip_suffix("\")#|#(status==\"True\")#"));

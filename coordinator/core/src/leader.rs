@@ -187,7 +187,8 @@ impl<A> LeaderServices<A> {
         now: Millis,
     ) -> Vec<NodeId> {
         let mut newly_silent = Vec::new();
-        // A heartbeat may have been delayed, but it was sent after the acknowledgement that it names.
+        // A heartbeat may have been delayed, but it was sent after the acknowledgement that it
+        // names.
         let Some(not_before) = self.contacts.acknowledged_at(watcher, beat) else {
             return newly_silent;
         };

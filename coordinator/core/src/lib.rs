@@ -10,15 +10,18 @@
 //!   +---------------------------------------------+
 //! ```
 //!
-//! A single member takes the same steps as several: propose, persist, commit, apply. The leader has at most
-//! one entry in flight. It decides a batch of commands against its state, applies them there, and releases replies and
-//! effects only once the entry is committed. If it loses leadership in between, it restores the previous state.
+//! A single member takes the same steps as several: propose, persist, commit, apply. The leader has
+//! at most one entry in flight. It decides a batch of commands against its state, applies them
+//! there, and releases replies and effects only once the entry is committed. If it loses leadership
+//! in between, it restores the previous state.
 //!
-//! Reads are linearizable: the leader asks a majority whether it still leads (ReadIndex, Raft thesis section 6.4), and
-//! returns a state that contains everything acknowledged before the read arrived, and nothing that is not
-//! committed. The copy takes constant time, and responses are rendered from it on other threads.
+//! Reads are linearizable: the leader asks a majority whether it still leads (ReadIndex, Raft
+//! thesis section 6.4), and returns a state that contains everything acknowledged before the read
+//! arrived, and nothing that is not committed. The copy takes constant time, and responses are
+//! rendered from it on other threads.
 //!
-//! The coordinator daemon and the simulator drive the same code; they differ in their [`Host`] alone.
+//! The coordinator daemon and the simulator drive the same code; they differ in their [`Host`]
+//! alone.
 
 mod batch;
 mod failover;

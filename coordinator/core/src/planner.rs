@@ -192,7 +192,8 @@ impl Planner {
         }
     }
 
-    /// Passes the noted changes to the cluster. Of the gangs that could grow, only those in `growing` ask to.
+    /// Passes the noted changes to the cluster. Of the gangs that could grow, only those in
+    /// `growing` ask to.
     fn update_cluster(&mut self, growing: &BTreeSet<JobId>) {
         let Stale { config, nodes, mut jobs } = std::mem::take(&mut self.stale);
         if config {

@@ -38,7 +38,8 @@ pub enum Refused {
     Overloaded,
     /// The disk is full.
     #[error(
-        "the coordinator's disk is full, so it accepts no changes; what it knows is safe and what runs goes on. {0}"
+        "the coordinator's disk is full, so it accepts no changes; what it knows is safe and what \
+         runs goes on. {0}"
     )]
     DiskFull(NoRoom),
     /// The member is shutting down.

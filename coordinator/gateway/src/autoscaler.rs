@@ -13,7 +13,8 @@ const DEFAULT_PERCENT_TARGET: f64 = 80.0;
 const USAGE_SCALE_DOWN_DELAY: Millis = Millis(300_000);
 /// CPU and memory within this share of their target change nothing.
 const USAGE_TOLERANCE: f64 = 0.1;
-/// Requests pile up while replicas start, so the count grows to at most this many times the ready ones.
+/// Requests pile up while replicas start, so the count grows to at most this many times the ready
+/// ones.
 const MAX_GROWTH: u32 = 10;
 /// A member whose last report is younger than this has not yet reported the time since.
 const REPORT_DELAY: f64 = 1.5;

@@ -52,7 +52,8 @@ struct Instances {
 }
 
 impl Instances {
-    /// Returns `None` if the request has anything but instances, which a batch could not keep apart.
+    /// Returns `None` if the request has anything but instances, which a batch could not keep
+    /// apart.
     fn of(body: &Bytes) -> Option<Self> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
@@ -67,8 +68,8 @@ impl Instances {
     }
 }
 
-/// Adds a call to a batch. Returns `None` if it has to be sent alone: because it cannot be batched, or
-/// because its batch failed, which may be the fault of another request.
+/// Adds a call to a batch. Returns `None` if it has to be sent alone: because it cannot be batched,
+/// or because its batch failed, which may be the fault of another request.
 pub(crate) async fn join(
     gateway: &Arc<Gateway>,
     backend: &Arc<Backend>,

@@ -109,8 +109,8 @@ pub(crate) struct Call {
     pub(crate) is_grpc: bool,
     pub(crate) purpose: Purpose,
     pub(crate) lineage: Lineage,
-    /// Whether a connection has broken under the call. Other idle ones may be dead, too, so it gets a
-    /// new one.
+    /// Whether a connection has broken under the call. Other idle ones may be dead, too, so it gets
+    /// a new one.
     pub(crate) was_lost: bool,
 }
 

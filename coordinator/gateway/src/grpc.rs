@@ -1,4 +1,5 @@
-//! The little that the gateway knows of gRPC's framing and of the Open Inference Protocol's messages.
+//! The little that the gateway knows of gRPC's framing and of the Open Inference Protocol's
+//! messages.
 
 use std::convert::Infallible;
 

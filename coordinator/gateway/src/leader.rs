@@ -125,7 +125,8 @@ impl Scaler {
     }
 }
 
-/// What a leader knows about the load. Backends that are idle at their smallest count have no entry.
+/// What a leader knows about the load. Backends that are idle at their smallest count have no
+/// entry.
 struct Term {
     start: Instant,
     state: Arc<State>,
@@ -237,8 +238,8 @@ impl Term {
         commands
     }
 
-    /// Withdraws the URLs of members that stay silent, so that statuses show one that works. A member
-    /// announces its URL again when it returns.
+    /// Withdraws the URLs of members that stay silent, so that statuses show one that works. A
+    /// member announces its URL again when it returns.
     fn withdraw_urls(&mut self, silent: BTreeSet<MemberId>) -> Vec<Body> {
         let before = std::mem::replace(&mut self.silent, silent);
         let has_url = |id: &MemberId| self.state.member(*id).is_some_and(|it| it.gateway.is_some());

@@ -8,8 +8,8 @@
 //!                           meter -> report -> leader (autoscaler, traffic) -> Scale
 //! ```
 //!
-//! Every member runs one. It takes its routes from the member's applied state, so requests depend on
-//! neither the leader nor the log. Only changes of a replica count are committed.
+//! Every member runs one. It takes its routes from the member's applied state, so requests depend
+//! on neither the leader nor the log. Only changes of a replica count are committed.
 
 mod address;
 mod autoscaler;

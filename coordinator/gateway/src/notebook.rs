@@ -368,7 +368,8 @@ async fn start(gateway: &Gateway, caller: Caller, address: Address<'_>) -> Resul
     let status = entry.record(Box::pin(patch)).await;
     if status != StatusCode::OK.as_u16() {
         return Err(Refusal::Unavailable(format!(
-            "the notebook was not started (status {status}); `muster notebook start -n {namespace} {name}` says why"
+            "the notebook was not started (status {status}); `muster notebook start -n {namespace} \
+             {name}` says why"
         )));
     }
     // Otherwise the next page would offer to start it again.

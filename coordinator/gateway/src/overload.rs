@@ -1,7 +1,8 @@
 //! Keeps an overloaded backend from working on requests that nobody waits for any more.
 //!
 //! A server that accepts every request queues them out of the gateway's reach, until each response
-//! comes too late. [`AdaptiveLimit`] keeps that queue in the gateway, where [`Patience`] can cut it.
+//! comes too late. [`AdaptiveLimit`] keeps that queue in the gateway, where [`Patience`] can cut
+//! it.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +43,8 @@ impl AdaptiveLimit {
         self.limit
     }
 
-    /// Records a successful response to a request that was one of `depth` in flight when it was sent.
+    /// Records a successful response to a request that was one of `depth` in flight when it was
+    /// sent.
     pub(crate) fn observe(&mut self, latency: Duration, depth: u32) {
         if depth <= MIN_LIMIT {
             self.baseline = Some(self.baseline.map_or(latency, |old| (old * 3 + latency) / 4));
@@ -94,8 +96,8 @@ impl Patience {
         self.abandoned = 0;
     }
 
-    /// Records a request that was given up at a replica, `waited` after its arrival. Returns whether
-    /// no useful work is being done.
+    /// Records a request that was given up at a replica, `waited` after its arrival. Returns
+    /// whether no useful work is being done.
     pub(crate) fn abandoned(&mut self, waited: Duration, now: Instant) -> bool {
         self.abandoned += 1;
         if self.abandoned < ABANDONED_REQUESTS {

@@ -29,7 +29,8 @@ use crate::relay;
 /// Requests in flight are finished at shutdown, so their connections are awaited.
 const CONNECTION_TASK: TaskKind =
     TaskKind { name: "gateway-upstream", on_stop: OnStop::Wait, on_end: OnEnd::Log };
-/// Common servers close idle connections after 5 s, and a request sent at that moment would be lost.
+/// Common servers close idle connections after 5 s, and a request sent at that moment would be
+/// lost.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a connection whose response has ended may take to accept the next request.
 const REUSE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -171,7 +172,8 @@ impl Pool {
     ) -> Result<Response<Body>, Failure> {
         let is_http2 = match self.destination {
             Destination::Replica { is_http2, .. } => is_http2,
-            // Requests wait in the other member's queue, and one connection holds any number of them.
+            // Requests wait in the other member's queue, and one connection holds any number of
+            // them.
             Destination::Member(_) => true,
         };
         let has_body = call.body.bytes().is_some();

@@ -24,15 +24,16 @@ pub(crate) enum Refusal {
     #[error("there is no notebook {name:?} in namespace {namespace}; see `muster notebook list`")]
     NoNotebook { namespace: String, name: String },
     #[error(
-        "the request names no service; start its path with {PATH_PREFIX}NAMESPACE/NAME, or send the \
-         header `muster-service: NAMESPACE/NAME`"
+        "the request names no service; start its path with {PATH_PREFIX}NAMESPACE/NAME, or send \
+         the header `muster-service: NAMESPACE/NAME`"
     )]
     NoAddress,
     #[error("there is no service {name:?} in namespace {namespace}")]
     NoRoute { namespace: String, name: String },
     #[error(
         "none of your namespaces has a service {0:?}; if the model is not named like its service, \
-         start the path with {PATH_PREFIX}NAMESPACE/NAME, or send the header `muster-service: NAMESPACE/NAME`"
+         start the path with {PATH_PREFIX}NAMESPACE/NAME, or send the header `muster-service: \
+         NAMESPACE/NAME`"
     )]
     NoModel(String),
     #[error(
@@ -42,7 +43,8 @@ pub(crate) enum Refusal {
     Ambiguous(String),
     #[error("{0}")]
     Malformed(String),
-    #[error("the request's body is larger than {} MiB; send its inputs in several requests", .0 >> 20)]
+    #[error("the request's body is larger than {} MiB; send its inputs in several \
+        requests", .0 >> 20)]
     TooLarge(usize),
     #[error("the request's body did not arrive in time")]
     SlowClient,

@@ -235,8 +235,9 @@ async fn authenticate(
     }
     let refusal = |reason: &str| {
         Refusal::Unauthenticated(format!(
-            "send a token as `Authorization: Bearer TOKEN`; `muster token create --user NAME` makes \
-             one. Only programs of the coordinator's own user need none, and this request {reason}"
+            "send a token as `Authorization: Bearer TOKEN`; `muster token create --user NAME` \
+             makes one. Only programs of the coordinator's own user need none, and this request \
+             {reason}"
         ))
     };
     if peer.is_tls {
@@ -285,7 +286,8 @@ impl From<Address<'_>> for Destination {
     }
 }
 
-/// Finds the route by path, header, host or model, in that order, and removes a prefix from the path.
+/// Finds the route by path, header, host or model, in that order, and removes a prefix from the
+/// path.
 async fn resolve(
     gateway: &Gateway,
     caller: &Caller,

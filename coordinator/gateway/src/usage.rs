@@ -56,7 +56,8 @@ impl Usage {
         self.previous = std::mem::replace(&mut self.latest, readings);
     }
 
-    /// Returns the average use of the backend's metric by its replicas, in percent of their request.
+    /// Returns the average use of the backend's metric by its replicas, in percent of their
+    /// request.
     pub(crate) fn percent(&self, state: &State, backend: &Backend) -> Option<f64> {
         let of_job = |job: &JobId| {
             let latest = self.latest.get(job)?;

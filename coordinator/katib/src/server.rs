@@ -22,10 +22,11 @@ use crate::stopping::EarlyStoppingService;
 /// The service name in Katib's health checks.
 const HEALTH_SERVICE_NAME: &str = "manager.v1beta1.Suggestion";
 
-/// Serves suggestions until `shutdown` completes. With `metrics`, it also serves early stopping and the metrics of trials.
+/// Serves suggestions until `shutdown` completes. With `metrics`, it also serves early stopping and
+/// the metrics of trials.
 ///
-/// The protocol has neither authentication nor TLS, and early stopping connects to the address that a request names. Pass
-/// `metrics` only for a listener on loopback.
+/// The protocol has neither authentication nor TLS, and early stopping connects to the address that
+/// a request names. Pass `metrics` only for a listener on loopback.
 ///
 /// # Errors
 /// When the listener fails.
@@ -73,7 +74,8 @@ impl Suggestion for SuggestionService {
     }
 }
 
-/// Katib's `DBManager` service, which reads the metrics of the trials in one namespace of a cluster.
+/// Katib's `DBManager` service, which reads the metrics of the trials in one namespace of a
+/// cluster.
 pub struct TrialMetrics {
     pub client: Client,
     pub namespace: String,

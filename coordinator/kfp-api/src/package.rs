@@ -9,7 +9,8 @@ use muster_kinds::pipelines::Package;
 use serde_json::{Value, json};
 use zip::result::ZipError;
 
-/// How much of a tar.gz file is decompressed in search of the pipeline, including headers and skipped files.
+/// How much of a tar.gz file is decompressed in search of the pipeline, including headers and
+/// skipped files.
 const MAX_UNPACKED_BYTES: u64 = 64 << 20;
 /// The zip reader keeps the whole directory of an archive in memory.
 const MAX_ZIP_ENTRIES: usize = 10_000;
@@ -88,7 +89,8 @@ fn from_tar(bytes: &[u8]) -> Result<Vec<u8>, Error> {
     if unpacked.limit() == 0 { Err(Error::ArchiveTooLarge) } else { found }
 }
 
-/// Finds `pipeline.yaml`, or else the only YAML file. Other files are skipped and never kept in memory.
+/// Finds `pipeline.yaml`, or else the only YAML file. Other files are skipped and never kept in
+/// memory.
 fn find_in_tar(stream: impl Read) -> Result<Vec<u8>, Error> {
     let mut first = Vec::new();
     let mut yaml_files = 0;

@@ -40,13 +40,14 @@ pub async fn serve(
     response.await.unwrap_or_else(|status| error_response(&status, &path))
 }
 
-/// Accepts a program of the coordinator's own user without TLS or a token, which is how `kfp.Client` connects by default.
+/// Accepts a program of the coordinator's own user without TLS or a token, which is how
+/// `kfp.Client` connects by default.
 fn local_owner(peer: &Peer, headers: &HeaderMap) -> Result<Caller> {
     let check = check_headers(headers).and_then(|()| check_program(peer.address, peer.at));
     check.map(|()| Caller::Owner).map_err(|reason| {
         let message = format!(
-            "without TLS, only programs of the coordinator's own user on this machine are served, and this request {reason}; \
-             use https:// and a token"
+            "without TLS, only programs of the coordinator's own user on this machine are served, \
+             and this request {reason}; use https:// and a token"
         );
         ApiStatus::new(StatusReason::Forbidden, message)
     })

@@ -74,7 +74,8 @@ pub enum DriverError {
     Overloaded,
     /// The disk is full.
     #[error(
-        "the coordinator's disk is full, so it accepts no changes; its state is safe and running jobs go on. {0}"
+        "the coordinator's disk is full, so it accepts no changes; its state is safe and running \
+         jobs go on. {0}"
     )]
     DiskFull(NoRoom),
     /// The coordinator is shutting down.
@@ -84,11 +85,13 @@ pub enum DriverError {
 
 fn not_leader_message(leader: Option<u64>, undecided: bool) -> String {
     match leader {
-        _ if undecided => "the leader changed before this was committed, but it may still take effect; check before you \
-                           retry"
+        _ if undecided => "the leader changed before this was committed, but it may still take \
+                           effect; check before you retry"
             .into(),
         Some(member) => format!("this member does not lead (member {member} does); try again"),
-        None => "no member leads now; a majority of them must run and reach each other. Try again".into(),
+        None => "no member leads now; a majority of them must run and reach each other. Try \
+            again"
+            .into(),
     }
 }
 

@@ -12,9 +12,10 @@
 //!                               ^ messages of peers        | messages to peers
 //! ```
 //!
-//! Nothing is rendered on that thread: a leader that is busy with an answer sends no heartbeats, and loses its leadership.
-//! It returns the state as a persistent copy, which takes constant time, and callers read it on their own threads.
-//! `muster-coordinator-core` implements the logic in the box.
+//! Nothing is rendered on that thread: a leader that is busy with an answer sends no heartbeats,
+//! and loses its leadership. It returns the state as a persistent copy, which takes constant time,
+//! and callers read it on their own threads. `muster-coordinator-core` implements the logic in the
+//! box.
 
 mod clock;
 mod convert;

@@ -82,7 +82,8 @@ fn write(store: &RecordStore, mut batches: RequestBatches, queue: &Receiver<Job>
             Err(_) => write_out(&mut buffer),
         };
         if let Err(error) = result {
-            warn!(%error, "the applied records cannot be written; they are rebuilt at the next start");
+            warn!(%error, "the applied records cannot be written; they are rebuilt at the next \
+                start");
             return;
         }
         if is_closed {

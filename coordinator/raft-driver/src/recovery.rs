@@ -27,7 +27,8 @@ use crate::disk::{Disk, DiskError, start_recorder};
 use crate::request_batches::{BATCH_TABLE, BatchReader, RequestBatches};
 use crate::snapshot;
 
-/// How many records pass from the thread that reads them to the one that decodes them at a time, and how many such chunks may wait.
+/// How many records pass from the thread that reads them to the one that decodes them at a time,
+/// and how many such chunks may wait.
 const LOAD_CHUNK_RECORDS: usize = 256;
 const LOAD_QUEUE_CHUNKS: usize = 4;
 
@@ -234,7 +235,8 @@ fn load(records: &RecordStore, applied: &Applied) -> Result<(State, RequestBatch
     }
 }
 
-/// Sends all records in chunks, so that they are decoded while they are read, and are never in memory twice.
+/// Sends all records in chunks, so that they are decoded while they are read, and are never in
+/// memory twice.
 fn read_records(
     records: &RecordStore,
     chunks: &SyncSender<Vec<Record>>,

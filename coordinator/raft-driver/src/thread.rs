@@ -274,8 +274,9 @@ impl EventLoop {
         if self.leaderless == LEADERLESS_WARNING_TICKS {
             warn!(
                 member = role.member,
-                "no leader is known for 10 s: more than half of the members must run, reach each other and agree on the time. \
-                 `muster members` at another one shows whether this one still belongs to the cluster"
+                "no leader is known for 10 s: more than half of the members must run, reach each \
+                 other and agree on the time. `muster members` at another one shows whether this \
+                 one still belongs to the cluster"
             );
         }
     }

@@ -1,8 +1,8 @@
 //! L1: decides which jobs start where, which give way, and why the others wait.
 //!
-//! The owner of a [`Cluster`] tells it of every change and asks it for a [`Plan`]. The scheduler runs
-//! outside of the thread that drives Raft; the state machine checks each action again before it is
-//! committed. docs/scheduling.md describes the policy.
+//! The owner of a [`Cluster`] tells it of every change and asks it for a [`Plan`]. The scheduler
+//! runs outside of the thread that drives Raft; the state machine checks each action again before
+//! it is committed. docs/scheduling.md describes the policy.
 
 mod cluster;
 mod holdings;

@@ -69,7 +69,8 @@ pub struct Nodes {
     open_marks: usize,
 }
 
-/// A state to which [`Nodes::undo`] returns. Marks are closed in the reverse order of their creation.
+/// A state to which [`Nodes::undo`] returns. Marks are closed in the reverse order of their
+/// creation.
 #[derive(Debug)]
 #[must_use]
 pub struct Mark {
@@ -178,8 +179,8 @@ impl Nodes {
         }
     }
 
-    /// Keeps resources of a node from gangs that would run beyond `due`, until the enclosing mark is
-    /// undone. Such gangs do not join the node's shared GPUs either.
+    /// Keeps resources of a node from gangs that would run beyond `due`, until the enclosing mark
+    /// is undone. Such gangs do not join the node's shared GPUs either.
     pub fn withhold(&mut self, node: NodeId, amounts: &Resources, due: Timestamp) {
         debug_assert!(self.open_marks > 0, "only undo ends a hold");
         let row = self.row_for(node);
@@ -254,7 +255,8 @@ impl Nodes {
         self.interner.named(&self.by_capacity.capacity())
     }
 
-    /// Returns the slot of each rank, with as many of the `optional` replicas as fit. Takes nothing.
+    /// Returns the slot of each rank, with as many of the `optional` replicas as fit. Takes
+    /// nothing.
     pub fn fit(&mut self, shape: &Shape, optional: u32, until: Timestamp) -> Option<Vec<Slot>> {
         self.prepare(shape);
         self.reindex();
@@ -299,7 +301,8 @@ impl Nodes {
         })
     }
 
-    /// Identifies the domain of a node at the level that the gang, or else its largest role, requires.
+    /// Identifies the domain of a node at the level that the gang, or else its largest role,
+    /// requires.
     pub fn required_domain(&mut self, shape: &Shape, node: NodeId) -> Option<u32> {
         let labels = shape.roles_by_size().iter().find_map(|role| shape.outer_bound(*role))?;
         self.domains.prepare(labels, &self.rows);

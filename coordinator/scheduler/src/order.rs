@@ -1,8 +1,8 @@
 //! The order in which a round tries the waiting jobs.
 //!
 //! Each queue offers its best job: by priority, then by its user's recent usage, then by age. The
-//! quotas decide between these offers before their priorities do. Overdue jobs also stand in a second
-//! lane, by age alone, which gets a few turns whenever one of them has been overtaken.
+//! quotas decide between these offers before their priorities do. Overdue jobs also stand in a
+//! second lane, by age alone, which gets a few turns whenever one of them has been overtaken.
 //!
 //! Every start changes the order, so it is a heap of queues, over heaps of groups, over heaps of
 //! rows. A key is brought up to date only when it reaches the top.
@@ -103,7 +103,8 @@ struct Group<'l> {
     lanes: [GroupLane; 2],
 }
 
-/// Most groups are skipped after their best job, so the rows are only sorted once a few were needed.
+/// Most groups are skipped after their best job, so the rows are only sorted once a few were
+/// needed.
 #[derive(Default)]
 struct GroupLane {
     heap: Heap<Key>,
@@ -213,8 +214,8 @@ impl<'l> Order<'l> {
         self.skip_from(turn, Millis(0));
     }
 
-    /// The failure of a job in the fair lane leaves the overdue jobs of its class their try, because
-    /// they have more rights.
+    /// The failure of a job in the fair lane leaves the overdue jobs of its class their try,
+    /// because they have more rights.
     fn skip_from(&mut self, turn: &Turn, time_limit: Millis) {
         let Group { rows, heads, lanes, .. } = &mut self.groups[turn.group];
         heads.insert(turn.row, None);
@@ -225,8 +226,8 @@ impl<'l> Order<'l> {
         }
     }
 
-    /// Skips the groups that `keep` rejects, except for the next of each queue. It gets the number of
-    /// a group, its key and one of its jobs.
+    /// Skips the groups that `keep` rejects, except for the next of each queue. It gets the number
+    /// of a group, its key and one of its jobs.
     pub(crate) fn thin_out(&mut self, keep: &mut dyn FnMut(usize, &GroupKey, JobId) -> bool) {
         for heap in self.groups_of.iter_mut().flatten() {
             let next = heap.peek().map(|Reverse((_, group))| *group);

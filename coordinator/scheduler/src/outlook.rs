@@ -15,12 +15,13 @@ use crate::round::Round;
 /// How many of the jobs directly ahead are named.
 const MAX_AHEAD: usize = 5;
 
-/// A detailed cause takes a pass over all nodes for each shape. After this many nodes, and beyond this
-/// position, a job that could fit is only told that others are ahead.
+/// A detailed cause takes a pass over all nodes for each shape. After this many nodes, and beyond
+/// this position, a job that could fit is only told that others are ahead.
 const MAX_EXAMINED_NODES: usize = 250_000;
 const MAX_EXAMINED_POSITION: usize = 2_000;
 
-/// Limit for the indexes of an array that count toward its user's usage when positions are computed.
+/// Limit for the indexes of an array that count toward its user's usage when positions are
+/// computed.
 const MAX_COUNTED_INDEXES: u32 = 1_000;
 
 pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, Pending> {

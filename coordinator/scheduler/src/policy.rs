@@ -19,7 +19,8 @@ pub(crate) const USAGE_LOOKAHEAD: Millis = Millis(HOUR);
 /// evicted gang keeps its nodes for as long.
 pub(crate) const PATIENCE: Millis = Millis(5 * MINUTE);
 
-/// A job without a time limit is expected to run as long again as it has run, and at least this long.
+/// A job without a time limit is expected to run as long again as it has run, and at least this
+/// long.
 pub(crate) const MIN_GUESSED_RUN_TIME: Millis = Millis(10 * MINUTE);
 
 /// How long a job runs before it can be preempted, unless the owner sets another time.

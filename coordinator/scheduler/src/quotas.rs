@@ -1,8 +1,8 @@
 //! Queues, their quotas, priority classes and the limits of users.
 //!
-//! [`Quotas::claims`] turns a waiting job into one [`QuotaClaim`] for each choice of flavors. A claim
-//! depends only on the job and the configuration, so it can be kept until either changes. Usage is
-//! the sum of the claims that were charged. This module knows nothing of nodes.
+//! [`Quotas::claims`] turns a waiting job into one [`QuotaClaim`] for each choice of flavors. A
+//! claim depends only on the job and the configuration, so it can be kept until either changes.
+//! Usage is the sum of the claims that were charged. This module knows nothing of nodes.
 
 mod flavors;
 mod preemption;
@@ -149,7 +149,8 @@ impl Request {
 }
 
 impl Quotas {
-    /// Creates quotas of which nothing is used. Claims of an earlier configuration are not valid for it.
+    /// Creates quotas of which nothing is used. Claims of an earlier configuration are not valid
+    /// for it.
     pub fn new(config: SchedulerConfig) -> Self {
         let queues = config.queues.clone().into_iter().collect();
         Self { forest: Forest::new(&config), queues, config, users: BTreeMap::new() }
@@ -177,7 +178,8 @@ impl Quotas {
         &self.queues[id.0].1
     }
 
-    /// The claims of a waiting job's minimum size, one for each choice of flavors. There is at least one.
+    /// The claims of a waiting job's minimum size, one for each choice of flavors. There is at
+    /// least one.
     ///
     /// # Errors
     /// Why the job cannot start until it or the configuration changes.
@@ -208,7 +210,8 @@ impl Quotas {
         let admission = if job.placed.is_empty() { None } else { job.admission.as_ref() };
         let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
         let local = local.map(|(_, local)| local);
-        // A job that started before its queue existed counts toward the queue that it would get now.
+        // A job that started before its queue existed counts toward the queue that it would get
+        // now.
         let admitted = admission.and_then(|admission| self.queue_id(admission.queue.as_ref()?));
         let queue = admitted.or_else(|| self.queue_id(&local?.queue));
         let definition = queue.map(|id| self.queue(id));
@@ -427,7 +430,8 @@ impl Quotas {
         claim.terms.queue.is_some_and(|id| self.forest.would_borrow(id, id, &claim.amounts))
     }
 
-    /// Whether the queue of a charged claim is above its nominal quota in a pool that the claim uses.
+    /// Whether the queue of a charged claim is above its nominal quota in a pool that the claim
+    /// uses.
     pub fn is_borrowing(&self, claim: &QuotaClaim) -> bool {
         claim.terms.queue.is_some_and(|id| {
             claim.amounts.iter().any(|&(pool, _)| self.forest.would_borrow(id, id, &[(pool, 0)]))

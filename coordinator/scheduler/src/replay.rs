@@ -114,7 +114,8 @@ struct Run<'t> {
     finished: usize,
     preemptions: u64,
     last_submission: Timestamp,
-    /// The work that was done until the last submission, in thousandths of a GPU times milliseconds.
+    /// The work that was done until the last submission, in thousandths of a GPU times
+    /// milliseconds.
     busy: u128,
 }
 

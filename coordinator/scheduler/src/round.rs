@@ -1,8 +1,8 @@
 //! One round of planning.
 //!
-//! A round serves the jobs for which victims have made room, repairs gangs, and then tries the waiting
-//! jobs in [`Order`]. A job starts, preempts others, or reserves its start. Elastic gangs get what is
-//! left. All of this is done on the real nodes and quotas, and undone at the end.
+//! A round serves the jobs for which victims have made room, repairs gangs, and then tries the
+//! waiting jobs in [`Order`]. A job starts, preempts others, or reserves its start. Elastic gangs
+//! get what is left. All of this is done on the real nodes and quotas, and undone at the end.
 
 mod grounds;
 mod nominees;
@@ -97,7 +97,8 @@ pub(crate) struct Round<'c> {
     listed_grants: usize,
     /// The actions, except for the starts in `grants`.
     actions: Vec<Action>,
-    /// For each job that has got something, what it was last and how many of its grants were starts.
+    /// For each job that has got something, what it was last and how many of its grants were
+    /// starts.
     served: BTreeMap<JobId, Served>,
     victims: BTreeSet<HoldingId>,
     abandoned: Vec<JobId>,
@@ -229,8 +230,8 @@ impl<'c> Round<'c> {
         is_complete
     }
 
-    /// Skips the classes that have no room, except for a part that rotates, so that each of them gets
-    /// to look for victims now and then.
+    /// Skips the classes that have no room, except for a part that rotates, so that each of them
+    /// gets to look for victims now and then.
     fn thin_out(&mut self, order: &mut Order<'c>) {
         let records = self.records;
         let parts = records.line.groups.len().div_ceil(TURNS_BEFORE_THINNING);

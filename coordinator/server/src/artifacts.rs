@@ -92,7 +92,8 @@ impl Artifacts {
             };
             if !is_ours {
                 if !std::mem::replace(&mut warned, true) {
-                    warn!(root = %self.root.display(), "artifacts are not cleaned up, because the root belongs to another cluster");
+                    warn!(root = %self.root.display(), "artifacts are not cleaned up, because the \
+                        root belongs to another cluster");
                 }
                 continue;
             }
@@ -227,7 +228,8 @@ fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByStep)
     (runs, reused)
 }
 
-/// Removes `ROOT/PIPELINE/RUN/TASK/STEP`, unless a job has replaced a folder above it by a link since the scan.
+/// Removes `ROOT/PIPELINE/RUN/TASK/STEP`, unless a job has replaced a folder above it by a link
+/// since the scan.
 fn remove_step_folder(folder: &Path) -> io::Result<()> {
     let (Some(name), Some(task), Some(root)) =
         (folder.file_name(), folder.parent(), folder.ancestors().nth(4))

@@ -4,7 +4,8 @@
 //!   "MUSTERBK"  version (4 bytes)  header length (4 bytes)  header (JSON)  the state, as in a snapshot
 //! ```
 //!
-//! The state carries its digest, so that a file that was truncated or modified is detected. Numbers are big-endian.
+//! The state carries its digest, so that a file that was truncated or modified is detected. Numbers
+//! are big-endian.
 
 use std::path::{Path, PathBuf};
 
@@ -90,7 +91,8 @@ pub struct Restored {
     /// The jobs that had not finished, as `KIND NAMESPACE/NAME`. They run again, even if they have
     /// finished since the backup.
     pub unfinished: Vec<String>,
-    /// The experiments that had not finished, as `NAMESPACE/NAME`. They repeat the trials that began after the backup.
+    /// The experiments that had not finished, as `NAMESPACE/NAME`. They repeat the trials that
+    /// began after the backup.
     pub unfinished_experiments: Vec<String>,
     /// The same for pipeline runs and their steps.
     pub unfinished_runs: Vec<String>,

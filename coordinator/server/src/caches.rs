@@ -34,7 +34,8 @@ pub(crate) fn folders_limit(root: &Path) -> Option<u64> {
     FileSystem::of(root).ok().map(|disk| disk.capacity / 100 * FOLDERS_PERCENT)
 }
 
-/// Saves the settings for [`disk_usage`]. A failure is only logged, so that a member starts on a full disk.
+/// Saves the settings for [`disk_usage`]. A failure is only logged, so that a member starts on a
+/// full disk.
 pub(crate) fn save_settings(config: &Config) {
     let save = || {
         let json = serde_json::to_vec(&Settings::of(config))?;
@@ -45,7 +46,8 @@ pub(crate) fn save_settings(config: &Config) {
     }
 }
 
-/// Measures the folders and artifacts of the member with this data directory, if there is one. Blocks.
+/// Measures the folders and artifacts of the member with this data directory, if there is one.
+/// Blocks.
 ///
 /// # Errors
 /// When the data directory cannot be read.

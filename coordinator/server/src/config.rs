@@ -19,15 +19,16 @@ pub const HTTP_PORT: u16 = 7451;
 pub enum Error {
     /// A non-loopback address would be served without TLS.
     #[error(
-        "refusing to listen on {0} without TLS: anyone on the network could read the traffic; use a loopback \
-         address such as 127.0.0.1:{port}, or --tls",
+        "refusing to listen on {0} without TLS: anyone on the network could read the traffic; use \
+         a loopback address such as 127.0.0.1:{port}, or --tls",
         port = .0.port()
     )]
     NotLoopback(SocketAddr),
     /// The listen address is unspecified, such as `0.0.0.0`, and there is no address to
     /// advertise instead.
     #[error(
-        "{0} cannot be dialled by others; use --advertise HOST:PORT to set the address at which they reach this member"
+        "{0} cannot be dialled by others; use --advertise HOST:PORT to set the address at which \
+         they reach this member"
     )]
     Advertise(SocketAddr),
     /// The lease is too short.

@@ -284,7 +284,8 @@ impl Coordinator {
             return Ok((Origin::NewCluster, AddressBook::new()));
         };
         if is_member(&self.config) {
-            info!(data = %self.config.data.display(), "this member already belongs to a cluster, and does not join again");
+            info!(data = %self.config.data.display(), "this member already belongs to a cluster, \
+                and does not join again");
             return Ok((Origin::NewCluster, AddressBook::new()));
         }
         let failed = |status: tonic::Status| Error::Join {
@@ -306,13 +307,15 @@ impl Coordinator {
             }
             (JoinCredential::Token(_), Some(_)) => {
                 return Err(Error::Trust(
-                    "a join token requires TLS: add --tls, or listen on an address that others can reach"
+                    "a join token requires TLS: add --tls, or listen on an address that others can \
+                     reach"
                         .into(),
                 ));
             }
             (JoinCredential::OwnersToken(_), None) => {
                 return Err(Error::Trust(
-                    "with TLS a member joins with a join token: `muster token create --role member` on a member makes one"
+                    "with TLS a member joins with a join token: `muster token create --role \
+                     member` on a member makes one"
                         .into(),
                 ));
             }

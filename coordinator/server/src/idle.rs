@@ -7,7 +7,8 @@ use muster_apiserver::Activity;
 use muster_driver::{Driver, DriverError};
 use muster_sessions::Hub;
 
-/// Waits until there have been no requests, no watchers, no unfinished jobs and no services for `span`.
+/// Waits until there have been no requests, no watchers, no unfinished jobs and no services for
+/// `span`.
 pub(crate) async fn wait_until_idle(
     span: Duration,
     driver: Driver,

@@ -270,8 +270,8 @@ impl Leader {
         Ok(is_done)
     }
 
-    /// Publishes why jobs wait, after each round. This takes time in proportion to the waiting jobs,
-    /// so it is paced, and has a planner of its own for which no placement has to wait.
+    /// Publishes why jobs wait, after each round. This takes time in proportion to the waiting
+    /// jobs, so it is paced, and has a planner of its own for which no placement has to wait.
     async fn publish_outlooks(self: Arc<Self>, deciding: SharedPlanner) -> Result<(), DriverError> {
         let shared = SharedPlanner::default();
         loop {

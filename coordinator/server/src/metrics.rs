@@ -1,4 +1,5 @@
-//! The coordinator's metrics, in Prometheus conventions: base units in the names, finite labels only.
+//! The coordinator's metrics, in Prometheus conventions: base units in the names, finite labels
+//! only.
 
 mod queues;
 

@@ -1,4 +1,5 @@
-//! Decides which of the HTTP APIs answers a request: the web page, Kubeflow Pipelines, or the Kubernetes-style API.
+//! Decides which of the HTTP APIs answers a request: the web page, Kubeflow Pipelines, or the
+//! Kubernetes-style API.
 
 use axum::extract::Request;
 use muster_apimachinery::ApiStatus;

@@ -86,8 +86,8 @@ impl AgentService {
         let own_version = env!("CARGO_PKG_VERSION");
         if hello.protocol != muster_proto::SESSION_PROTOCOL {
             return Err(Status::failed_precondition(format!(
-                "this coordinator ({own_version}) speaks session protocol {}, the agent ({}) speaks {}; \
-                 install the same minor version on both",
+                "this coordinator ({own_version}) speaks session protocol {}, the agent ({}) \
+                 speaks {}; install the same minor version on both",
                 muster_proto::SESSION_PROTOCOL,
                 hello.version,
                 hello.protocol
@@ -194,7 +194,8 @@ impl AgentService {
             status = wait_until_revoked(context, certificate) => Err(status),
             // The agent may still be using this session if its replacement was a delayed older
             // attempt, so it must be notified.
-            Err(_) = replaced => Err(Status::aborted("the node has another session or needs one; connect again")),
+            Err(_) = replaced => Err(Status::aborted("the node has another session or needs one; \
+                connect again")),
         };
         // Detach only if no newer session has taken over the node.
         {
@@ -328,8 +329,9 @@ fn verify_identity(caller: &Caller, hello: &wire::Hello) -> Result<Option<String
         Code::PermissionDenied,
         ErrorCode::PERMISSION_DENIED,
         format!(
-            "the certificate is for node {node}, and the agent says that it is {}; give it the name back with --node-name, \
-             or let it join again with --join-token-file and an empty data directory",
+            "the certificate is for node {node}, and the agent says that it is {}; give it the \
+             name back with --node-name, or let it join again with --join-token-file and an empty \
+             data directory",
             hello.node_name
         ),
     ))
@@ -521,7 +523,8 @@ async fn run_reader(
     }
 }
 
-/// Adds the reports that have arrived meanwhile, so that they need no commit each. Returns what was read after them.
+/// Adds the reports that have arrived meanwhile, so that they need no commit each. Returns what was
+/// read after them.
 fn merge_waiting_reports(
     merged: &mut wire::Reports,
     inbound: &mut Streaming<wire::AgentMessage>,

@@ -49,7 +49,8 @@ pub(crate) fn adopt(data: &Path, token: &str) -> io::Result<()> {
             Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
                 format!(
-                    "{} holds a token that differs from the cluster's; a new member needs an empty data directory",
+                    "{} holds a token that differs from the cluster's; a new member needs an empty \
+                     data directory",
                     path.display()
                 ),
             ))
@@ -70,7 +71,8 @@ fn read(path: &Path) -> io::Result<String> {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             format!(
-                "{} belongs to another user (uid {}), who would know the token; use a data directory of your own",
+                "{} belongs to another user (uid {}), who would know the token; use a data \
+                 directory of your own",
                 path.display(),
                 metadata.uid()
             ),
@@ -78,7 +80,8 @@ fn read(path: &Path) -> io::Result<String> {
     }
     let mode = metadata.permissions().mode();
     if mode & 0o077 != 0 {
-        tracing::warn!(path = %path.display(), "the token file was accessible to other users; its mode is now 0600");
+        tracing::warn!(path = %path.display(), "the token file was accessible to other users; its \
+            mode is now 0600");
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
     }
     let mut token = String::new();

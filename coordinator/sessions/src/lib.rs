@@ -1,7 +1,9 @@
-//! L2: the coordinator's side of agent sessions, and the calls that every API makes to agents and to other members.
+//! L2: the coordinator's side of agent sessions, and the calls that every API makes to agents and
+//! to other members.
 //!
-//! The [`Hub`] tells sessions and watchers what commits have changed, and [`AgentCalls`] asks agents for logs, files, programs,
-//! ports and answers. The daemon authenticates agents and runs their gRPC service.
+//! The [`Hub`] tells sessions and watchers what commits have changed, and [`AgentCalls`] asks
+//! agents for logs, files, programs, ports and answers. The daemon authenticates agents and runs
+//! their gRPC service.
 
 mod calls;
 pub mod convert;

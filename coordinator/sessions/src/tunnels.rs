@@ -1,7 +1,8 @@
 //! Tunnels from this member to the replicas of services. They need no leader.
 //!
-//! An agent with such replicas keeps a control connection to every member. To open a tunnel, the member names a replica
-//! there, and the agent dials back with a connection for just that stream. So agents need not be reachable.
+//! An agent with such replicas keeps a control connection to every member. To open a tunnel, the
+//! member names a replica there, and the agent dials back with a connection for just that stream.
+//! So agents need not be reachable.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -49,7 +50,8 @@ pub enum TunnelError {
 /// A connection that a replica has made to one of its upstreams.
 #[derive(Debug)]
 pub struct UpstreamConnection {
-    /// The replica that calls. Its agent vouches for that, and the state confirms that it runs there.
+    /// The replica that calls. Its agent vouches for that, and the state confirms that it runs
+    /// there.
     pub job: JobId,
     /// The replica's namespace.
     pub namespace: Namespace,
@@ -130,7 +132,8 @@ impl Tunnels {
         upstreams.recv().await.expect("the sender lives as long as the receiver")
     }
 
-    /// Serves a connection from the authenticated agent of `node`. `state` is the member's applied state.
+    /// Serves a connection from the authenticated agent of `node`. `state` is the member's applied
+    /// state.
     pub async fn accept(
         &self,
         node: NodeId,

@@ -1,4 +1,5 @@
-//! Chooses the Unix account of a job: the one that an admin has mapped to its owner, or that of its namespace.
+//! Chooses the Unix account of a job: the one that an admin has mapped to its owner, or that of its
+//! namespace.
 
 use muster_model::annotations::RUN_AS;
 use muster_model::{Identity, JobAccount, Namespace, ObjectKey, RunAs, UserName};

@@ -1,8 +1,9 @@
 //! The archive: older jobs that have ended, each packed into one compressed record.
 //!
-//! The job, status, gang, replica and event records of an archived job are absent from their tables, so a scan of those
-//! tables costs only as much as the recent jobs. Look-ups by id, such as [`State::job`], unpack the job. A decision that
-//! changes an archived job moves its records back. See `docs/adr/0038-archive.md`.
+//! The job, status, gang, replica and event records of an archived job are absent from their
+//! tables, so a scan of those tables costs only as much as the recent jobs. Look-ups by id, such as
+//! [`State::job`], unpack the job. A decision that changes an archived job moves its records back.
+//! See `docs/adr/0038-archive.md`.
 
 use std::fmt;
 use std::io::{Read as _, Write as _};
@@ -91,10 +92,11 @@ impl ArchivedJob {
     }
 }
 
-/// The archived jobs that were read through one copy of the state. They are dropped with that copy, or when it changes, so
-/// code that reads many archived jobs clones the state for each.
+/// The archived jobs that were read through one copy of the state. They are dropped with that copy,
+/// or when it changes, so code that reads many archived jobs clones the state for each.
 ///
-/// This is a trie of the ids' digits in base 4. Its nodes are written once, so it can grow while it is borrowed.
+/// This is a trie of the ids' digits in base 4. Its nodes are written once, so it can grow while it
+/// is borrowed.
 #[derive(Default)]
 pub(crate) struct UnpackedJobs(OnceLock<Box<UnpackedJob>>);
 
@@ -144,7 +146,8 @@ impl fmt::Debug for UnpackedJobs {
 }
 
 impl State {
-    /// Returns the tables that hold a job's job, status, gang, replica and event records, whether it is archived or not.
+    /// Returns the tables that hold a job's job, status, gang, replica and event records, whether
+    /// it is archived or not.
     pub fn tables_of(&self, id: JobId) -> &Tables {
         self.holder_of(id).tables()
     }

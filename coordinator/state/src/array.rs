@@ -1,7 +1,9 @@
-//! The records of arrays, and the queries about them. [`crate::lifecycle::array`] has the transitions.
+//! The records of arrays, and the queries about them. [`crate::lifecycle::array`] has the
+//! transitions.
 //!
-//! An index has a replica record from its first start on. Indexes start in the order of their ranks, so the number of
-//! records is the rank of the next new one. No query here reads the records of the indexes that have succeeded.
+//! An index has a replica record from its first start on. Indexes start in the order of their
+//! ranks, so the number of records is the rank of the next new one. No query here reads the records
+//! of the indexes that have succeeded.
 
 use muster_model::{
     Demand, GangPhase, JobId, Millis, PlacedReplica, Rank, ReplicaId, RoleIndex, Timestamp,

@@ -138,7 +138,8 @@ tables! {
     25 monthly_usage: MonthlyUsage(SummaryKey => UsageSummary);
     /// The Unix id that is reserved for each namespace, by its name.
     26 namespace_accounts: NamespaceAccount(String => NamespaceAccount);
-    /// Older jobs that have ended. They have no records in `jobs`, `statuses`, `gangs`, `replicas` and `events`.
+    /// Older jobs that have ended. They have no records in `jobs`, `statuses`, `gangs`, `replicas`
+    /// and `events`.
     27 archive: Archived(JobId => ArchivedJob);
     /// What the gateway serves, by the object whose controller published it.
     30 routings: Routing(ObjectKey => Routing);

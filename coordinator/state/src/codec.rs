@@ -19,7 +19,8 @@ use crate::usage::UsageId;
 #[derive(Debug, Error)]
 pub enum CodecError {
     /// The table is not known to this version.
-    #[error("table {} is not known to this version of Muster; it was written by a newer one: use that one", .0.0)]
+    #[error("table {} is not known to this version of Muster; it was written by a newer one: use \
+        that one", .0.0)]
     UnknownTable(TableId),
     /// A key has the wrong shape.
     #[error("a key of {0} bytes does not belong to its table")]

@@ -206,7 +206,8 @@ pub struct Step {
     pub put: Vec<PutOwned>,
     /// Jobs and objects to delete. Those that are gone or already being deleted are ignored.
     pub delete: Vec<Owned>,
-    /// Jobs to end as failed, which keeps their logs. Those that have ended or are gone are ignored.
+    /// Jobs to end as failed, which keeps their logs. Those that have ended or are gone are
+    /// ignored.
     pub fail: Vec<FailJob>,
     /// The new status of the object in JSON, if it has one.
     pub status: Option<String>,

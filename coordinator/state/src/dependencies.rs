@@ -1,7 +1,8 @@
 //! Dependencies between jobs, and scheduling gates.
 //!
-//! A job's status holds the state of each of its dependencies, and is updated when the other job appears, ends or
-//! goes away. A dependency that is met therefore stays met when the other job expires or is replaced.
+//! A job's status holds the state of each of its dependencies, and is updated when the other job
+//! appears, ends or goes away. A dependency that is met therefore stays met when the other job
+//! expires or is replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +71,8 @@ fn resolve(draft: &Draft<'_>, dependent: &Job, dependency: &Dependency) -> Optio
     jobs.max_by_key(|job| (job.id != dependent.id, job.id)).map(|job| job.id)
 }
 
-/// A job has ended only once its ranks have stopped, because they may still be saving what the next job reads.
+/// A job has ended only once its ranks have stopped, because they may still be saving what the next
+/// job reads.
 fn state_of(draft: &Draft<'_>, id: JobId) -> DependencyState {
     if draft.expect_gang(id).phase != GangPhase::Released {
         return DependencyState::Unfinished;
@@ -124,7 +126,8 @@ pub(crate) fn notify_dependents(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-/// Looks up the dependencies of a job that was created or updated. `old` are those that it had before.
+/// Looks up the dependencies of a job that was created or updated. `old` are those that it had
+/// before.
 ///
 /// # Errors
 /// The job would wait for itself.

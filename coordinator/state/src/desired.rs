@@ -150,8 +150,8 @@ impl State {
         witnesses
     }
 
-    /// Returns the watcher of a node's replicas: the first of its witnesses that can watch. Replicas
-    /// that run independently have none, because they are healthy without the other nodes.
+    /// Returns the watcher of a node's replicas: the first of its witnesses that can watch.
+    /// Replicas that run independently have none, because they are healthy without the other nodes.
     fn watcher(&self, id: JobId, job: &Job, node: NodeId) -> Option<Watcher> {
         let address_of = |node| self.node(node)?.watch_address.clone();
         address_of(node).filter(|_| job.gang.parallelism.is_none())?;

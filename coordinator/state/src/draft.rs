@@ -225,7 +225,8 @@ impl<'a> Draft<'a> {
         self.meta.last_member = self.meta.last_member.max(id);
     }
 
-    /// Gives a namespace an id that no other has ever had, unless it has one or a member could not store it.
+    /// Gives a namespace an id that no other has ever had, unless it has one or a member could not
+    /// store it.
     pub(crate) fn reserve_namespace_account(&mut self, namespace: &Namespace) {
         let id = NAMESPACE_IDS.start + self.meta.namespace_accounts;
         if self.namespace_accounts.get(namespace.to_string()).is_none()
@@ -384,7 +385,8 @@ impl<'a> Draft<'a> {
         if self.supports(feature) { Ok(()) } else { Err(feature.refusal()) }
     }
 
-    /// Like [`Self::supports`], and warns the job's owner if the job has to run without the feature.
+    /// Like [`Self::supports`], and warns the job's owner if the job has to run without the
+    /// feature.
     pub(crate) fn supports_or_warn(&mut self, job: JobId, feature: Feature) -> bool {
         let is_supported = self.supports(feature);
         if !is_supported && self.has_members() {
@@ -393,8 +395,8 @@ impl<'a> Draft<'a> {
         is_supported
     }
 
-    /// Records an event that says that the job runs without the feature. Agents repeat their reports, so an event
-    /// that the job already has is neither added nor counted again.
+    /// Records an event that says that the job runs without the feature. Agents repeat their
+    /// reports, so an event that the job already has is neither added nor counted again.
     pub(crate) fn warn_unsupported(&mut self, job: JobId, feature: Feature) {
         let message = feature.warning();
         if self.newest_events(job).iter().all(|event| event.message != message) {

@@ -32,7 +32,8 @@ pub enum Effect {
 pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
     let mut effects = BTreeSet::new();
     let mut moved_gangs = BTreeSet::new();
-    // A job that enters or leaves the archive is deleted from one table, and then written to the other.
+    // A job that enters or leaves the archive is deleted from one table, and then written to the
+    // other.
     let mut gone = BTreeSet::new();
     for change in changes.iter() {
         match change {

@@ -71,7 +71,8 @@ impl Indexes {
         }
     }
 
-    /// Updates the indexes after a job has entered or left the archive. It has no other records at that moment.
+    /// Updates the indexes after a job has entered or left the archive. It has no other records at
+    /// that moment.
     pub(crate) fn archived(
         &mut self,
         id: JobId,

@@ -1,11 +1,13 @@
 //! Feature gates for rolling upgrades.
 //!
-//! A member of an older version cannot read new tables and enum variants, and loses new fields. Each such addition
-//! therefore belongs to a [`Feature`], and is written only once every member has reached the feature's [`Level`].
+//! A member of an older version cannot read new tables and enum variants, and loses new fields.
+//! Each such addition therefore belongs to a [`Feature`], and is written only once every member has
+//! reached the feature's [`Level`].
 //!
-//! To store something new, add a feature with the level of the next release, and guard the write with
-//! `Draft::require` (refuses the command) or `Draft::supports_or_warn` (continues without it). Then list the new fields
-//! in `tests/machine/stored_schema.txt`, which the tests check every write against.
+//! To store something new, add a feature with the level of the next release, and guard the write
+//! with `Draft::require` (refuses the command) or `Draft::supports_or_warn` (continues without it).
+//! Then list the new fields in `tests/machine/stored_schema.txt`, which the tests check every write
+//! against.
 
 use std::fmt;
 
@@ -28,7 +30,8 @@ impl Level {
     /// The records of version 0.3.
     pub const V0_3: Self = Self(2);
 
-    /// The level that a member of this version reads. An unknown newer version reads at least the newest known level.
+    /// The level that a member of this version reads. An unknown newer version reads at least the
+    /// newest known level.
     pub(crate) fn of_version(version: &str) -> Self {
         let mut numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
         let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
@@ -53,9 +56,11 @@ impl Level {
         Err(Reason::MembersTooOld { needed: self.to_string(), feature })
     }
 
-    /// Removes from a gang what members at this level cannot read, and returns the features that were removed.
+    /// Removes from a gang what members at this level cannot read, and returns the features that
+    /// were removed.
     ///
-    /// `securityContext` stays although 0.1 ignores it: without it, the job would keep more privileges after the upgrade.
+    /// `securityContext` stays although 0.1 ignores it: without it, the job would keep more
+    /// privileges after the upgrade.
     pub(crate) fn restrict(self, gang: &mut GangSpec) -> Vec<Feature> {
         let mut removed = Vec::new();
         self.clear(Feature::ElasticScaling, &mut gang.elastic, &mut removed);
@@ -216,7 +221,8 @@ impl Feature {
     pub(crate) fn warning(self) -> String {
         let consequence = match self {
             Self::ElasticScaling | Self::LimitedParallelism => {
-                "needs room for all its replicas at once. Submit it again after the upgrade to run it with fewer"
+                "needs room for all its replicas at once. Submit it again after the upgrade to run \
+                 it with fewer"
                     .to_owned()
             }
             Self::Arrays => "is placed as one gang, not index by index".to_owned(),
@@ -254,7 +260,8 @@ impl fmt::Display for Feature {
             Self::RunTime => "limits of the running time",
             Self::Scheduling => "queues and preemption",
             Self::SchedulingRequests => {
-                "gates, dependencies, topology, preemptibility, and Kueue's priorities and time limits"
+                "gates, dependencies, topology, preemptibility, and Kueue's priorities and time \
+                 limits"
             }
             Self::Services => "services",
             Self::SharedGpus => "shared GPUs",

@@ -118,13 +118,14 @@ pub(crate) fn node_unreachable(
 ) {
     let message = match cut_off {
         None => format!(
-            "Node {node} cannot be reached. Its ranks may still run, so the gang is not started elsewhere; if the node \
-             will not come back, remove it with `muster nodes remove {node}`."
+            "Node {node} cannot be reached. Its ranks may still run, so the gang is not started \
+             elsewhere; if the node will not come back, remove it with `muster nodes remove \
+             {node}`."
         ),
         Some(cut_off) => format!(
-            "Node {node} cannot be reached. Its ranks may still run, so the gang is not started elsewhere before they \
-             must have stopped, at most {} s after the node last heard of a leader; if the node will not come back, \
-             `muster nodes remove {node}` is quicker.",
+            "Node {node} cannot be reached. Its ranks may still run, so the gang is not started \
+             elsewhere before they must have stopped, at most {} s after the node last heard of a \
+             leader; if the node will not come back, `muster nodes remove {node}` is quicker.",
             cut_off.0.div_ceil(1000)
         ),
     };
@@ -134,7 +135,8 @@ pub(crate) fn node_unreachable(
 /// Records that an unreachable node's agent has stopped the job's replicas there.
 pub(crate) fn node_fenced(draft: &mut Draft<'_>, job: JobId, node: &NodeName) {
     let message = format!(
-        "Node {node} was cut off for so long that its agent has stopped the ranks there; they count as lost."
+        "Node {node} was cut off for so long that its agent has stopped the ranks there; they \
+         count as lost."
     );
     draft.event(job, Severity::Warning, "NodeCutOff".into(), message);
 }
@@ -286,7 +288,8 @@ pub(crate) fn limit_reached(
 
 pub(crate) fn repeated_fault(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {
     format!(
-        "{}; the same error occurred at the same step before the restart, so another one would not help.",
+        "{}; the same error occurred at the same step before the restart, so another one would not \
+         help.",
         describe_failure(draft, job, failure)
     )
 }
@@ -322,7 +325,8 @@ pub(crate) fn ended_by_early_signal(
 ) -> String {
     let (setting, _) = time_limit(draft, job);
     format!(
-        "{} was ended by SIG{}, which announces the end of {setting}; the program has to handle that signal.",
+        "{} was ended by SIG{}, which announces the end of {setting}; the program has to handle \
+         that signal.",
         subject(draft, job),
         signal.name
     )

@@ -261,7 +261,8 @@ mod tests {
             panic!("it is too much")
         };
         assert_eq!(over.len(), 2);
-        let gpus = "requested: requests.nvidia.com/gpu=2, used: requests.nvidia.com/gpu=3, limited: requests.nvidia.com/gpu=4";
+        let gpus = "requested: requests.nvidia.com/gpu=2, used: requests.nvidia.com/gpu=3, \
+            limited: requests.nvidia.com/gpu=4";
         assert_eq!(over[0], gpus);
         let with_shares = |gpu_shares, gpus| Usage { gpu_shares, ..usage(gpus, 0) };
         assert_eq!(quota.check("q", &with_shares(500, 3), &with_shares(500, 0)), Ok(()));

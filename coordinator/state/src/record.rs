@@ -39,7 +39,8 @@ pub struct Meta {
     /// The feature level that every member supports.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
-    /// Set if the state was restored from a backup. The restored cluster has one member, of the version that wrote this.
+    /// Set if the state was restored from a backup. The restored cluster has one member, of the
+    /// version that wrote this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestorePoint>,
     /// The latest timestamp of any command. Time in the state never decreases.
@@ -105,8 +106,8 @@ pub struct JobStatus {
     pub restarts: u32,
     /// The number of consecutive failures without a stable run between them.
     pub streak: u32,
-    /// The number of failures in `streak` that the program caused. For a replica of a service, the number of failed
-    /// starts since it was last ready.
+    /// The number of failures in `streak` that the program caused. For a replica of a service, the
+    /// number of failed starts since it was last ready.
     pub program_streak: u32,
     /// The last generations that have failed, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -114,10 +115,12 @@ pub struct JobStatus {
     /// The program's latest progress report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
-    /// The nodes of a job with a sent folder, as long as all its generations have had the same ones.
+    /// The nodes of a job with a sent folder, as long as all its generations have had the same
+    /// ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub constant_nodes: Vec<NodeId>,
-    /// The job's running time. A job of version 0.2 has none, and its time limit counts from `started`.
+    /// The job's running time. A job of version 0.2 has none, and its time limit counts from
+    /// `started`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_time: Option<RunTime>,
     /// The state of each of the job's dependencies, in their order.
@@ -155,7 +158,8 @@ pub struct Gang {
     /// The number of replicas that are [`Survivor::Paused`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: u32,
-    /// The terms of the latest placement. A gang that was placed before the upgrade to 0.3 has none.
+    /// The terms of the latest placement. A gang that was placed before the upgrade to 0.3 has
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admission: Option<Admission>,
     /// When the gang last left the queue.
@@ -311,8 +315,8 @@ pub struct Node {
     /// The HOST:PORT at which the agent serves other agents, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty", rename = "witness")]
     pub peer_address: String,
-    /// The address at which the agent watches replicas of other nodes. With `None`, the node neither
-    /// watches nor is watched.
+    /// The address at which the agent watches replicas of other nodes. With `None`, the node
+    /// neither watches nor is watched.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch_address: Option<muster_model::WatchAddress>,
     /// The sorted member addresses that the agent contacts to find a leader.
@@ -596,7 +600,8 @@ impl Gang {
         Fence { attempt: self.attempt, generation: self.generation }
     }
 
-    /// Whether the gang has stopped and waits for the scheduler to find slots for some of its ranks.
+    /// Whether the gang has stopped and waits for the scheduler to find slots for some of its
+    /// ranks.
     pub fn is_under_repair(&self) -> bool {
         matches!(self.phase, GangPhase::Backoff { .. }) && self.failure.is_none()
     }

@@ -1,8 +1,9 @@
 //! Continues from a backup, which is behind what the agents have done since.
 //!
-//! A replica that runs in the backup may have ended, or been replaced. Its agent then reports it as lost, which is not the
-//! job's fault: the gang is evicted and runs again. Agents may also still run replicas under job ids and attempts that the
-//! backup has not handed out yet, so both skip ahead.
+//! A replica that runs in the backup may have ended, or been replaced. Its agent then reports it as
+//! lost, which is not the job's fault: the gang is evicted and runs again. Agents may also still
+//! run replicas under job ids and attempts that the backup has not handed out yet, so both skip
+//! ahead.
 
 use muster_model::{
     Attempt, ExitStatus, GangPhase, JobId, MemberId, ReplicaId, ReplicaPhase, Timestamp,
@@ -34,7 +35,8 @@ pub(crate) fn decide(draft: &mut Draft<'_>, taken: Timestamp) -> Accepted {
     let gangs = &base.tables().gangs;
     let last_attempt = gangs.iter().map(|(_, gang)| gang.attempt.0).max().unwrap_or(0);
     draft.set_restore_point(RestorePoint {
-        // Ids grow far more slowly than the clock, so this also holds if one backup is restored twice.
+        // Ids grow far more slowly than the clock, so this also holds if one backup is restored
+        // twice.
         first_job: base.meta().next_job.max(JobId(draft.now.0)),
         first_attempt: Attempt((last_attempt / ATTEMPT_GAP + 1) * ATTEMPT_GAP),
     });
@@ -55,8 +57,8 @@ pub(crate) fn unused_attempt(draft: &Draft<'_>, job: JobId, attempt: Attempt) ->
     }
 }
 
-/// Evicts a gang that was placed before a restore, if the reported phase shows that its node has moved on since the backup.
-/// Returns the phase to record.
+/// Evicts a gang that was placed before a restore, if the reported phase shows that its node has
+/// moved on since the backup. Returns the phase to record.
 pub(crate) fn evict_if_outdated(
     draft: &mut Draft<'_>,
     id: ReplicaId,
@@ -85,7 +87,8 @@ pub(crate) fn evict_if_outdated(
     if is_outdated {
         let rank = draft.expect_job(id.job).gang.rank_name(id.rank);
         let reason = format!(
-            "the coordinator was restored from a backup, and {rank} has ended or restarted since that backup was taken"
+            "the coordinator was restored from a backup, and {rank} has ended or restarted since \
+             that backup was taken"
         );
         lifecycle::evict(draft, id.job, reason, None);
     }

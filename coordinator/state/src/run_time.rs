@@ -1,4 +1,5 @@
-//! The running time of a job, and its limits. A job runs while it holds resources, however it uses them.
+//! The running time of a job, and its limits. A job runs while it holds resources, however it uses
+//! them.
 
 use muster_model::{JobId, JobPhase, Millis, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -75,7 +76,8 @@ impl State {
         first_limit(self.job(id)?, self.status(id)?, None)
     }
 
-    /// See [`muster_model::JobView::time_limit`]. For an array, this is how long an index can run at most.
+    /// See [`muster_model::JobView::time_limit`]. For an array, this is how long an index can run
+    /// at most.
     pub(crate) fn time_limit(&self, id: JobId) -> Option<Millis> {
         let limit = self.own_limit(id);
         match self.job(id)?.gang.scheduling.array {

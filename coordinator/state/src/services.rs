@@ -109,7 +109,8 @@ impl State {
         Some(ReadyReplica { id, fence: replica.fence, node: replica.node, endpoints })
     }
 
-    /// Returns the replicas of services whose health may differ from that in `older`, including deleted ones.
+    /// Returns the replicas of services whose health may differ from that in `older`, including
+    /// deleted ones.
     pub fn services_changed_since(&self, older: &Self) -> BTreeSet<JobId> {
         let before = older.tables();
         let after = self.tables();

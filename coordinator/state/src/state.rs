@@ -385,7 +385,8 @@ impl State {
         self.indexes.node_by_name.get(name).copied()
     }
 
-    /// Returns the replicas that were placed on a node, except the indexes of arrays that have exited.
+    /// Returns the replicas that were placed on a node, except the indexes of arrays that have
+    /// exited.
     pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = ReplicaId> {
         self.indexes.replicas_by_node.get(&node).into_iter().flatten().copied()
     }

@@ -49,7 +49,8 @@ impl<V> Clone for Row<V> {
     }
 }
 
-/// The key of a table. The nodes of a persistent map are copied with their keys, so keys that own memory are shared.
+/// The key of a table. The nodes of a persistent map are copied with their keys, so keys that own
+/// memory are shared.
 pub trait TableKey: Ord + Clone + fmt::Debug {
     /// The form in which the table stores a key.
     type Stored: Borrow<Self> + From<Self> + Ord + Clone + fmt::Debug;

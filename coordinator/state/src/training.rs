@@ -94,7 +94,8 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
             edit.on_offered(id.rank, offer);
         }
         if let Some(checkpoint) = report.missed {
-            let reason = "it went on without saving; the program has to save when muster.should_save() says so";
+            let reason = "it went on without saving; the program has to save when \
+                muster.should_save() says so";
             edit.on_saved(id.rank, &Ack { checkpoint, shards: Err(reason.into()) });
         }
         if report.step.is_some() && edit.training.scheduled.is_none() {

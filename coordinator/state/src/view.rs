@@ -83,7 +83,8 @@ impl State {
     }
 
     /// Whether the slots of an evicted gang's exited replicas count as taken until it waits again.
-    /// Otherwise younger jobs would get them first. An unreachable node may delay that for too long.
+    /// Otherwise younger jobs would get them first. An unreachable node may delay that for too
+    /// long.
     fn keeps_slots_until_stopped(&self, id: JobId, gang: &Gang) -> bool {
         let is_reachable = |node| self.node(node).is_some_and(|node| node.phase.is_ready());
         gang.phase == GangPhase::Stopping { next: AfterStop::Requeue }

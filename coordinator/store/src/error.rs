@@ -20,10 +20,10 @@ pub enum Error {
         /// How much is available, in bytes.
         free: u64,
     },
-    /// An fsync failed. Earlier writes may or may not be on disk, and the kernel may have dropped the dirty
-    /// pages, so that a second fsync would succeed without writing anything (Rebello et al., "Can
-    /// Applications Recover from fsync Failures?", USENIX ATC 2020). So it is never repeated: the process
-    /// must end, and reads the disk at its next start.
+    /// An fsync failed. Earlier writes may or may not be on disk, and the kernel may have dropped
+    /// the dirty pages, so that a second fsync would succeed without writing anything (Rebello et
+    /// al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020). So it is never
+    /// repeated: the process must end, and reads the disk at its next start.
     #[error("cannot make {} durable: {source}; check the disk, then start this member again", path.display())]
     SyncFailed {
         /// The file that could not be synced.
@@ -111,7 +111,8 @@ pub enum Error {
     Refused(String),
     /// The log can only be compacted up to a durable snapshot.
     #[error(
-        "refused to compact the log up to {to}: there is no durable snapshot of it (the newest is at {newest:?})"
+        "refused to compact the log up to {to}: there is no durable snapshot of it (the newest is \
+         at {newest:?})"
     )]
     NoDurableSnapshot {
         /// The requested position.

@@ -36,8 +36,8 @@ pub(crate) fn make_dir(dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// Creates a file filled with zeros on disk, so that later writes change no metadata and need no space. The
-/// file is removed on failure.
+/// Creates a file filled with zeros on disk, so that later writes change no metadata and need no
+/// space. The file is removed on failure.
 pub(crate) fn create_zeroed(path: &Path, length: u64) -> io::Result<File> {
     let fill = || {
         let mut file =

@@ -9,8 +9,8 @@ use rustix::io::Errno;
 
 use crate::error::Error;
 
-/// Locks a directory for this process. The kernel releases the lock when the process ends, so there are no
-/// stale locks.
+/// Locks a directory for this process. The kernel releases the lock when the process ends, so there
+/// are no stale locks.
 #[derive(Debug)]
 pub(crate) struct DirLock {
     file: File,
@@ -48,8 +48,8 @@ impl DirLock {
 
 impl Drop for DirLock {
     fn drop(&mut self) {
-        // Closing the file is not enough: a child process that another thread is starting has a copy of the
-        // descriptor until it calls exec.
+        // Closing the file is not enough: a child process that another thread is starting has a
+        // copy of the descriptor until it calls exec.
         let _ = flock(&self.file, FlockOperation::Unlock);
     }
 }

@@ -1,19 +1,20 @@
 //! The applied state as records in sled: a cache that can always be rebuilt.
 //!
-//! sled 0.34 can lose acknowledged writes in a power failure (it calls `sync_file_range`, which flushes
-//! neither the disk's cache nor the file's metadata), and its files may be unreadable afterwards. So this
-//! module does not rely on them:
+//! sled 0.34 can lose acknowledged writes in a power failure (it calls `sync_file_range`, which
+//! flushes neither the disk's cache nor the file's metadata), and its files may be unreadable
+//! afterwards. So this module does not rely on them:
 //!
 //! - Records are written in one atomic batch with the index up to which they are applied.
-//! - The batch includes the caller's digest of its state. After loading the records, the caller compares
-//!   digests; a difference is treated like any other corruption.
-//! - A folder that is missing, damaged, from another format or cluster, ahead of the log or behind the
-//!   snapshot is not an error but [`Opened::Vacant`]: the caller rebuilds it from snapshot and log.
+//! - The batch includes the caller's digest of its state. After loading the records, the caller
+//!   compares digests; a difference is treated like any other corruption.
+//! - A folder that is missing, damaged, from another format or cluster, ahead of the log or behind
+//!   the snapshot is not an error but [`Opened::Vacant`]: the caller rebuilds it from snapshot and
+//!   log.
 //! - The log does not depend on it: it is compacted up to snapshots only.
 //!
-//! sled reports some corruption by panicking. Panics are caught around every call and treated as corruption;
-//! the panic hook still prints its message. The caller should call [`RecordStore::flush`] after each snapshot and
-//! before the process ends.
+//! sled reports some corruption by panicking. Panics are caught around every call and treated as
+//! corruption; the panic hook still prints its message. The caller should call
+//! [`RecordStore::flush`] after each snapshot and before the process ends.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,15 +36,16 @@ use keys::{Stamp, record_key, split_key};
 /// sled's cache size in bytes. It can be small, because records are only read at start.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// How often sled's flush thread runs. It also moves the last live pages out of old segments, which writes alone
-/// do too slowly to keep the file from growing. It runs rarely, because its fsync competes with that of the log.
+/// How often sled's flush thread runs. It also moves the last live pages out of old segments, which
+/// writes alone do too slowly to keep the file from growing. It runs rarely, because its fsync
+/// competes with that of the log.
 const CLEANUP_INTERVAL_MILLIS: u64 = 10_000;
 
 /// Records per batch while rebuilding.
 const REBUILD_BATCH: usize = 1000;
 
-/// sled's threads keep a store's files open for a moment after it was dropped, so that opening the same
-/// folder again fails. If it fails for longer than this, another process has locked it.
+/// sled's threads keep a store's files open for a moment after it was dropped, so that opening the
+/// same folder again fails. If it fails for longer than this, another process has locked it.
 const LOCK_ATTEMPTS: u32 = 200;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// sled's message for a locked folder. sled does not preserve the error kind.
@@ -242,7 +244,8 @@ impl RecordStore {
         }
     }
 
-    /// Atomically writes the records of one or more entries, and the position up to which they are applied.
+    /// Atomically writes the records of one or more entries, and the position up to which they are
+    /// applied.
     ///
     /// # Errors
     /// See [`Error`]; the records are unchanged.
@@ -368,8 +371,8 @@ impl SledError {
     }
 }
 
-/// Calls sled, treating a panic as corruption. The call shares no state with us, so a panic cannot leave any
-/// half changed.
+/// Calls sled, treating a panic as corruption. The call shares no state with us, so a panic cannot
+/// leave any half changed.
 fn catch_sled<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, SledError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),

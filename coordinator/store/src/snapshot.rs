@@ -9,10 +9,10 @@
 //!   +------------------------------+--------------------------+-----+------------------------+
 //! ```
 //!
-//! - A snapshot is written under a temporary name, synced and renamed; then its directory is synced. Only
-//!   then may the log be compacted up to it.
-//! - The newest two are kept, and always the newest one that the log continues from. A damaged file is
-//!   skipped with a warning, and an older one is used if the log reaches back to it.
+//! - A snapshot is written under a temporary name, synced and renamed; then its directory is
+//!   synced. Only then may the log be compacted up to it.
+//! - The newest two are kept, and always the newest one that the log continues from. A damaged file
+//!   is skipped with a warning, and an older one is used if the log reaches back to it.
 //! - A snapshot from a leader is ahead of the log until the log is reset to it.
 
 mod format;
@@ -48,8 +48,8 @@ pub struct SnapshotMeta {
     pub meta: Bytes,
 }
 
-/// The snapshots of one member. Clones share them, so that one thread can write a snapshot while another
-/// appends to the log.
+/// The snapshots of one member. Clones share them, so that one thread can write a snapshot while
+/// another appends to the log.
 #[derive(Debug, Clone)]
 pub struct Snapshots {
     shared: Arc<Shared>,

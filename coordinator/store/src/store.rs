@@ -16,15 +16,16 @@ use crate::wal::{MIN_SEGMENT_BYTES, TornWrite, Wal};
 pub struct Options {
     /// The cluster that the directory belongs to.
     pub cluster: ClusterId,
-    /// The size of a log segment in bytes; a multiple of 4096. There are up to four on disk even if the log is
-    /// almost empty.
+    /// The size of a log segment in bytes; a multiple of 4096. There are up to four on disk even if
+    /// the log is almost empty.
     pub segment_bytes: u64,
 }
 
 /// Invalid options.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
 #[error(
-    "store options: `segment_bytes` is {0} and must be a multiple of {MIN_SEGMENT_BYTES}, at most 1 GiB"
+    "store options: `segment_bytes` is {0} and must be a multiple of {MIN_SEGMENT_BYTES}, at most \
+     1 GiB"
 )]
 pub struct OptionsError(u64);
 
@@ -43,7 +44,8 @@ pub struct Recovered {
     pub cut: Option<TornWrite>,
 }
 
-/// The log and the snapshots of one member. All calls are blocking; only one process can open a directory.
+/// The log and the snapshots of one member. All calls are blocking; only one process can open a
+/// directory.
 ///
 /// ```text
 ///   <dir>/LOCK          held while the store is open
@@ -78,12 +80,12 @@ impl Options {
 }
 
 impl LogStore {
-    /// Opens a directory, and creates it if it is missing. A new one has no recovered state and needs
-    /// [`LogStore::bootstrap`].
+    /// Opens a directory, and creates it if it is missing. A new one has no recovered state and
+    /// needs [`LogStore::bootstrap`].
     ///
     /// # Errors
-    /// If another process uses it, it belongs to another cluster or a newer version, it is damaged, or an I/O
-    /// error occurs. See [`Error`].
+    /// If another process uses it, it belongs to another cluster or a newer version, it is damaged,
+    /// or an I/O error occurs. See [`Error`].
     pub fn open(dir: &Path, options: &Options) -> Result<(Self, Option<Recovered>), Error> {
         options.validate().map_err(|error| Error::Refused(error.to_string()))?;
         make_dir(dir)?;
@@ -138,8 +140,9 @@ impl LogStore {
     /// Writes a batch.
     ///
     /// # Errors
-    /// After [`Error::DiskFull`] the log is unchanged and the call can be retried. After any other error but
-    /// [`Error::Refused`] the store stops, and the process has to restart to see what was written.
+    /// After [`Error::DiskFull`] the log is unchanged and the call can be retried. After any other
+    /// error but [`Error::Refused`] the store stops, and the process has to restart to see what was
+    /// written.
     pub fn append(&mut self, batch: &Batch<'_>) -> Result<(), Error> {
         if let Some(to) = batch.reset
             && !self.snapshots.positions().contains(&to)
@@ -153,9 +156,9 @@ impl LogStore {
         Ok(())
     }
 
-    /// Compacts the log up to and including `to`, at most up to the newest durable snapshot. Keeping some
-    /// entries before that snapshot avoids sending it to slow followers. Does nothing if the log is already
-    /// compacted that far.
+    /// Compacts the log up to and including `to`, at most up to the newest durable snapshot.
+    /// Keeping some entries before that snapshot avoids sending it to slow followers. Does nothing
+    /// if the log is already compacted that far.
     ///
     /// # Errors
     /// [`Error::NoDurableSnapshot`], and as [`LogStore::append`].

@@ -50,8 +50,8 @@ pub struct HardState {
 /// One atomic write.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Batch<'a> {
-    /// Drops the whole log and restarts it after this position, for which there must be a durable snapshot.
-    /// Applied before the entries.
+    /// Drops the whole log and restarts it after this position, for which there must be a durable
+    /// snapshot. Applied before the entries.
     pub reset: Option<Position>,
     /// Consecutive entries. They replace existing entries from the first one's index on.
     pub entries: &'a [Entry],
@@ -61,7 +61,8 @@ pub struct Batch<'a> {
     pub sync: bool,
 }
 
-/// The cluster that a directory belongs to, so that a member never starts with the files of another cluster.
+/// The cluster that a directory belongs to, so that a member never starts with the files of another
+/// cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct ClusterId(pub [u8; 16]);
 

@@ -10,13 +10,15 @@
 //!                so that the log can be read from any segment on
 //! ```
 //!
-//! - One [`Batch`] is one write, one CRC and at most one fdatasync, so commits are cheap when a batch has
-//!   many entries. Segments are filled with zeros beforehand, so that fdatasync has no metadata to write.
-//! - A segment is started only when the previous one is durable. Files are synced before they are renamed.
-//! - Opening truncates a torn write and refuses corruption; see [`replay`]. What is cut is overwritten with
-//!   zeros.
-//! - A full disk is detected when a segment is preallocated, before anything is written. The log stops after
-//!   a failed fsync.
+//! - One [`Batch`] is one write, one CRC and at most one fdatasync, so commits are cheap when a
+//!   batch has many entries. Segments are filled with zeros beforehand, so that fdatasync has no
+//!   metadata to write.
+//! - A segment is started only when the previous one is durable. Files are synced before they are
+//!   renamed.
+//! - Opening truncates a torn write and refuses corruption; see [`replay`]. What is cut is
+//!   overwritten with zeros.
+//! - A full disk is detected when a segment is preallocated, before anything is written. The log
+//!   stops after a failed fsync.
 //! - Compaction writes a mark, then deletes whole segments, oldest first.
 
 mod frame;
@@ -285,7 +287,8 @@ impl Wal {
         if sync { self.sync() } else { Ok(()) }
     }
 
-    /// Encodes the content into the buffer, after space for the head and, at the start of a segment, a checkpoint.
+    /// Encodes the content into the buffer, after space for the head and, at the start of a
+    /// segment, a checkpoint.
     fn encode(&mut self, content: &Content<'_>) {
         let buffer = &mut self.buffer;
         buffer.clear();
@@ -357,8 +360,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Waits until the pool has its reserve, before entries are written. Otherwise entries could fill the last
-    /// segment, which votes and compaction marks need.
+    /// Waits until the pool has its reserve, before entries are written. Otherwise entries could
+    /// fill the last segment, which votes and compaction marks need.
     fn wait_for_reserve(&mut self, reserved: usize) -> Result<(), Error> {
         if reserved == 0 || self.pool.ready() >= reserved {
             return Ok(());
@@ -370,7 +373,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Deletes segments that have only compacted entries, oldest first, so that there is never a gap.
+    /// Deletes segments that have only compacted entries, oldest first, so that there is never a
+    /// gap.
     fn delete_compacted(&mut self) {
         while let Some(oldest) = self.full.front() {
             if oldest.highest > self.base.index {

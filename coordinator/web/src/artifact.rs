@@ -1,8 +1,8 @@
 //! Serves the content of a pipeline step's output artifact: a file as it is, and a folder as a tar
 //! archive.
 //!
-//! The coordinator opens no file itself. The step's node reads it with the rights of the step's job,
-//! and a bucket is read with the keys of the run's namespace.
+//! The coordinator opens no file itself. The step's node reads it with the rights of the step's
+//! job, and a bucket is read with the keys of the run's namespace.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ use muster_state::{Job, State};
 use super::subject::{Result, Subject, not_found};
 
 const TAR_BLOCK: usize = 512;
-/// The name of a folder in its archive. It is short, so that its entry is the archive's first block.
+/// The name of a folder in its archive. It is short, so that its entry is the archive's first
+/// block.
 const ARCHIVE_ROOT: &str = "artifact";
 const MAX_BUCKET_OBJECTS: usize = 10_000;
 
@@ -36,8 +37,8 @@ enum Content {
     Archive(Chunks),
 }
 
-/// Returns whether the caller may read artifacts of a run. Steps decide what they put there, as with
-/// their logs, so the same permission applies.
+/// Returns whether the caller may read artifacts of a run. Steps decide what they put there, as
+/// with their logs, so the same permission applies.
 pub(super) fn require_access(caller: &Caller, run: &Subject) -> Result<()> {
     run.require(caller, "get")?;
     run.require_logs(caller)

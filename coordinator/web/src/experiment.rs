@@ -203,7 +203,8 @@ fn stored_trial<'v>(view: View<'v>, experiment: &Subject, name: &str) -> Option<
     view.state.tables().objects.get(&key)
 }
 
-/// Returns the curves of the trials that the user has chosen, or else of the best and the running ones.
+/// Returns the curves of the trials that the user has chosen, or else of the best and the running
+/// ones.
 fn overlaid_curves(
     view: View<'_>,
     experiment: &Subject,

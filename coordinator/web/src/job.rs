@@ -1,5 +1,5 @@
-//! The page of a job: its ranks and what they use, its training, its events and the failure that ended
-//! each generation.
+//! The page of a job: its ranks and what they use, its training, its events and the failure that
+//! ended each generation.
 
 use muster_driver::Clock;
 use muster_model::{GangPhase, Millis, ReplicaId, Severity, Timestamp};

@@ -156,7 +156,8 @@ fn archived(view: View<'_>) -> impl Iterator<Item = JobId> {
     })
 }
 
-/// Collects the ids of the jobs outside the archive. Rows are built later for the few jobs that are sent.
+/// Collects the ids of the jobs outside the archive. Rows are built later for the few jobs that are
+/// sent.
 fn lists(view: View<'_>) -> JobLists {
     let tables = view.state.tables();
     let mut selection = selection(view);
@@ -284,7 +285,8 @@ pub(super) fn all(view: View<'_>) -> Value {
     json!({"jobs": view.rows(&ids, |id| row(view, *id))})
 }
 
-/// Returns the ClusterQueues, or else the parts of them that belong to the LocalQueues that the user may list.
+/// Returns the ClusterQueues, or else the parts of them that belong to the LocalQueues that the
+/// user may list.
 fn queues(view: View<'_>) -> Vec<QueueRow> {
     let View { state, caller, .. } = view;
     if is_allowed(caller, "list", "ClusterQueue", None) {

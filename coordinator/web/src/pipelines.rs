@@ -137,7 +137,8 @@ fn inputs(pipeline: &Pipeline) -> Vec<Value> {
     inputs.collect()
 }
 
-/// Starts a run of an uploaded pipeline, or creates a schedule for it. Responds as [`submit::submit`] does.
+/// Starts a run of an uploaded pipeline, or creates a schedule for it. Responds as
+/// [`submit::submit`] does.
 pub(super) async fn start(
     context: &RestContext,
     caller: &Caller,
@@ -203,7 +204,8 @@ fn runs_of<'v>(view: View<'v>, schedule: &Subject, uid: &Uid) -> Vec<(&'v Object
     runs
 }
 
-/// Returns the first scheduled time that has no run yet. It is in the past while earlier runs delay it.
+/// Returns the first scheduled time that has no run yet. It is in the past while earlier runs delay
+/// it.
 fn next_time(
     spec: &RecurringSpec,
     status: &RecurringStatus,

@@ -27,8 +27,8 @@ fn phase(status: &ServiceStatus) -> &'static str {
     }
 }
 
-/// Selects the backends that clients call. A request passes a transformer and then the predictor, and
-/// must count once.
+/// Selects the backends that clients call. A request passes a transformer and then the predictor,
+/// and must count once.
 fn faces_clients(key: &ObjectKey, status: &ServiceStatus) -> impl Fn(&BackendName) -> bool + use<> {
     let has_transformer = status.components.contains_key(&Component::Transformer);
     let predictor = status.components.get(&Component::Predictor).into_iter();

@@ -59,16 +59,17 @@ const MIN_COMPRESSED_BYTES: u64 = 1024;
 
 /// The content security policy: only the page's own files may run, and only lit-html may turn text
 /// into elements.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
-    frame-src 'self'; \
-    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types lit-html";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self' blob:; connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action \
+    'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types lit-html";
 
 /// The document in which the page shows an HTML artifact.
 const FRAME_PATH: &str = "/assets/frame.html";
-/// `sandbox` gives that document an origin of its own, without the session, however it is opened. Its
-/// scripts may run, but load nothing and submit nothing.
-const FRAME_POLICY: &str = "sandbox allow-scripts; default-src 'none'; script-src 'unsafe-inline' 'unsafe-eval'; \
-    style-src 'unsafe-inline'; img-src data: blob:; font-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
+/// `sandbox` gives that document an origin of its own, without the session, however it is opened.
+/// Its scripts may run, but load nothing and submit nothing.
+const FRAME_POLICY: &str = "sandbox allow-scripts; default-src 'none'; script-src 'unsafe-inline' \
+    'unsafe-eval'; style-src 'unsafe-inline'; img-src data: blob:; font-src data:; base-uri \
+    'none'; form-action 'none'; frame-ancestors 'self'";
 
 const SECURITY_HEADERS: [(&str, &str); 7] = [
     ("content-security-policy", CONTENT_SECURITY_POLICY),

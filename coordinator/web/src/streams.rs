@@ -52,8 +52,8 @@ pub struct WebStreams {
     /// A separate lock for the first rendering of a view, so that a page that opens does not wait
     /// until all open pages have been refreshed.
     first_rendering: Arc<tokio::sync::Mutex<()>>,
-    /// A separate lock for experiments, runs and usage, whose rendering time grows with their trials,
-    /// steps and records and must not delay other pages.
+    /// A separate lock for experiments, runs and usage, whose rendering time grows with their
+    /// trials, steps and records and must not delay other pages.
     slow_rendering: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -82,8 +82,8 @@ fn hours(millis: u64) -> f64 {
     (millis as f64 / 3600.0).round() / 1000.0
 }
 
-/// Returns each user's share of the recent usage, which decides whose job goes first. Those who may not view the whole
-/// cluster get only their own.
+/// Returns each user's share of the recent usage, which decides whose job goes first. Those who may
+/// not view the whole cluster get only their own.
 pub(super) fn shares(view: View<'_>) -> Vec<Value> {
     let now = Clock.now();
     let mut users: BTreeMap<&UserName, (RecentUsage, u64)> = BTreeMap::new();

@@ -20,7 +20,8 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// An older reading is not shown as the current one.
 const MAX_READING_AGE: Millis = Millis(3 * POLL_INTERVAL.0);
 const MAX_BUCKETS: usize = 180;
-/// With [`MAX_BUCKETS`], this gives a node a history of two hours. That of a job covers its whole life.
+/// With [`MAX_BUCKETS`], this gives a node a history of two hours. That of a job covers its whole
+/// life.
 const MAX_NODE_BUCKET_WIDTH: Millis = Millis(40_000);
 /// Further ranks have only a current reading, and count towards the mean of their job.
 const MAX_RANK_HISTORIES: usize = 2048;
@@ -66,7 +67,8 @@ struct Bucket {
     /// The time of the last reading.
     at: Timestamp,
     count: u32,
-    /// Busy cores, MiB of memory, the mean percentage of the GPUs, and MiB of GPU memory. NaN is unknown.
+    /// Busy cores, MiB of memory, the mean percentage of the GPUs, and MiB of GPU memory. NaN is
+    /// unknown.
     values: [f32; 4],
 }
 
@@ -169,8 +171,8 @@ impl Meter {
         self.measured = usage;
     }
 
-    /// Adds the latest reading to the history. A full history gets wider buckets, up to `max_width`,
-    /// and then loses its oldest one.
+    /// Adds the latest reading to the history. A full history gets wider buckets, up to
+    /// `max_width`, and then loses its oldest one.
     fn append_latest(&mut self, max_width: Millis) {
         self.append(self.latest);
         while self.buckets.len() > MAX_BUCKETS {

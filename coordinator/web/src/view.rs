@@ -16,7 +16,8 @@ use super::utilization::Utilization;
 
 /// Number of list rows that are sent at a time.
 pub(super) const PAGE_ROWS: usize = 50;
-/// A stream ends after this time. The page then reconnects, and its session and credentials are checked again.
+/// A stream ends after this time. The page then reconnects, and its session and credentials are
+/// checked again.
 pub(super) const MAX_STREAM_DURATION: Duration = Duration::from_secs(300);
 /// Longer messages and values are truncated.
 const MAX_TEXT_CHARS: usize = 1000;

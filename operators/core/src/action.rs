@@ -53,8 +53,8 @@ pub enum RefusalKind {
     Blocked,
 }
 
-/// A JobSet, or the Job of an MPI launcher, that upstream's operator has created. Its pods belong to another controller,
-/// so they cannot be adopted.
+/// A JobSet, or the Job of an MPI launcher, that upstream's operator has created. Its pods belong
+/// to another controller, so they cannot be adopted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Predecessor {
     Active,
@@ -104,8 +104,8 @@ pub enum Grace {
 pub enum Action {
     /// List the job's pods, and reconcile again with the result.
     ListPods,
-    /// Store the ledger, provided that the job is unchanged and no earlier action has failed. If it is not stored, the
-    /// remaining actions are void.
+    /// Store the ledger, provided that the job is unchanged and no earlier action has failed. If it
+    /// is not stored, the remaining actions are void.
     Record(Box<Ledger>),
     /// Make sure that these [`Plan::dependents`] exist. If they do not, no pod is created.
     CreateDependents(Dependents),

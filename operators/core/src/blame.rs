@@ -1,5 +1,5 @@
-//! Finds the failed ranks of a generation, and decides between a restart and the end of the job by the rules that the
-//! coordinator uses.
+//! Finds the failed ranks of a generation, and decides between a restart and the end of the job by
+//! the rules that the coordinator uses.
 
 use muster_model::{
     Cause, ExitStatus, Failure, JobOrigin, Rank, RestartHistory, RestartLimits, RestartPolicy,
@@ -38,7 +38,8 @@ impl Inquiry<'_> {
             !exit.status.is_success() && precedes_stop && is_recent && pod.disruption.is_none()
         };
         let exits = || pod.exits.iter().filter(is_own);
-        // The sidecar ends a generation by exiting with 1. The program often fails next, for lack of the sidecar.
+        // The sidecar ends a generation by exiting with 1. The program often fails next, for lack
+        // of the sidecar.
         if let Some(exit) = exits().find(|exit| {
             exit.is_sidecar() && (exit.is_previous || exit.status == ExitStatus::Code(1))
         }) {
@@ -86,7 +87,8 @@ impl Inquiry<'_> {
     pub(crate) fn loss(&self, rank: Rank, what: &str) -> Blame {
         let mut blame = self.blame(rank, ExitStatus::Lost, None);
         blame.description = format!("{} {what}", self.name(rank));
-        // A gang that has not started yet loses no work, so no restart policy is against another try.
+        // A gang that has not started yet loses no work, so no restart policy is against another
+        // try.
         if self.ledger.run.opened.is_none() {
             blame.policy = RestartPolicy::OnFailure;
         }
@@ -114,7 +116,8 @@ impl Inquiry<'_> {
         format!("Pod {} (rank {rank})", self.plan.pod_name(rank))
     }
 
-    /// Decides what follows from the failure of the current generation, which was noticed at `ledger.since`.
+    /// Decides what follows from the failure of the current generation, which was noticed at
+    /// `ledger.since`.
     pub(crate) fn judge(&self, blame: &Blame) -> Judgement {
         let ledger = self.ledger;
         let limits = RestartLimits::default();

@@ -54,8 +54,8 @@ pub enum IfExists {
     UseIfSameSelector,
     /// Apply this merge patch. The job must control the object.
     Patch(Value),
-    /// Use it without reading it. The object is a Secret, to which the caller adds a new key pair as `ssh-privatekey`
-    /// and `ssh-publickey`.
+    /// Use it without reading it. The object is a Secret, to which the caller adds a new key pair
+    /// as `ssh-privatekey` and `ssh-publickey`.
     KeepSshKey,
 }
 

@@ -11,7 +11,8 @@ use crate::plan::{InvalidJob, Plan};
 use crate::pod::Pod;
 use crate::status::{Report, end_message};
 
-/// Fails an invalid job, unless it has pods: an edit or a stricter operator must not end a training.
+/// Fails an invalid job, unless it has pods: an edit or a stricter operator must not end a
+/// training.
 pub(crate) fn reject(seen: &Observation<'_>, invalid: &InvalidJob, outcome: &mut Outcome) {
     let mut ledger =
         seen.job.ledger.clone().unwrap_or_else(|| Ledger::new(seen.job.uid.clone(), seen.now));

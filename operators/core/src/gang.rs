@@ -116,7 +116,8 @@ impl<'a> Gang<'a> {
 
 /// A program that exits with 0 because it was asked to stop has not finished its work.
 fn is_success(pod: &Pod, main: &str) -> bool {
-    // The kubelet reports an eviction only with the final phase. That is awaited unless another container delays it.
+    // The kubelet reports an eviction only with the final phase. That is awaited unless another
+    // container delays it.
     let is_settled = pod.phase == PodPhase::Failed || !pod.is_over;
     let has_succeeded =
         pod.phase == PodPhase::Succeeded || (is_settled && pod.has_exited_with_zero(main));

@@ -20,7 +20,8 @@ const REPLACED_MANAGERS: [&str; 3] = [
     "trainer.kubeflow.org/trainjob-controller",
 ];
 
-/// The resources that the operator runs. The versions of one resource are in the order of preference.
+/// The resources that the operator runs. The versions of one resource are in the order of
+/// preference.
 pub fn kinds() -> Vec<Resource> {
     let is_training =
         |resource: &Resource| resource.is_job() && resource.info().group.ends_with("kubeflow.org");
@@ -105,7 +106,8 @@ impl Job {
         &self.status.stored
     }
 
-    /// Whether [`crate::reconcile()`] needs the job's plan. It does not once the job has ended and been cleaned up.
+    /// Whether [`crate::reconcile()`] needs the job's plan. It does not once the job has ended and
+    /// been cleaned up.
     pub fn needs_plan(&self) -> bool {
         let is_settled = match self.ledger.as_ref().map(|ledger| &ledger.phase) {
             Some(Phase::Ended { is_clean, .. }) => *is_clean,

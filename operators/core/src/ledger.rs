@@ -1,5 +1,5 @@
-//! What the operator remembers about a job. It is stored in an annotation, because the CRDs prune unknown fields of the
-//! status.
+//! What the operator remembers about a job. It is stored in an annotation, because the CRDs prune
+//! unknown fields of the status.
 
 use muster_model::{Failure, Generation, Millis, Rank, RestartPolicy, Streaks, Timestamp, Uid};
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,8 @@ const MAX_STORED_RANGES: usize = 4096;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Ledger {
-    /// Rises for every new set of pods. Pods that were adopted from upstream's operator are generation 0.
+    /// Rises for every new set of pods. Pods that were adopted from upstream's operator are
+    /// generation 0.
     pub generation: Generation,
     /// How often the gang has been restarted after a failure or an eviction.
     pub restarts: u32,
@@ -97,9 +98,11 @@ pub(crate) struct Blame {
     /// Names the pod, and says what happened to it.
     pub(crate) description: String,
     pub(crate) policy: RestartPolicy,
-    /// Whether the pod was asked to stop. The other ranks then get their whole grace period too, to save a checkpoint.
+    /// Whether the pod was asked to stop. The other ranks then get their whole grace period too, to
+    /// save a checkpoint.
     pub(crate) may_save: bool,
-    /// Whether the pod was deleted, as by a drain or a preemption. That does not count against `backoffLimit`.
+    /// Whether the pod was deleted, as by a drain or a preemption. That does not count against
+    /// `backoffLimit`.
     pub(crate) is_eviction: bool,
 }
 
@@ -137,7 +140,8 @@ impl Ledger {
         }
     }
 
-    /// Returns `None` for an annotation that is damaged or belongs to another job. The job's pods are then adopted.
+    /// Returns `None` for an annotation that is damaged or belongs to another job. The job's pods
+    /// are then adopted.
     pub(crate) fn read(text: &str, uid: &Uid) -> Option<Self> {
         let is_usable = |ledger: &Self| {
             ledger.uid == *uid && ledger.generation.0 < u32::MAX && ledger.restarts < u32::MAX
@@ -167,7 +171,8 @@ impl RankSet {
         self.0.get(index).is_some_and(|[first, _]| *first <= rank.0)
     }
 
-    /// The part that is stored. The pods of the other ranks tell their success as long as they exist.
+    /// The part that is stored. The pods of the other ranks tell their success as long as they
+    /// exist.
     pub(crate) fn stored(&self) -> Self {
         Self(self.0.iter().take(MAX_STORED_RANGES).copied().collect())
     }

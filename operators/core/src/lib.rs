@@ -1,14 +1,16 @@
 //! L1: the decisions of the Kubernetes operator.
 //!
-//! [`reconcile()`] maps a job, its pods, the unhealthy nodes and the time to a list of actions. It remembers nothing: what
-//! must outlast the process is in the job's [`Ledger`], an annotation that is written before the actions that follow
-//! from it.
+//! [`reconcile()`] maps a job, its pods, the unhealthy nodes and the time to a list of actions. It
+//! remembers nothing: what must outlast the process is in the job's [`Ledger`], an annotation that
+//! is written before the actions that follow from it.
 //!
-//! Three rules keep ranks and generations apart, whatever the age of a cache or the number of operators:
+//! Three rules keep ranks and generations apart, whatever the age of a cache or the number of
+//! operators:
 //!
-//! - A rank's pod always has the same name, and is removed by force only from a node that is known to be off.
-//! - Pods are created with a scheduling gate, which is removed only once the job's pods are exactly those of one
-//!   generation.
+//! - A rank's pod always has the same name, and is removed by force only from a node that is known
+//!   to be off.
+//! - Pods are created with a scheduling gate, which is removed only once the job's pods are exactly
+//!   those of one generation.
 //! - Nothing follows from the absence of a pod until the API server has confirmed it.
 
 mod action;

@@ -1,7 +1,8 @@
 //! How the launcher of an MPI job reaches its workers.
 //!
-//! The images decide: those of `kubeflow.org/v2beta1` and of TrainJobs run sshd, and those of `kubeflow.org/v1` only
-//! sleep, so they are entered with `kubectl exec`. Either way a launcher can enter the workers of its own job only.
+//! The images decide: those of `kubeflow.org/v2beta1` and of TrainJobs run sshd, and those of
+//! `kubeflow.org/v1` only sleep, so they are entered with `kubectl exec`. Either way a launcher can
+//! enter the workers of its own job only.
 
 use std::sync::Arc;
 
@@ -46,7 +47,8 @@ impl Transport {
         Some(Self::Ssh { folder: named.unwrap_or(ROOT_SSH_FOLDER).to_owned() })
     }
 
-    /// Whether one of the kind's variables applies. With ssh, those that serve Muster's remote shell do not.
+    /// Whether one of the kind's variables applies. With ssh, those that serve Muster's remote
+    /// shell do not.
     pub(crate) fn uses(&self, variable: &EnvTemplate) -> bool {
         let names_hostfile = variable
             .value
@@ -62,7 +64,8 @@ impl Plan {
         format!("{}-config", self.job.name)
     }
 
-    /// The name has a part of the job's uid, because the operator may not read Secrets to find out whose they are.
+    /// The name has a part of the job's uid, because the operator may not read Secrets to find out
+    /// whose they are.
     fn key_name(&self) -> String {
         let suffix: String = self.job.uid.0.chars().take(8).collect();
         format!("{}-ssh-{suffix}", self.job.name)
@@ -150,7 +153,8 @@ impl Plan {
         dependents
     }
 
-    /// Adds the volumes and defaults of MPI to the `spec` of a pod. `pods` are the job's other pods.
+    /// Adds the volumes and defaults of MPI to the `spec` of a pod. `pods` are the job's other
+    /// pods.
     pub(crate) fn add_mpi(&self, spec: &mut Value, role: RoleIndex, pods: &[Arc<Pod>]) {
         let Some(transport) = &self.transport else { return };
         let main = self.gang.role(role).pod.main;
@@ -160,7 +164,8 @@ impl Plan {
             list(&mut spec["volumes"]).push(volume);
         };
         if let Transport::Ssh { folder } = transport {
-            // ssh refuses a private key that others can read, but only if its user owns the file. Root owns it here.
+            // ssh refuses a private key that others can read, but only if its user owns the file.
+            // Root owns it here.
             let mode = if folder == ROOT_SSH_FOLDER { 0o600 } else { 0o644 };
             let files = json!([
                 {"key": "ssh-privatekey", "path": "id_rsa"},
@@ -193,7 +198,8 @@ impl Plan {
             return;
         }
         match transport {
-            // DNS may still have the addresses of the previous generation, and mpirun does not try again.
+            // DNS may still have the addresses of the previous generation, and mpirun does not try
+            // again.
             Transport::Ssh { .. } => {
                 let aliases = pods.iter().filter_map(|pod| {
                     let names = [self.host(self.rank_of(pod)?), pod.name.clone()];
@@ -231,6 +237,7 @@ fn exec_script(container: &str) -> String {
          while [ \"${{1#-}}\" != \"$1\" ]; do shift; done\n\
          pod=$1\n\
          shift\n\
-         exec {KUBECTL_FOLDER}/kubectl exec \"$pod\" --container '{container}' -- /bin/sh -c \"$*\"\n"
+         exec {KUBECTL_FOLDER}/kubectl exec \"$pod\" --container '{container}' -- /bin/sh -c \
+         \"$*\"\n"
     )
 }

@@ -1,4 +1,5 @@
-//! What a job's manifest means on Kubernetes: its gang, how the pods find each other, and who places them.
+//! What a job's manifest means on Kubernetes: its gang, how the pods find each other, and who
+//! places them.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::pod_group::Placement;
 use crate::pod_template;
 use crate::settings::Settings;
 
-/// In a gang of up to this size every replica has its own Service, as upstream. In a larger one only rank 0 does.
+/// In a gang of up to this size every replica has its own Service, as upstream. In a larger one
+/// only rank 0 does.
 const MAX_SIZE_WITH_OWN_SERVICES: u32 = 32;
 
 /// The port of rank 0 in a TrainJob.
@@ -183,8 +185,9 @@ impl Plan {
             && !matches!(self.transport, Some(Transport::Exec { .. }))
     }
 
-    /// Whether that Service is created just before the last pod. Kubernetes looks at all pods of a Service whenever one is
-    /// added, which doubles the time for a large gang. Pods without a gate would start without their names.
+    /// Whether that Service is created just before the last pod. Kubernetes looks at all pods of a
+    /// Service whenever one is added, which doubles the time for a large gang. Pods without a gate
+    /// would start without their names.
     pub(crate) fn has_late_subdomain(&self) -> bool {
         let is_gated = |template: &Value| nonempty(&template["spec"]["nodeName"]).is_none();
         self.has_subdomain()
@@ -223,8 +226,8 @@ impl Plan {
         pod.containers.get(pod.main).map_or("", |main| &main.name)
     }
 
-    /// The grace period of a pod whose gang cannot go on. Python ignores SIGTERM as the first process of a container,
-    /// so the default would delay every restart by 30 s.
+    /// The grace period of a pod whose gang cannot go on. Python ignores SIGTERM as the first
+    /// process of a container, so the default would delay every restart by 30 s.
     pub(crate) fn short_grace(&self, pod: &Pod) -> Grace {
         let template = self.rank_of(pod).map(|rank| &self.templates[self.role_of(rank).0]);
         if template

@@ -1,4 +1,5 @@
-//! Who keeps a gang from being placed by halves, and the PodGroups of Volcano and scheduler-plugins.
+//! Who keeps a gang from being placed by halves, and the PodGroups of Volcano and
+//! scheduler-plugins.
 
 use muster_kinds::QUEUE_LABEL;
 use muster_model::{Resources, RoleSpec};
@@ -22,7 +23,8 @@ pub(crate) enum Placement {
     /// Kueue, another scheduler or the job's author decides.
     External,
     Volcano,
-    /// The coscheduling plugin, in the scheduler of this name or else in the one that the pods name.
+    /// The coscheduling plugin, in the scheduler of this name or else in the one that the pods
+    /// name.
     Coscheduling {
         scheduler: Option<String>,
     },

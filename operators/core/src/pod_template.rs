@@ -30,7 +30,8 @@ pub(crate) fn list(field: &mut Value) -> &mut Vec<Value> {
     field.as_array_mut().expect("was made a list")
 }
 
-/// Checks the types of the fields to which the operator adds. The API server checks all others when it gets the pod.
+/// Checks the types of the fields to which the operator adds. The API server checks all others when
+/// it gets the pod.
 pub(crate) fn wrong_types(template: &Value) -> Vec<String> {
     let mut objects: Vec<String> =
         ["", "/metadata", "/metadata/labels", "/metadata/annotations", "/spec", "/spec/dnsConfig"]
@@ -81,7 +82,8 @@ impl Plan {
         if nonempty(&spec["nodeName"]).is_none() {
             list(&mut spec["schedulingGates"]).push(json!({"name": GATE}));
         }
-        // Without a grace period, the name of a deleted pod would be free while its rank still runs.
+        // Without a grace period, the name of a deleted pod would be free while its rank still
+        // runs.
         if spec["terminationGracePeriodSeconds"] == 0 {
             spec["terminationGracePeriodSeconds"] = json!(1);
         }
@@ -124,7 +126,8 @@ impl Plan {
         })
     }
 
-    /// Gives the pod its name below the job's Service, and lets it find the others by their short names.
+    /// Gives the pod its name below the job's Service, and lets it find the others by their short
+    /// names.
     fn add_names(&self, spec: &mut Value, rank: Rank) {
         if spec["hostNetwork"] == true && nonempty(&spec["dnsPolicy"]).is_none() {
             spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
@@ -146,7 +149,8 @@ impl Plan {
             for container in
                 containers.filter(|container| container["terminationMessagePolicy"].is_null())
             {
-                // The kubelet then puts the end of the log into the status, where a failure is read from.
+                // The kubelet then puts the end of the log into the status, where a failure is read
+                // from.
                 container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
             }
         }

@@ -1,4 +1,5 @@
-//! The life of a gang: first the transitions of its ledger, then the actions that the resulting phase calls for.
+//! The life of a gang: first the transitions of its ledger, then the actions that the resulting
+//! phase calls for.
 
 mod act;
 
@@ -15,7 +16,8 @@ use crate::pod::{Pod, PodPhase};
 use crate::pod_group::Placement;
 use crate::turns::TurnPosition;
 
-/// How long a job that is about to fail waits for its ranks to stop, since one of them may turn out to be the cause.
+/// How long a job that is about to fail waits for its ranks to stop, since one of them may turn out
+/// to be the cause.
 const MAX_VERDICT_DELAY: Millis = Millis(10_000);
 
 /// Decides what to do about a job.
@@ -103,7 +105,8 @@ impl<'a> Reconciler<'a> {
         self.outcome
     }
 
-    /// Takes over pods that the ledger does not know: those of upstream's operator, or those of a ledger that was lost.
+    /// Takes over pods that the ledger does not know: those of upstream's operator, or those of a
+    /// ledger that was lost.
     fn adopt(&mut self) {
         let seen = self.seen;
         let now = self.seen.now;
@@ -272,8 +275,8 @@ impl<'a> Reconciler<'a> {
         self.while_released(&gang)
     }
 
-    /// Whether a deciding rank has exited with 0, and its kubelet has yet to report the pod's phase. Other ranks often
-    /// fail when it leaves, which must not restart a finished job.
+    /// Whether a deciding rank has exited with 0, and its kubelet has yet to report the pod's
+    /// phase. Other ranks often fail when it leaves, which must not restart a finished job.
     fn may_be_succeeding(&self, gang: &Gang<'a>) -> bool {
         let role = self.plan.gang.success.role();
         let main = self.plan.main_container(role);
@@ -299,7 +302,8 @@ impl<'a> Reconciler<'a> {
         self.seen.refusal.filter(|refusal| refusal.generation == self.ledger.generation)
     }
 
-    /// Only the first generation fails for an invalid pod. Later the cause is a new admission policy, which may be lifted.
+    /// Only the first generation fails for an invalid pod. Later the cause is a new admission
+    /// policy, which may be lifted.
     fn invalid_pod(&self) -> Option<End> {
         let refusal = self.refusal().filter(|refusal| refusal.kind == RefusalKind::Invalid)?;
         (self.ledger.generation.0 == 1).then(|| End::Invalid { message: refusal.message.clone() })
@@ -333,8 +337,8 @@ impl<'a> Reconciler<'a> {
     }
 
     fn while_incomplete(&mut self, gang: &Gang<'a>) -> Next {
-        // An adopted gang is completed only while upstream's operator was still creating it, and only if the new pods
-        // expect no sidecar and no DNS names that the others lack.
+        // An adopted gang is completed only while upstream's operator was still creating it, and
+        // only if the new pods expect no sidecar and no DNS names that the others lack.
         let has_run = self.seen.job.status.conditions.holds(ConditionType::Running);
         let can_join = !has_run && !self.plan.has_sidecar && !self.plan.has_subdomain();
         let is_obstacle = |pod: &Pod| match pod.generation {
@@ -350,7 +354,8 @@ impl<'a> Reconciler<'a> {
         if self.refusal().is_none() {
             return Next::Stay;
         }
-        // Two gangs that each hold half of a quota would wait for each other. They return at different times.
+        // Two gangs that each hold half of a quota would wait for each other. They return at
+        // different times.
         let timeout = self.plan.settings.placement_timeout;
         let holds_quota = gang.pods().next().is_some() && gang.pods().all(|pod| pod.is_gated);
         if holds_quota && self.is_due(self.ledger.since.plus(timeout)) {
@@ -454,7 +459,8 @@ impl<'a> Reconciler<'a> {
     fn while_failing(&mut self, earlier: Blame) -> Next {
         let gang = self.gang();
         let is_resized = self.ledger.run.sizes != self.plan.sizes();
-        // The deciding ranks may have finished before they were deleted. Another rank's failure does not undo that.
+        // The deciding ranks may have finished before they were deleted. Another rank's failure
+        // does not undo that.
         if !is_resized && gang.has_succeeded() {
             self.ledger.run.succeeded = gang.succeeded.stored();
             return self.end(End::Succeeded);

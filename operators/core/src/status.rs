@@ -72,7 +72,8 @@ impl Report<'_> {
     pub(crate) fn write(self) -> Option<Action> {
         let job = self.job;
         let conditions = self.conditions();
-        // An invalid job may have any name. The key is used only in the selectors of roles, which it does not have.
+        // An invalid job may have any name. The key is used only in the selectors of roles, which
+        // it does not have.
         let key = JobKey {
             namespace: Namespace::new(&*job.namespace)
                 .unwrap_or_else(|_| Namespace::default_namespace()),

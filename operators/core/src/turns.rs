@@ -1,7 +1,7 @@
 //! The order in which gangs are released to a scheduler that knows nothing of gangs.
 //!
-//! One gang at a time is released, so that two cannot each take half of the room. Every job derives its claim from the
-//! cluster, so nothing is lost with the process.
+//! One gang at a time is released, so that two cannot each take half of the room. Every job derives
+//! its claim from the cluster, so nothing is lost with the process.
 
 use std::collections::{BTreeMap, BTreeSet};
 

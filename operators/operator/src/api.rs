@@ -1,5 +1,5 @@
-//! Requests to the API server. Objects are plain JSON, because `muster-kinds` has the schemas, and a pod template must
-//! keep fields that are newer than any typed client.
+//! Requests to the API server. Objects are plain JSON, because `muster-kinds` has the schemas, and
+//! a pod template must keep fields that are newer than any typed client.
 
 use std::time::Duration;
 

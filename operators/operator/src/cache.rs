@@ -1,4 +1,5 @@
-//! What the watches have shown: jobs, their pods by owner, and unhealthy nodes. Every change queues the jobs concerned.
+//! What the watches have shown: jobs, their pods by owner, and unhealthy nodes. Every change queues
+//! the jobs concerned.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -44,7 +45,8 @@ pub(crate) struct Cache {
     pub(crate) queue: Queue,
     jobs: HashMap<Uid, CachedJob>,
     pods: PodsByOwner,
-    /// The lists in progress. That of pods replaces the old one at once, so that the cache always shows one moment.
+    /// The lists in progress. That of pods replaces the old one at once, so that the cache always
+    /// shows one moment.
     listed_pods: PodsByOwner,
     listed_nodes: HashSet<String>,
     listed_jobs: HashMap<Resource, HashSet<Uid>>,
@@ -54,7 +56,8 @@ fn uid_of(object: &Value) -> Uid {
     Uid(object["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
 }
 
-/// Whether a version of an object may be later than another. Versions that are no numbers have no order.
+/// Whether a version of an object may be later than another. Versions that are no numbers have no
+/// order.
 fn may_be_later(new: &str, old: &str) -> bool {
     match (new.parse::<u128>(), old.parse::<u128>()) {
         (Ok(new), Ok(old)) => new > old,
@@ -91,7 +94,8 @@ impl Cache {
         }
     }
 
-    /// Stores the answer to a write, so that the next reconciliation does not have to wait for the watch.
+    /// Stores the answer to a write, so that the next reconciliation does not have to wait for the
+    /// watch.
     pub(crate) fn update_job(&mut self, resource: Resource, object: Value) {
         if self.jobs.contains_key(&uid_of(&object)) {
             self.store_job(resource, object);

@@ -22,7 +22,8 @@ const UPSTREAM_OPERATORS: [&str; 3] =
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Check the permissions of this user, such as system:serviceaccount:NAMESPACE:NAME [default: your own].
+    /// Check the permissions of this user, such as system:serviceaccount:NAMESPACE:NAME [default:
+    /// your own].
     #[arg(long = "as", value_name = "USER")]
     user: Option<String>,
     /// The format of the result.
@@ -162,7 +163,8 @@ impl Check<'_> {
         if !missing.is_empty() {
             let is_needed = served.is_empty() || !options.enable_scheme.is_empty();
             let message = format!(
-                "missing for {}; install upstream's, or run `muster-operator crds | kubectl apply --server-side -f -`",
+                "missing for {}; install upstream's, or run `muster-operator crds | kubectl apply \
+                 --server-side -f -`",
                 missing.join(", ")
             );
             self.add(if is_needed { Level::Problem } else { Level::Warning }, "CRDs", message);
@@ -171,7 +173,8 @@ impl Check<'_> {
             && !self.serves(&format!("{group}/{version}"), "podgroups").await?
         {
             let message = format!(
-                "missing for podgroups.{group}; install the scheduler, or omit --gang-scheduler-name"
+                "missing for podgroups.{group}; install the scheduler, or omit \
+                 --gang-scheduler-name"
             );
             self.add(Level::Problem, "CRDs", message);
         }
@@ -350,7 +353,10 @@ impl Check<'_> {
             let namespace = text(&metadata["namespace"]);
             let name = text(&metadata["name"]);
             (is_upstream(&metadata["name"]) && deployment["spec"]["replicas"] != 0).then(|| {
-                format!("{name} must not run the same jobs; run `kubectl -n {namespace} scale deployment {name} --replicas=0`")
+                format!(
+                    "{name} must not run the same jobs; run `kubectl -n {namespace} scale \
+                    deployment {name} --replicas=0`"
+                )
             })
         })
         .await?;
@@ -358,9 +364,14 @@ impl Check<'_> {
             self.report("admissionregistration.k8s.io/v1", plural, |configuration| {
                 let name = text(&configuration["metadata"]["name"]);
                 let mut webhooks = items(&configuration["webhooks"]);
-                webhooks.any(|webhook| is_upstream(&webhook["clientConfig"]["service"]["name"])).then(|| {
-                    format!("the webhook configuration {name} refuses every change of a job while upstream's operator is stopped; delete it")
-                })
+                webhooks
+                    .any(|webhook| is_upstream(&webhook["clientConfig"]["service"]["name"]))
+                    .then(|| {
+                        format!(
+                            "the webhook configuration {name} refuses every change of a job while \
+                        upstream's operator is stopped; delete it"
+                        )
+                    })
             })
             .await?;
         }

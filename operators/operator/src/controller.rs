@@ -1,4 +1,5 @@
-//! One term of a leader: the watches that fill the cache, and the loop that reconciles the jobs in its queue.
+//! One term of a leader: the watches that fill the cache, and the loop that reconciles the jobs in
+//! its queue.
 
 use std::cell::RefCell;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -180,7 +181,8 @@ impl<'a> Controller<'a> {
                 () = self.cache_changed.notified() => {}
                 () = tokio::time::sleep_until(timer.unwrap_or_else(Instant::now)), if timer.is_some() => {}
             }
-            // Reconciliations that send no request never wait, and must not keep the Lease from being renewed.
+            // Reconciliations that send no request never wait, and must not keep the Lease from
+            // being renewed.
             tokio::task::coop::consume_budget().await;
         }
     }

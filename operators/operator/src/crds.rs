@@ -14,7 +14,8 @@ const TRAINER_GROUP: &str = "trainer.kubeflow.org";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// The version of MPIJob. A cluster can have only one: v2beta1 is mpi-operator's, and v1 the training operator's.
+    /// The version of MPIJob. A cluster can have only one: v2beta1 is mpi-operator's, and v1 the
+    /// training operator's.
     #[arg(long, default_value = "v2beta1", value_parser = ["v2beta1", "v1"])]
     mpi_version: String,
 }
@@ -84,8 +85,8 @@ fn definition(resource: Resource) -> Value {
     })
 }
 
-/// Adds the defaults that clients rely on: the training SDK cannot read a job without a `runPolicy`,
-/// and Kueue needs the whole reference to a TrainJob's runtime.
+/// Adds the defaults that clients rely on: the training SDK cannot read a job without a
+/// `runPolicy`, and Kueue needs the whole reference to a TrainJob's runtime.
 fn add_defaults(schema: &mut Value) {
     for (path, default) in [
         ("runPolicy", json!({})),

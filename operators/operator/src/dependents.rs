@@ -36,7 +36,8 @@ impl CreateError {
 
     pub(crate) fn taken(kind: &str, name: &str) -> Self {
         Self::Blocked(format!(
-            "{kind} {name} exists and does not belong to the job. The job starts when it is gone; or rename the job."
+            "{kind} {name} exists and does not belong to the job. The job starts when it is gone; \
+             or rename the job."
         ))
     }
 }

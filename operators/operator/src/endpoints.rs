@@ -16,7 +16,8 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 
 /// Binds the addresses, and returns a future that serves them for ever.
 ///
-/// A standby is ready too, or a rolling update would wait for a pod that waits for the old one's Lease.
+/// A standby is ready too, or a rolling update would wait for a pod that waits for the old one's
+/// Lease.
 pub(crate) async fn listen(
     options: &Options,
     metrics: &Arc<Metrics>,

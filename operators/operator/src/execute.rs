@@ -23,7 +23,8 @@ use crate::round::Memo;
 /// How long the cache may take to show the effect of a request, before the request is repeated.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long pods are created or released before the job is looked at again, in case it has failed or was suspended.
+/// How long pods are created or released before the job is looked at again, in case it has failed
+/// or was suspended.
 const MAX_BATCH_TIME: Duration = Duration::from_secs(2);
 
 /// The shortest time between two writes of a status that differ only in their counts.

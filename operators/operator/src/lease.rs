@@ -1,4 +1,5 @@
-//! Leader election by a Lease. Clocks are never compared: a standby measures how long the Lease has stayed the same.
+//! Leader election by a Lease. Clocks are never compared: a standby measures how long the Lease has
+//! stayed the same.
 
 use std::time::Duration;
 

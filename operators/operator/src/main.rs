@@ -1,7 +1,7 @@
 //! `muster-operator`: runs the jobs of Kubeflow's training kinds as pods of a Kubernetes cluster.
 //!
-//! The decisions are those of `muster-operator-core`. This crate watches, elects a leader and sends requests, all on one
-//! thread.
+//! The decisions are those of `muster-operator-core`. This crate watches, elects a leader and sends
+//! requests, all on one thread.
 
 mod api;
 mod cache;
@@ -33,7 +33,8 @@ use crate::lease::Lease;
 use crate::metrics::Metrics;
 use crate::options::Options;
 
-/// Runs PyTorchJobs, TrainJobs and Kubeflow's other training jobs on Kubernetes, as gangs that start and restart together.
+/// Runs PyTorchJobs, TrainJobs and Kubeflow's other training jobs on Kubernetes, as gangs that
+/// start and restart together.
 #[derive(Debug, Parser)]
 #[command(name = "muster-operator", version, args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -47,7 +48,8 @@ struct Arguments {
 enum Command {
     /// Say what is missing in the cluster, or in the operator's way.
     Check(Box<check::Arguments>),
-    /// Print CustomResourceDefinitions that are compatible with Kubeflow's, for `kubectl apply --server-side -f -`.
+    /// Print CustomResourceDefinitions that are compatible with Kubeflow's, for
+    /// `kubectl apply --server-side -f -`.
     Crds(crds::Arguments),
     /// Print the ClusterTrainingRuntime torch-distributed, which Kubeflow's SDK looks up.
     Runtimes,

@@ -1,4 +1,5 @@
-//! The jobs that are due for a reconciliation. A job is in the queue at most once, and never runs twice at a time.
+//! The jobs that are due for a reconciliation. A job is in the queue at most once, and never runs
+//! twice at a time.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 

@@ -1,4 +1,5 @@
-//! One reconciliation of one job: gathers what the core needs, asks it, and has its actions executed.
+//! One reconciliation of one job: gathers what the core needs, asks it, and has its actions
+//! executed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::execute::{Execution, PodRequest, WrittenStatus};
 /// The longest sleep of a job that has a timer, which bounds the effect of a change of the clock.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
-/// What is kept from one reconciliation of a job to the next. It only saves requests, and may be lost.
+/// What is kept from one reconciliation of a job to the next. It only saves requests, and may be
+/// lost.
 pub(crate) struct Memo {
     plan: Option<Arc<Result<Plan, InvalidJob>>>,
     backoff: Backoff,
@@ -133,7 +135,8 @@ async fn decide_and_act(
         pods = list_pods(controller, job).await?;
         outcome = decide(&pods, true);
     }
-    // No other job is decided between the decision and this claim, so two cannot both take the turn.
+    // No other job is decided between the decision and this claim, so two cannot both take the
+    // turn.
     controller.set_claim(&job.uid, outcome.claim);
     let wake = outcome
         .wake
@@ -158,7 +161,8 @@ async fn current_plan(
     Ok(plan)
 }
 
-/// Returns a TrainJob's runtime as it was when the job was first seen, so that later changes do not affect the job.
+/// Returns a TrainJob's runtime as it was when the job was first seen, so that later changes do not
+/// affect the job.
 async fn runtime(controller: &Controller<'_>, job: &Job) -> Result<Option<Value>, ApiError> {
     let Some(path) = job.runtime_path() else { return Ok(None) };
     let api = controller.api;

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 const KEY_TYPE: &str = "ecdsa-sha2-nistp256";
 const PEM_LINE_BYTES: usize = 48;
 
-/// Returns the `stringData` of a Secret with a new key pair: PKCS #8, and the format of RFC 5656, section 3.1.
+/// Returns the `stringData` of a Secret with a new key pair: PKCS #8, and the format of RFC 5656,
+/// section 3.1.
 pub(crate) fn generate() -> Result<Value, Unspecified> {
     let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
     let random = SystemRandom::new();

@@ -1,5 +1,5 @@
-//! Keeps a cache in step with a collection. The watcher of kube-runtime is not used, because it repeats a watch for ever
-//! that is answered with 410 or 404.
+//! Keeps a cache in step with a collection. The watcher of kube-runtime is not used, because it
+//! repeats a watch for ever that is answered with 410 or 404.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::api::{Api, ApiError, with_query};
 const WATCH_SECONDS: u64 = 120;
 const WATCH_MARGIN: Duration = Duration::from_secs(15);
 
-/// After this many failures in a row, the version itself may be the cause, as after a restore of etcd.
+/// After this many failures in a row, the version itself may be the cause, as after a restore of
+/// etcd.
 const MAX_WATCH_FAILURES: u32 = 3;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));

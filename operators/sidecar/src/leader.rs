@@ -110,7 +110,8 @@ impl Leader {
         Ok(if self.record.store(coordinator.kept()) {
             coordinator.order()
         } else {
-            // Processes that a launcher restarts meanwhile must all resume from the same checkpoint.
+            // Processes that a launcher restarts meanwhile must all resume from the same
+            // checkpoint.
             self.order.clone().holding_new_processes()
         })
     }

@@ -1,4 +1,5 @@
-//! The messages between sidecars. Each describes the current state, so it replaces the previous one.
+//! The messages between sidecars. Each describes the current state, so it replaces the previous
+//! one.
 
 use muster_model::{Recovery, TrainingOrder, TrainingReport};
 use serde::{Deserialize, Serialize};

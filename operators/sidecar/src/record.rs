@@ -1,8 +1,8 @@
 //! The commit record: the list of kept checkpoints, which outlives the pods beside their files.
 //!
 //! A training process of rank 0 reads and writes it (`python/muster/_record.py`), because only the
-//! program has the volume and the rights. It sends `loaded` first, and then answers each record that
-//! it gets with `stored` or `failed`.
+//! program has the volume and the rights. It sends `loaded` first, and then answers each record
+//! that it gets with `stored` or `failed`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -92,7 +92,8 @@ impl RecordSocket {
         Ok(loaded)
     }
 
-    /// Returns whether the record on disk lists `kept`. Otherwise it is written as soon as possible.
+    /// Returns whether the record on disk lists `kept`. Otherwise it is written as soon as
+    /// possible.
     pub(crate) fn store(&mut self, kept: &[Checkpoint]) -> bool {
         let Disk::Holds(stored) = &self.disk else { return false };
         // Every generation verifies the checkpoints again.

@@ -16,7 +16,8 @@ use tonic::{Code, Status};
 use crate::legacy::{LegacyRequest, from_folder_part};
 use crate::request::{BlobRequest, Chunks, Source};
 
-/// A client for the blobs of an agent or member. It falls back to the older services if the peer lacks `Blobs`.
+/// A client for the blobs of an agent or member. It falls back to the older services if the peer
+/// lacks `Blobs`.
 pub struct Peer<I> {
     connection: InterceptedService<Channel, I>,
     is_legacy: AtomicBool,
@@ -42,7 +43,8 @@ impl<I: Interceptor + Clone + Send + Sync + 'static> Source for Peer<I> {
             let mut client = BlobsClient::new(self.connection.clone());
             match client.get_blobs(GetBlobsRequest::from(request.clone())).await {
                 Ok(response) => return Ok(response.into_inner().boxed()),
-                // An older member denies agents and other members access to every service that it does not know.
+                // An older member denies agents and other members access to every service that it
+                // does not know.
                 Err(status)
                     if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
                 {

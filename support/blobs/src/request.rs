@@ -15,8 +15,9 @@ pub type Chunks = BoxStream<'static, Result<BlobChunk, Status>>;
 /// A local store or a remote machine that provides blobs.
 #[tonic::async_trait]
 pub trait Source: fmt::Debug + Send + Sync {
-    /// Streams blobs, waiting for those that the source is still fetching itself. The stream ends early at the first blob
-    /// that the source cannot provide, and the caller then turns to another source.
+    /// Streams blobs, waiting for those that the source is still fetching itself. The stream ends
+    /// early at the first blob that the source cannot provide, and the caller then turns to another
+    /// source.
     async fn get(&self, request: BlobRequest) -> Result<Chunks, Status>;
 }
 
@@ -50,7 +51,8 @@ pub enum Selection {
 }
 
 impl Selection {
-    /// Selects a part of an image by its path in the registry API: `blobs/DIGEST` or `manifests/REFERENCE`.
+    /// Selects a part of an image by its path in the registry API: `blobs/DIGEST` or
+    /// `manifests/REFERENCE`.
     pub fn from_registry_path(path: &str) -> Self {
         match path.strip_prefix("blobs/").and_then(|digest| digest.parse().ok()) {
             Some(digest) => Self::Digests(vec![digest]),

@@ -10,8 +10,8 @@ use crate::request::{BlobRequest, Chunks, Collection, Source};
 
 /// Routes each request to the store for its collection.
 ///
-/// It implements `Blobs` and the older `FolderParts` and `ImageParts`. It does not check who is calling: the server that
-/// registers it must do that.
+/// It implements `Blobs` and the older `FolderParts` and `ImageParts`. It does not check who is
+/// calling: the server that registers it must do that.
 #[derive(Debug, Clone, Default)]
 pub struct BlobService {
     pub folders: Option<Arc<dyn Source>>,

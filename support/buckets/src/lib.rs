@@ -1,4 +1,5 @@
-//! L2: files and folders in S3-compatible storage, by URIs such as `s3://bucket/key`. A folder is the objects below a key.
+//! L2: files and folders in S3-compatible storage, by URIs such as `s3://bucket/key`. A folder is
+//! the objects below a key.
 
 mod objects;
 mod settings;

@@ -50,7 +50,8 @@ impl Server {
 
 fn response(status: &str, length: usize, body: &str) -> String {
     format!(
-        "HTTP/1.1 {status}\r\nConnection: close\r\nETag: \"1\"\r\nContent-Length: {length}\r\n\r\n{body}"
+        "HTTP/1.1 {status}\r\nConnection: close\r\nETag: \"1\"\r\nContent-Length: \
+         {length}\r\n\r\n{body}"
     )
 }
 

@@ -1,4 +1,5 @@
-//! The HTTP transport below object_store. It handles what real servers do and that library does not.
+//! The HTTP transport below object_store. It handles what real servers do and that library does
+//! not.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -122,7 +123,8 @@ fn permanent(error: impl std::error::Error + Send + Sync + 'static) -> HttpError
     HttpError::new(HttpErrorKind::Unknown, error)
 }
 
-/// Moves keys such as `a//b` from a listing to `skipped`. A single one would fail the whole listing.
+/// Moves keys such as `a//b` from a listing to `skipped`. A single one would fail the whole
+/// listing.
 fn without_invalid_keys(listing: &str, skipped: &mut Vec<String>) -> String {
     let mut kept = String::with_capacity(listing.len());
     for part in listing.split_inclusive("</Contents>") {

@@ -12,7 +12,8 @@ use uuid::Uuid;
 pub enum Durability {
     /// The file and its directory are flushed to disk before the call returns.
     Synced,
-    /// Nothing is flushed, so the file may be empty after a power failure. Readers must treat that as a missing file.
+    /// Nothing is flushed, so the file may be empty after a power failure. Readers must treat that
+    /// as a missing file.
     Buffered,
 }
 

@@ -43,8 +43,8 @@ pub trait Cache {
 
 /// Sorts entries that share data into eviction order and sets their sizes.
 ///
-/// `pieces` returns the key and size of each piece of an entry. A shared piece counts towards the entry that is evicted
-/// last, because only that eviction frees it.
+/// `pieces` returns the key and size of each piece of an entry. A shared piece counts towards the
+/// entry that is evicted last, because only that eviction frees it.
 pub fn assign_shared_sizes<K: Hash + Eq>(
     entries: &mut [Entry],
     mut pieces: impl FnMut(&Entry) -> Vec<(K, u64)>,

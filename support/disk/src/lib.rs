@@ -1,7 +1,7 @@
 //! L2: atomic writes, disk usage, and eviction from caches that share a budget.
 //!
-//! A directory that grows implements [`Cache`] and joins a [`Pool`], which keeps its members within one limit. All
-//! functions block.
+//! A directory that grows implements [`Cache`] and joins a [`Pool`], which keeps its members within
+//! one limit. All functions block.
 
 mod atomic;
 mod cache;

@@ -1,8 +1,9 @@
 //! The eviction policy: several caches within one limit.
 //!
-//! Each cache has a share of the limit and may exceed it while the others leave room. When the pool is over its limit,
-//! the least recently used entries are evicted, first from the caches that exceed their share and then from all. This
-//! keeps a burst of large images from flushing a small cache. Held entries count towards the limit but are never evicted.
+//! Each cache has a share of the limit and may exceed it while the others leave room. When the pool
+//! is over its limit, the least recently used entries are evicted, first from the caches that
+//! exceed their share and then from all. This keeps a burst of large images from flushing a small
+//! cache. Held entries count towards the limit but are never evicted.
 
 use std::io;
 
@@ -37,7 +38,8 @@ impl Pool<'_> {
         Ok(())
     }
 
-    /// Evicts from the members whose usage is above their `floor`, and returns the expected usage of the pool.
+    /// Evicts from the members whose usage is above their `floor`, and returns the expected usage
+    /// of the pool.
     fn evict_down_to(&self, floor: impl Fn(&Member<'_>) -> u64) -> io::Result<u64> {
         let mut usage: Vec<u64> = self.members.iter().map(|member| member.cache.usage()).collect();
         let is_over = |usage: &[u64], index: usize| {
@@ -84,7 +86,8 @@ mod tests {
     use super::*;
     use crate::cache::{Entry, assign_shared_sizes};
 
-    /// Entries of ten bytes each. An id is the time of last use, followed by `!` if the entry is held.
+    /// Entries of ten bytes each. An id is the time of last use, followed by `!` if the entry is
+    /// held.
     struct Memory(RefCell<Vec<Entry>>);
 
     impl Memory {

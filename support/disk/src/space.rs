@@ -37,8 +37,8 @@ impl FileSystem {
 
 /// The bytes that the contents of a directory occupy on disk.
 ///
-/// Symbolic links are not followed, and hard links count once per name. Unreadable entries count as zero, because the
-/// directory may change during the walk.
+/// Symbolic links are not followed, and hard links count once per name. Unreadable entries count as
+/// zero, because the directory may change during the walk.
 pub fn usage(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let sizes = entries.filter_map(|entry| {
@@ -49,7 +49,8 @@ pub fn usage(directory: &Path) -> u64 {
     sizes.sum()
 }
 
-/// Flushes the whole file system that holds `directory`, which is much cheaper than flushing thousands of files.
+/// Flushes the whole file system that holds `directory`, which is much cheaper than flushing
+/// thousands of files.
 ///
 /// # Errors
 /// When the directory cannot be opened or the flush fails.

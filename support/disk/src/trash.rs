@@ -73,7 +73,8 @@ impl Discarded {
         &self.path
     }
 
-    /// Deletes it. On failure this logs a warning, and [`Trash::leftovers`] returns it for another attempt.
+    /// Deletes it. On failure this logs a warning, and [`Trash::leftovers`] returns it for another
+    /// attempt.
     pub fn delete(self) {
         if let Err(error) = remove(&self.path)
             && error.kind() != ErrorKind::NotFound
@@ -83,7 +84,8 @@ impl Discarded {
     }
 }
 
-/// Locks a directory. Returns `None` for anything else, and for a directory that cannot be opened or locked at all.
+/// Locks a directory. Returns `None` for anything else, and for a directory that cannot be opened
+/// or locked at all.
 fn try_lock(path: &Path) -> Result<Option<File>, TryLockError> {
     let Some(file) = is_directory(path).then(|| File::open(path).ok()).flatten() else {
         return Ok(None);

@@ -46,7 +46,8 @@ impl Store {
     }
 
     /// Updates an unpacked copy of `before` to `folder`. Files that programs have written are kept
-    /// unless they conflict, and nothing is written through a link. An interrupted update can be repeated.
+    /// unless they conflict, and nothing is written through a link. An interrupted update can be
+    /// repeated.
     pub fn update(&self, before: Digest, folder: Digest, to: &Path) -> Result<(), Error> {
         let _lease = self.lease()?;
         let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;

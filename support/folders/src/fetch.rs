@@ -62,7 +62,8 @@ pub async fn receive(
     }
 }
 
-/// Why a folder could not be fetched. If several sources were tried, this is the error of the last one.
+/// Why a folder could not be fetched. If several sources were tried, this is the error of the last
+/// one.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     #[error("there is no machine to fetch it from")]
@@ -75,7 +76,8 @@ pub enum FetchError {
     Store(#[from] Error),
 }
 
-/// Fetches the missing parts of a folder. Each source is used, in order, for as long as it provides new parts.
+/// Fetches the missing parts of a folder. Each source is used, in order, for as long as it provides
+/// new parts.
 ///
 /// # Errors
 /// When parts are still missing after the last source.

@@ -205,7 +205,8 @@ impl Walked {
         let mut errors = Vec::new();
         let mut sizes: BTreeMap<PathBuf, u64> = BTreeMap::new();
         let mut seen = HashSet::new();
-        // An earlier copy of the additions, for example in fetched results, must not get mixed with them.
+        // An earlier copy of the additions, for example in fetched results, must not get mixed with
+        // them.
         let reserved: HashSet<&Path> =
             additions.files.keys().filter_map(|path| path.iter().next()).map(Path::new).collect();
         for entry in walker(root).build().chain(walk_tracked(root, &additions.tracked)) {
@@ -257,7 +258,8 @@ impl Walked {
             if walked.files.len() + walked.entries.len() > limits.entries {
                 let limit = limits.entries;
                 return Err(Error::TooLarge(format!(
-                    "{} has more than {limit} files, too many to send; name what the program does not need in {IGNORE_FILE}",
+                    "{} has more than {limit} files, too many to send; name what the program does \
+                     not need in {IGNORE_FILE}",
                     root.display()
                 )));
             }
@@ -304,7 +306,8 @@ fn resolve_link(to: &Path, directory: &Path, roots: &[&Path]) -> Option<PathBuf>
     Some(resolved)
 }
 
-/// Returns a walker over the entries to send. `.gitignore` files apply even outside a git repository.
+/// Returns a walker over the entries to send. `.gitignore` files apply even outside a git
+/// repository.
 fn walker(root: &Path) -> WalkBuilder {
     let mut builder = WalkBuilder::new(root);
     builder.hidden(false).ignore(false).require_git(false).follow_links(false);
@@ -378,8 +381,8 @@ fn too_large(root: &Path, bytes: u64, limit: u64, sizes: BTreeMap<PathBuf, u64>)
         .map(|(path, size)| format!("{} ({} MB)", path.display(), megabytes(*size)))
         .collect();
     format!(
-        "{} has {} MB, and at most {} MB are sent. Most of it: {}. Name what the program does not need in {IGNORE_FILE}, and \
-         give it large data as a volume (--volume) or by download",
+        "{} has {} MB, and at most {} MB are sent. Most of it: {}. Name what the program does not \
+         need in {IGNORE_FILE}, and give it large data as a volume (--volume) or by download",
         root.display(),
         megabytes(bytes),
         megabytes(limit),

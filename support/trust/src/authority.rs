@@ -1,7 +1,8 @@
 //! The cluster's certificate authority.
 //!
-//! The first member creates it. Members that join receive it over TLS, in return for a join token. Its key can sign
-//! certificates for any subject, so it is stored in the members' data directories, readable by their user only.
+//! The first member creates it. Members that join receive it over TLS, in return for a join token.
+//! Its key can sign certificates for any subject, so it is stored in the members' data directories,
+//! readable by their user only.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -150,8 +151,8 @@ impl Authority {
         &self.key_pem
     }
 
-    /// Issues a certificate for the key that signed `request` (DER), valid from `now` for `lifetime`. Everything else in
-    /// the request is ignored.
+    /// Issues a certificate for the key that signed `request` (DER), valid from `now` for
+    /// `lifetime`. Everything else in the request is ignored.
     ///
     /// # Errors
     /// If the request is invalid, or not signed by its own key.

@@ -9,7 +9,8 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use thiserror::Error;
 
-/// The SHA-256 of a certificate in DER, as `openssl x509 -fingerprint -sha256` shows it, in lower case without colons.
+/// The SHA-256 of a certificate in DER, as `openssl x509 -fingerprint -sha256` shows it, in lower
+/// case without colons.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint([u8; 32]);
 

@@ -23,11 +23,12 @@ use crate::certificate::{CaCertificate, Fingerprint};
 use crate::identity::Identity;
 use crate::tls::{self, TrustAnchor};
 
-/// The server name in every member's certificate. Clients check it whatever address they connect to, because members
-/// can move to other addresses.
+/// The server name in every member's certificate. Clients check it whatever address they connect
+/// to, because members can move to other addresses.
 pub const SERVER_NAME: &str = "coordinator.muster.internal";
 
-/// The server name in every agent's certificate. Agents can serve other agents, but cannot act as the coordinator.
+/// The server name in every agent's certificate. Agents can serve other agents, but cannot act as
+/// the coordinator.
 pub const AGENT_NAME: &str = "agent.muster.internal";
 
 /// An invalid address.
@@ -151,8 +152,8 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// Explains errors of an open connection. With TLS 1.3, a server refuses a client's certificate only after the client has
-/// completed the handshake.
+/// Explains errors of an open connection. With TLS 1.3, a server refuses a client's certificate
+/// only after the client has completed the handshake.
 struct ExplainedStream(TlsStream<TcpStream>);
 
 impl AsyncRead for ExplainedStream {
@@ -213,7 +214,8 @@ fn explain(error: io::Error) -> io::Error {
     };
     let message = match tls {
         Tls::InvalidCertificate(Certificate::UnknownIssuer | Certificate::BadSignature) => {
-            "the server belongs to another cluster: its certificate is not from the trusted authority"
+            "the server belongs to another cluster: its certificate is not from the trusted \
+             authority"
         }
         Tls::InvalidCertificate(Certificate::Expired | Certificate::ExpiredContext { .. }) => {
             "the server's certificate has expired; compare the clocks of both machines"
@@ -241,8 +243,9 @@ pub fn is_certificate_rejected(error: &(dyn std::error::Error + 'static)) -> boo
     has_io_cause(error, io::ErrorKind::PermissionDenied)
 }
 
-/// Whether the transport failed, so that the call may or may not have taken effect, and can be retried. A connection that
-/// breaks before the reply is reported as `Unknown`, and one that closes before the request is sent as `Cancelled`.
+/// Whether the transport failed, so that the call may or may not have taken effect, and can be
+/// retried. A connection that breaks before the reply is reported as `Unknown`, and one that closes
+/// before the request is sent as `Cancelled`.
 pub fn is_transport_error(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::Unknown => {

@@ -24,8 +24,8 @@ pub enum Error {
     },
     /// Other users can access the file.
     #[error(
-        "{path} can be read by others (mode {mode:03o}), so its secret may be known: create a new one, or, if nobody \
-         else has access to this machine, run chmod 600 {path}"
+        "{path} can be read by others (mode {mode:03o}), so its secret may be known: create a new \
+         one, or, if nobody else has access to this machine, run chmod 600 {path}"
     )]
     ReadableByOthers {
         /// The path of the file.
@@ -35,7 +35,8 @@ pub enum Error {
     },
     /// The file belongs to another user.
     #[error(
-        "{path} belongs to another user (uid {uid}), who knows what is in it: use a file that you own"
+        "{path} belongs to another user (uid {uid}), who knows what is in it: use a file that you \
+         own"
     )]
     ForeignOwner {
         /// The path of the file.
@@ -69,7 +70,8 @@ pub fn exists(path: &Path) -> bool {
 /// Reads a file with a secret. Refuses files that others can read or own.
 pub fn read_private(path: &Path) -> Result<String, Error> {
     let path_text = || path.display().to_string();
-    // Symbolic links are allowed, as in mounted Secrets and a shell's <(...): the opened file is checked, not its path.
+    // Symbolic links are allowed, as in mounted Secrets and a shell's <(...): the opened file is
+    // checked, not its path.
     let mut file = OpenOptions::new().read(true).open(path).map_err(failed(path))?;
     let metadata = file.metadata().map_err(failed(path))?;
     let own_uid = rustix::process::geteuid().as_raw();

@@ -1,7 +1,7 @@
 //! A certificate with its key, which can be renewed while connections are open.
 //!
-//! Key, certificate and authority are in one file, so that they change together. The key is created on the machine that
-//! uses it and never leaves it. Each renewal creates a new one.
+//! Key, certificate and authority are in one file, so that they change together. The key is created
+//! on the machine that uses it and never leaves it. Each renewal creates a new one.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! L2: identities in a cluster: certificates, tokens, and TLS connections.
 //!
-//! - [`Authority`]: the cluster's certificate authority; every member of the coordinator has its key.
+//! - [`Authority`]: the cluster's certificate authority; every member of the coordinator has its
+//!   key.
 //! - [`Subject`]: the member, agent or user in a certificate.
 //! - [`Identity`]: a certificate with its key, which can be renewed while connections are open.
 //! - [`JoinToken`], [`UserToken`]: handed out to machines and users; both pin the authority.

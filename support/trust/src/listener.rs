@@ -1,8 +1,9 @@
 //! Accepts connections, with TLS 1.3 or without, so that no client can starve the others.
 //!
-//! A connection is accepted once the client has completed the TLS handshake and sent its first bytes. Until then it
-//! is pending. The number of pending connections is limited, in total and per address; connections beyond that are
-//! closed at once. Clients with a certificate of the cluster have a limit of their own, which others cannot use up.
+//! A connection is accepted once the client has completed the TLS handshake and sent its first
+//! bytes. Until then it is pending. The number of pending connections is limited, in total and per
+//! address; connections beyond that are closed at once. Clients with a certificate of the cluster
+//! have a limit of their own, which others cannot use up.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -160,7 +161,8 @@ struct Tls {
     cluster: String,
 }
 
-/// The first byte of a connection with TLS (RFC 8446, section 5.1): a record with a handshake message.
+/// The first byte of a connection with TLS (RFC 8446, section 5.1): a record with a handshake
+/// message.
 const TLS_HANDSHAKE: u8 = 22;
 
 /// The kernel reduces it to `net.core.somaxconn`, which is 4,096 by default.
@@ -246,8 +248,8 @@ impl Pending {
         self.0.lock()
     }
 
-    /// Adds a connection, unless its address has reached the limit. Loopback has none, because all local clients share
-    /// that address.
+    /// Adds a connection, unless its address has reached the limit. Loopback has none, because all
+    /// local clients share that address.
     fn add(&self, address: IpAddr, limit: usize) -> Option<PendingGuard> {
         let mut pending = self.lock();
         let count = pending.entry(address).or_default();

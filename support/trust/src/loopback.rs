@@ -1,5 +1,5 @@
-//! TLS for a service on loopback, for clients that require `https://` and verify certificates. They read the authority's
-//! certificate from a file.
+//! TLS for a service on loopback, for clients that require `https://` and verify certificates. They
+//! read the authority's certificate from a file.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -20,7 +20,8 @@ use crate::tls;
 /// The certificate's lifetime, which is longer than any job runs.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// Accepts TLS connections to `127.0.0.1`, with a certificate from an authority that is used for nothing else.
+/// Accepts TLS connections to `127.0.0.1`, with a certificate from an authority that is used for
+/// nothing else.
 #[derive(Clone)]
 pub struct Loopback {
     acceptor: TlsAcceptor,
@@ -34,7 +35,8 @@ impl std::fmt::Debug for Loopback {
 }
 
 impl Loopback {
-    /// Creates authority and certificate. The keys are never stored, and the authority's key is dropped.
+    /// Creates authority and certificate. The keys are never stored, and the authority's key is
+    /// dropped.
     ///
     /// # Errors
     /// If the system provides no random numbers.

@@ -1,8 +1,8 @@
 //! The subject of a certificate.
 //!
-//! A certificate has exactly one URI as subject alternative name (RFC 5280, section 4.2.1.6), similar to SPIFFE:
-//! `muster://<cluster>/member/<id>`, `muster://<cluster>/agent/<node>/<agent>` or `muster://<cluster>/user/<name>`.
-//! There is no escaping: other characters are refused.
+//! A certificate has exactly one URI as subject alternative name (RFC 5280, section 4.2.1.6),
+//! similar to SPIFFE: `muster://<cluster>/member/<id>`, `muster://<cluster>/agent/<node>/<agent>`
+//! or `muster://<cluster>/user/<name>`. There is no escaping: other characters are refused.
 
 use std::fmt;
 

@@ -80,8 +80,8 @@ fn verifier(ca: &CaCertificate) -> Arc<WebPkiServerVerifier> {
         .expect("there is an authority")
 }
 
-/// Trusts the authority with this fingerprint, which the server sends with its certificate, and then checks the
-/// certificate as usual.
+/// Trusts the authority with this fingerprint, which the server sends with its certificate, and
+/// then checks the certificate as usual.
 #[derive(Debug)]
 struct Pinned {
     fingerprint: Fingerprint,

@@ -15,7 +15,8 @@ use zeroize::Zeroizing;
 
 use crate::certificate::Fingerprint;
 
-/// The alphabet of secrets: lower-case letters and digits, without those that look alike. Each is worth five bits.
+/// The alphabet of secrets: lower-case letters and digits, without those that look alike. Each is
+/// worth five bits.
 const TOKEN_ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 /// The number of letters in a secret.
 const SECRET_LETTERS: usize = 32;
@@ -30,8 +31,8 @@ pub enum Error {
     Prefix(&'static str, &'static str),
     /// It has too few or too many parts.
     #[error(
-        "the token is cut short or has extra text: it must have four parts, separated by dots; copy all of it again. \
-         The token of a service account works only with the HTTP APIs"
+        "the token is cut short or has extra text: it must have four parts, separated by dots; \
+         copy all of it again. The token of a service account works only with the HTTP APIs"
     )]
     Parts,
     /// One part is invalid.
@@ -72,7 +73,8 @@ impl Seed {
         &self.0
     }
 
-    /// Derives one part of a token, of at most 32 letters. It reveals nothing about the other parts.
+    /// Derives one part of a token, of at most 32 letters. It reveals nothing about the other
+    /// parts.
     fn letters(&self, part: &str, count: usize) -> String {
         let mut hash = digest::Context::new(&digest::SHA256);
         hash.update(&*self.0);

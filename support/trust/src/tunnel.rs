@@ -1,4 +1,5 @@
-//! Connections to a member's gRPC port that carry plain bytes instead. See `muster/v1/tunnel.proto`.
+//! Connections to a member's gRPC port that carry plain bytes instead. See
+//! `muster/v1/tunnel.proto`.
 
 use std::io;
 use std::pin::Pin;
@@ -86,7 +87,8 @@ pub async fn receive<T: Message + Default>(stream: &mut (impl AsyncRead + Unpin)
     timeout(SILENCE_TIMEOUT, read).await?
 }
 
-/// Runs one side of a control connection until it fails. When there is nothing else to send, it sends empty messages.
+/// Runs one side of a control connection until it fails. When there is nothing else to send, it
+/// sends empty messages.
 pub async fn exchange<In, Out>(
     stream: impl AsyncRead + AsyncWrite,
     mut outgoing: mpsc::UnboundedReceiver<Out>,

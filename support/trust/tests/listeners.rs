@@ -1,4 +1,5 @@
-//! Real connections over loopback: which are accepted, which are refused, and whether one can delay another.
+//! Real connections over loopback: which are accepted, which are refused, and whether one can delay
+//! another.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};

@@ -27,7 +27,8 @@ const BATCH_SIZE: usize = 4;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Enas {
     architecture: Architecture,
-    /// The parameters of each kind of operation. Each combination of their values is an operation of its own.
+    /// The parameters of each kind of operation. Each combination of their values is an operation
+    /// of its own.
     spaces: Vec<Space>,
     config: ControllerConfig,
     /// The learning rate per example and epoch.
@@ -74,8 +75,9 @@ impl Enas {
         let max_examples = TRAINING_BUDGET_NANOS / time.max(1.0);
         if max_examples < MIN_EXAMPLES {
             let text = format!(
-                "enas would take {:.1} times as long for a suggestion as it may, with {layers} layers, {operations} \
-                 operations and a controller_hidden_size of {hidden}: make one of them smaller",
+                "enas would take {:.1} times as long for a suggestion as it may, with {layers} \
+                 layers, {operations} operations and a controller_hidden_size of {hidden}: make \
+                 one of them smaller",
                 MIN_EXAMPLES / max_examples
             );
             problems.push(Problem::new(Place::Algorithm, text));
@@ -148,8 +150,8 @@ impl Enas {
             operations.into_iter().map(|number| self.operation(number)).collect();
         let Architecture { layers: number, input_sizes, output_sizes, .. } = &self.architecture;
         let config = format!(
-            "{{'num_layers': {number}, 'input_sizes': {input_sizes:?}, 'output_sizes': {output_sizes:?}, \
-             'embedding': {{{}}}}}",
+            "{{'num_layers': {number}, 'input_sizes': {input_sizes:?}, 'output_sizes': \
+             {output_sizes:?}, 'embedding': {{{}}}}}",
             embedding.join(", ")
         );
         let assignments =

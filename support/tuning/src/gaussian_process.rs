@@ -144,8 +144,8 @@ impl Kernel {
     }
 }
 
-/// Scales losses to mean 0 and standard deviation 1. Those above the median are compressed first, so that a few huge ones
-/// do not make all others look equal.
+/// Scales losses to mean 0 and standard deviation 1. Those above the median are compressed first,
+/// so that a few huge ones do not make all others look equal.
 pub(crate) fn normalize(mut losses: Vec<f64>) -> Vec<f64> {
     let mut sorted = losses.clone();
     sorted.sort_by(f64::total_cmp);

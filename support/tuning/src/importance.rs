@@ -1,14 +1,15 @@
 //! Estimates how much each parameter affects the trials' results.
 //!
-//! A search moves all parameters together as it improves, so each one alone seems to explain the results. A model of all
-//! parameters tells them apart.
+//! A search moves all parameters together as it improves, so each one alone seems to explain the
+//! results. A model of all parameters tells them apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::gaussian_process::{GaussianProcess, Kernel, Prior, normalize};
 use crate::space::Point;
 
-/// The model is fitted to an even sample of at most this many trials, since fitting takes cubic time.
+/// The model is fitted to an even sample of at most this many trials, since fitting takes cubic
+/// time.
 const MAX_TRIALS: usize = 100;
 const MIN_TRIALS: usize = 8;
 /// A model that predicts less of the variance than this may have found only chance.
@@ -18,8 +19,9 @@ const LOGARITHMIC_RATIO: f64 = 20.0;
 /// How many values of other trials are substituted into each trial.
 const SUBSTITUTIONS_PER_TRIAL: usize = 8;
 
-/// Returns, for each parameter, the share of the variance of the trials' losses that it accounts for, alone or together with others.
-/// The shares add up to what the model can predict. Returns nothing if the trials do not tell.
+/// Returns, for each parameter, the share of the variance of the trials' losses that it accounts
+/// for, alone or together with others. The shares add up to what the model can predict. Returns
+/// nothing if the trials do not tell.
 pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<String, f64> {
     let trials: Vec<_> = trials.iter().step_by(trials.len().div_ceil(MAX_TRIALS).max(1)).collect();
     let names: BTreeSet<&String> =
@@ -73,7 +75,8 @@ fn coordinates(texts: &[&str]) -> Option<Vec<f64>> {
     Some(numbers.into_iter().map(|value| (scale(value) - scale(low)) / length).collect())
 }
 
-/// Returns how much the predictions change when only one axis takes the values of other trials (Jansen 1999).
+/// Returns how much the predictions change when only one axis takes the values of other trials
+/// (Jansen 1999).
 fn effect(process: &GaussianProcess, points: &[Point], axis: usize) -> f64 {
     let stride = points.len() / (SUBSTITUTIONS_PER_TRIAL + 1);
     let mut sum = 0.0;

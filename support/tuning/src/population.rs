@@ -61,7 +61,8 @@ impl Population {
         let resample = settings.float(
             "resample_probability",
             is_share,
-            "Param(resample_probability) should be null to perturb at 0.8 or 1.2, or be between 0 and 1, inclusive, to resample",
+            "Param(resample_probability) should be null to perturb at 0.8 or 1.2, or be between 0 \
+             and 1, inclusive, to resample",
         );
         Self {
             size: size.map_or(5, |size| size as usize),
@@ -152,8 +153,8 @@ impl Population {
         NextTrial { member, generation: generation(last) + 1, parent: parent_name, point }
     }
 
-    /// Repeats a failed trial once. If it fails again, its parameters or its parent's checkpoint are to blame, and the
-    /// member continues from the best trial that it can.
+    /// Repeats a failed trial once. If it fails again, its parameters or its parent's checkpoint
+    /// are to blame, and the member continues from the best trial that it can.
     fn after_failure(
         &self,
         space: &Space,

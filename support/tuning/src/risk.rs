@@ -6,16 +6,19 @@ use crate::rng::SeededRng;
 use crate::sampling::Propose;
 use crate::space::{Point, Space};
 
-/// How many of the most recent trials with a result, and as many without one, the model is fitted to.
+/// How many of the most recent trials with a result, and as many without one, the model is fitted
+/// to.
 const MAX_OBSERVATIONS: usize = 40;
 /// How many of the last trials decide how careful the search is.
 const RECENT_TRIALS: usize = 10;
-/// A model with a larger error, relative to the variance, has found no connection to the parameters.
+/// A model with a larger error, relative to the variance, has found no connection to the
+/// parameters.
 const MAX_VALIDATION_ERROR: f64 = 0.8;
 /// The probability of failure that is accepted after no recent failure, and after many.
 const MAX_RISK: f64 = 0.4;
 const MIN_RISK: f64 = 0.1;
-/// If a larger share of the last trials has failed, the search is taken to be in a failing region, whatever the model says.
+/// If a larger share of the last trials has failed, the search is taken to be in a failing region,
+/// whatever the model says.
 const MAX_CHANCE_SHARE: f64 = 0.5;
 /// How many points are proposed before the least risky one is taken.
 const MAX_PROPOSALS: usize = 16;

@@ -18,8 +18,8 @@ use crate::sobol::Sequence;
 use crate::space::Space;
 use crate::tpe::Tpe;
 
-const ALGORITHM_NAMES: &str = "random, grid, sobol, tpe, multivariate-tpe, bayesianoptimization, cmaes, hyperband, asha, \
-    pbt, darts, enas";
+const ALGORITHM_NAMES: &str = "random, grid, sobol, tpe, multivariate-tpe, bayesianoptimization, \
+    cmaes, hyperband, asha, pbt, darts, enas";
 
 /// A validated search.
 #[derive(Debug, Clone, PartialEq)]
@@ -100,7 +100,8 @@ impl Search {
         }
     }
 
-    /// Returns the parts of the description that are valid, but do not have the effect that they ask for.
+    /// Returns the parts of the description that are valid, but do not have the effect that they
+    /// ask for.
     pub fn warnings(&self) -> &[Problem] {
         &self.warnings
     }

@@ -1,4 +1,5 @@
-//! The space of a search. Algorithms see numbers as coordinates between 0 and 1, and choices by their index.
+//! The space of a search. Algorithms see numbers as coordinates between 0 and 1, and choices by
+//! their index.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -59,7 +59,8 @@ impl fmt::Display for Reason {
         let bound_of = if self.is_median { "the median" } else { "what the best had" };
         write!(
             f,
-            "its best value after {reports} reports is {best}; {bound_of} of {trials} other trials is {bound}"
+            "its best value after {reports} reports is {best}; {bound_of} of {trials} other trials \
+             is {bound}"
         )
     }
 }
@@ -96,8 +97,8 @@ impl Stopping {
         if problems.is_empty() { Ok(Self(rule)) } else { Err(problems) }
     }
 
-    /// Returns whether to stop a trial whose report number `last` is not finite. `last_finite` is the
-    /// number of the last report that was. A single overflow after good values is tolerated.
+    /// Returns whether to stop a trial whose report number `last` is not finite. `last_finite` is
+    /// the number of the last report that was. A single overflow after good values is tolerated.
     pub fn has_diverged(&self, last: u64, last_finite: Option<u64>) -> bool {
         let (Rule::Median { start, .. } | Rule::Rungs { first: start, .. }) = self.0;
         last >= start && last_finite.is_none_or(|finite| last >= finite + DIVERGED_REPORTS)

@@ -12,8 +12,8 @@ use crate::space::{Point, Space};
 /// no weight.
 const MAX_BAD_TRIALS: usize = 1000;
 
-/// Settings of both `tpe` and `multivariate-tpe`. Both model the parameters jointly, which finds better values than
-/// modelling each alone.
+/// Settings of both `tpe` and `multivariate-tpe`. Both model the parameters jointly, which finds
+/// better values than modelling each alone.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Tpe {
     /// The number of initial trials that are sampled at random.

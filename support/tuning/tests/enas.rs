@@ -86,8 +86,7 @@ fn a_trial_gets_what_the_program_of_katib_reads() {
         );
         assert_eq!(
             suggestion.assignments["nn_config"],
-            "{'num_layers': 4, 'input_sizes': [32, 32, 3], 'output_sizes': [10], 'embedding': {'0': \
-             {'opt_id': 0, 'opt_type': 'convolution', 'opt_params': {'filter_size': '3'}}}}"
+            "{'num_layers': 4, 'input_sizes': [32, 32, 3], 'output_sizes': [10], 'embedding': {'0': {'opt_id': 0, 'opt_type': 'convolution', 'opt_params': {'filter_size': '3'}}}}"
         );
     }
 }

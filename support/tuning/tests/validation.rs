@@ -154,14 +154,18 @@ fn enas_names_all_that_is_missing_or_out_of_range() {
     assert_eq!(
         texts(&enas),
         [
-            "Missing InputSizes in GraphConfig:\nname the sizes of an input, each above 0, such as 32, 32 and 3",
-            "Missing OutputSizes in GraphConfig:\nname the sizes of the output, each above 0, such as 10",
+            "Missing InputSizes in GraphConfig:\nname the sizes of an input, each above 0, such as \
+             32, 32 and 3",
+            "Missing OutputSizes in GraphConfig:\nname the sizes of the output, each above 0, such \
+             as 10",
             "Missing NumLayers in GraphConfig:\nit must be above 0",
             "Missing ParameterConfigs in Operation:\nconv (number 1)",
             "Algorithm Setting controller_hidden_size: 0 with int type must be in range [1, inf)",
             "Algorithm Setting controller_train_steps must be int type, not 'many'",
-            "Algorithm Setting controller_baseline_decay: 1.5 with float type must be in range (0, 1]",
-            "Algorithm Setting controller_temperature: -1.0 with float type must be in range (0, inf]",
+            "Algorithm Setting controller_baseline_decay: 1.5 with float type must be in range (0, \
+             1]",
+            "Algorithm Setting controller_temperature: -1.0 with float type must be in range (0, \
+             inf]",
             "Algorithm Setting controller_skip_target must be float type, not 'None'",
             "Unknown Algorithm Setting name: controller_speed",
         ]

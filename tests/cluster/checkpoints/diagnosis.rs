@@ -43,7 +43,10 @@ fn the_same_exception_at_the_same_step_ends_the_job_and_is_its_message() {
     let job = saving_job(&json!({})).with("/spec/runPolicy/backoffLimit", 100.into());
     let training = Training::submit(&instance, job);
     assert_eq!(instance.wait_for_phase(JOB, "Failed")["generation"], 2);
-    training.assert_described("worker-1 on only failed after step 3 with ValueError: the batch is empty at <module> (saving.py:");
+    training.assert_described(
+        "worker-1 on only failed after step 3 with ValueError: the batch is \
+        empty at <module> (saving.py:",
+    );
     training.assert_described("another one would not help");
 }
 

@@ -1,4 +1,5 @@
-//! Saves that cannot be committed in the usual way, typically at the end of a script. No finished file is lost.
+//! Saves that cannot be committed in the usual way, typically at the end of a script. No finished
+//! file is lost.
 
 use std::fs;
 

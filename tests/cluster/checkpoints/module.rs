@@ -15,13 +15,15 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 #[test]
 fn it_passes_ruff_and_mypy() {
     let instance = Instance::up();
-    let typed = "python tests/scripts/saving.py tests/scripts/surviving.py tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
+    let typed = "python tests/scripts/saving.py tests/scripts/surviving.py \
+                 tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
                  tests/scripts/random_saves.py operators/sidecar/tests/gang/rank.py \
                  python/muster_warm python/scripts/list_packages.py \
                  python/scripts/compile_pipeline.py python/scripts/run_function.py";
     let all = format!(
-        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft tests/scripts/warm.py tests/scripts/callbacks.py \
-         examples/serving examples/tour tests/scripts/make_models.py tests/scripts/model_clients.py"
+        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft \
+         tests/scripts/warm.py tests/scripts/callbacks.py examples/serving examples/tour \
+         tests/scripts/make_models.py tests/scripts/model_clients.py"
     );
     let script = format!(
         "cd '{ROOT}' && python -m ruff check {all} && python -m ruff format --diff {all} && \
@@ -95,14 +97,16 @@ fn a_folder_that_is_deleted_with_the_replica_is_warned_about() {
 #[test]
 fn a_restartable_function_turns_off_the_error_handling_of_nccl() {
     let script = "import os, muster\n\
-                  muster.restartable(lambda: print('handling', os.environ['TORCH_NCCL_ASYNC_ERROR_HANDLING']))()";
+                  muster.restartable(lambda: print('handling', \
+                  os.environ['TORCH_NCCL_ASYNC_ERROR_HANDLING']))()";
     contains(&run(&Instance::up(), python(0, script)).ok().stdout, "handling 0");
 }
 
 #[test]
 fn a_file_that_two_ranks_write_is_never_committed() {
     let instance = Instance::up();
-    let script = "import muster\nmuster.init()\nwith muster.checkpoint(1) as ckpt: ckpt.path('model').write_text('x')";
+    let script = "import muster\nmuster.init()\nwith muster.checkpoint(1) as ckpt: \
+        ckpt.path('model').write_text('x')";
     let job = Job::new(JOB, 1, &["python3", "-c", script]).restart_policy("Never");
     instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
     until("the checkpoint is aborted", || {
@@ -138,7 +142,8 @@ fn the_user_of_an_image_reaches_module_socket_and_copier() {
         return skip!(Machine, "images take root and busybox-static");
     };
     let instance = Instance::up_with(&["--runtime", "auto", "--engine", "/none"]);
-    let script = "$MUSTER_BINARY --version && test -w $MUSTER_SOCKET && cat ${PYTHONPATH#/app:}/muster/__init__.py";
+    let script = "$MUSTER_BINARY --version && test -w $MUSTER_SOCKET && cat \
+        ${PYTHONPATH#/app:}/muster/__init__.py";
     let job = Job::shell(JOB, 0, script).image(&image.to_string_lossy()).restart_policy("Never");
     let job = job.env("MUSTER_CHECKPOINT_UPLOAD", "/storage");
     contains(

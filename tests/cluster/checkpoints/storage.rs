@@ -251,7 +251,8 @@ fn damage_is_repaired_from_the_storage_and_passed_over_if_it_is_there_too() {
 #[test]
 fn a_file_that_ranks_on_two_nodes_write_is_neither_overwritten_nor_taken_for_uploaded() {
     let nodes = Nodes::start(2);
-    let script = "import muster, os\nnode = os.environ['MUSTER_NODE']\nmuster.init(node, upload='storage')\n\
+    let script = "import muster, os\nnode = os.environ['MUSTER_NODE']\nmuster.init(node, \
+                  upload='storage')\n\
                   with muster.checkpoint(1) as ckpt: ckpt.path('model').write_text(node)";
     let training = nodes.submit(Job::new(JOB, 1, &["python3", "-c", script]));
     contains(&training.upload_error(), "two ranks have written model");

@@ -104,7 +104,8 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
         "resources": {"requests": {"cpu": cpus}},
         "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
     });
-    let script = "echo $NODE >> /state/nodes; echo loss=-$(wc -l < /state/nodes) moves=$(uniq /state/nodes | wc -l)";
+    let script = "echo $NODE >> /state/nodes; echo loss=-$(wc -l < /state/nodes) moves=$(uniq \
+        /state/nodes | wc -l)";
     let text = with_script(script)
         .replace("{algorithmName: random}", &algorithm.to_string())
         .replace("Name: loss}", "Name: loss, additionalMetricNames: [moves]}")

@@ -25,7 +25,8 @@ fn every_process_of_a_job_runs_as_its_account() {
     node.create_claim("ada");
     for (name, image) in [("plain", None), ("mounts", None), ("image", Some(image.as_str()))] {
         let script = format!(
-            "mkdir -p /tmp; until [ -s /tmp/probed ]; do sleep 0.1; done; cat /tmp/probed; {report}; exec sleep 1000"
+            "mkdir -p /tmp; until [ -s /tmp/probed ]; do sleep 0.1; done; cat /tmp/probed; \
+             {report}; exec sleep 1000"
         );
         let job = Job::shell(name, 0, &script);
         let job = if name == "plain" { job } else { with_claim(job) };
@@ -64,7 +65,8 @@ fn every_process_of_a_job_runs_as_its_account() {
     let own = node.run(EVE, Job::shell("own", 0, "touch ~/file && id -un && id -u")).ok();
     assert_has(&own.stdout, &["] muster-eve\n", "] 21"]);
 
-    // That account cannot write to the user's folder, so the job gets a copy although the node shares it.
+    // That account cannot write to the user's folder, so the job gets a copy although the node
+    // shares it.
     fs::write(node.path("project-eve/work.sh"), "touch result && echo written")
         .expect("it is ours");
     assert_has(&node.run(EVE, Job::new("copy", 0, &["sh", "work.sh"])).ok().stdout, &["written"]);

@@ -110,8 +110,10 @@ fn a_standby_runs_as_its_job() {
     let stop = node.path("out/stop");
     let text = format!(
         "import probe\nimport os, time\n\
-         print('uid', os.getuid(), 'warm', 'muster-warm' in open('/proc/self/cmdline').read(), flush=True)\n\
-         while os.environ['MUSTER_GENERATION'] != '1' or not os.path.exists({stop:?}): time.sleep(0.1)\n\
+         print('uid', os.getuid(), 'warm', 'muster-warm' in open('/proc/self/cmdline').read(), \
+         flush=True)\n\
+         while os.environ['MUSTER_GENERATION'] != '1' or not os.path.exists({stop:?}): \
+         time.sleep(0.1)\n\
          exit(1)\n"
     );
     fs::write(&program, text).expect("the directory is writable");

@@ -138,7 +138,8 @@ fn what_a_job_names_is_opened_with_its_own_rights() {
 
     let logs = node.instance.data().join("agent/logs").display().to_string();
     let script = format!(
-        "ln -s {file} link; for log in {logs}/$MUSTER_JOB_UID/*.log; do ln -sf {file} $log; done; exit 1"
+        "ln -s {file} link; for log in {logs}/$MUSTER_JOB_UID/*.log; do ln -sf {file} $log; done; \
+         exit 1"
     );
     let linking = Job::shell("links", 0, &script)
         .with("/metadata/annotations/muster.dev~1folder", json!("send"))
@@ -160,7 +161,8 @@ fn what_a_job_names_is_opened_with_its_own_rights() {
 #[test]
 fn a_job_opens_only_the_gpus_of_its_gang() {
     let Some(node) = Node::start_with(Some(Gpus::new(3)), |_, _| {}) else { return };
-    let list = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open `for card in nvidia?; do cat $card 2>/dev/null && echo $card; done`.";
+    let list = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open `for card in nvidia?; do cat $card \
+        2>/dev/null && echo $card; done`.";
     let job = |name: &str, workers: u32| {
         Job::shell(name, workers, &format!("{list}; exec sleep 1000")).each_template(|template| {
             template["spec"]["containers"][0]["resources"] =

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::{EVE, Node, annotate, assert_has, set_mode, with_claim};
 use crate::kinds::example;
 
-/// A pipeline whose first step writes its uid to an artifact. The second prints it, with what it can see of others.
+/// A pipeline whose first step writes its uid to an artifact. The second prints it, with what it
+/// can see of others.
 fn two_steps() -> Value {
     let dataset =
         json!({"artifacts": {"data": {"artifactType": {"schemaTitle": "system.Dataset"}}}});

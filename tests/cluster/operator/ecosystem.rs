@@ -1,5 +1,5 @@
-//! The operator beside Kueue, gang schedulers and upstream's operator. None of them can be installed
-//! here, so the tests write their objects as they would.
+//! The operator beside Kueue, gang schedulers and upstream's operator. None of them can be
+//! installed here, so the tests write their objects as they would.
 
 use muster_tests::{Job, Kubernetes, OPERATOR_NAMESPACE, is_long_run};
 use serde_json::{Value, json};
@@ -220,7 +220,8 @@ fn scheduler_plugins(cluster: &Kubernetes) {
     }
 }
 
-/// Returns the name, labels and owner that upstream's operator gives a job's first replica of a type.
+/// Returns the name, labels and owner that upstream's operator gives a job's first replica of a
+/// type.
 fn upstream_metadata(job: &Value, role: &str) -> Value {
     let mut labels = json!({
         "training.kubeflow.org/operator-name": "pytorchjob-controller",

@@ -21,7 +21,8 @@ fn start() -> Option<Kubernetes> {
     Some(cluster)
 }
 
-/// Loads an image with the files of an example's folder, as a user would build it, and runs the example.
+/// Loads an image with the files of an example's folder, as a user would build it, and runs the
+/// example.
 fn run(cluster: &Kubernetes, manifest: &str, image: Image, result: &str) {
     let manifest = example(manifest);
     let folder = fs::read_dir(Path::new(&manifest).parent().expect("a folder")).expect("a folder");

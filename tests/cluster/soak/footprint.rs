@@ -9,8 +9,8 @@ use muster_tests::{Machines, Outcome, resident_bytes, until};
 
 use super::SURVIVORS;
 
-/// How much higher than in the middle third of the run a figure may peak in the last third. One that
-/// grows steadily from zero is 1.5 times as high.
+/// How much higher than in the middle third of the run a figure may peak in the last third. One
+/// that grows steadily from zero is 1.5 times as high.
 const MAX_GROWTH: f64 = 1.15;
 /// A member keeps two snapshots, and may be writing a third.
 const MAX_SNAPSHOTS: usize = 3;
@@ -77,7 +77,8 @@ fn state_mib(machines: &Machines) -> f64 {
     fs::metadata(backup).expect("the backup exists").len() as f64 / MIB
 }
 
-/// Returns the disk space of a directory, without the entries that have one of the `excluded` names.
+/// Returns the disk space of a directory, without the entries that have one of the `excluded`
+/// names.
 fn used_mib(directory: &Path, excluded: &[&str]) -> f64 {
     let mut du = Command::new("du");
     du.arg("-sk").args(excluded.iter().map(|name| format!("--exclude={name}")));

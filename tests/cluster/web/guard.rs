@@ -48,7 +48,8 @@ fn other_pages_and_old_links_get_nothing() {
     tab.wait_for_text("h1", "other");
     // Another origin is refused even if it knows the session.
     let call = format!(
-        "fetch('{ours}{CORDON}', {{method: 'POST', headers: {{authorization: 'Bearer {session}'}}}})"
+        "fetch('{ours}{CORDON}', {{method: 'POST', headers: {{authorization: 'Bearer \
+         {session}'}}}})"
     );
     assert_eq!(tab.run(&format!("{call}.then(() => 'answered', () => 'refused')")), "refused");
     let embed = format!(
@@ -56,7 +57,10 @@ fn other_pages_and_old_links_get_nothing() {
             {{data: '{ours}/', onload: () => done('shown'), onerror: () => done('refused')}})))"
     );
     assert_eq!(tab.run(&embed), "refused");
-    tab.run(&format!("document.body.innerHTML = '<form method=post action=\"{ours}{CORDON}\"><button>send</button></form>'"));
+    tab.run(&format!(
+        "document.body.innerHTML = '<form method=post \
+        action=\"{ours}{CORDON}\"><button>send</button></form>'"
+    ));
     tab.click("button", "send");
     tab.wait_for_text("body", "comes from another page");
     tab.load(&ours.replace("127.0.0.1", "other.test"));

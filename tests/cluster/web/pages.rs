@@ -20,7 +20,8 @@ pub(super) fn check_layout(tab: &Tab<'_>) {
         );
         tab.run("new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))");
         assert_eq!(tab.run("document.documentElement.scrollWidth <= innerWidth"), true, "{width}");
-        let found = "axe.run({preload: false}).then(all => all.violations.map(one => one.id + one.nodes[0].html))";
+        let found = "axe.run({preload: false}).then(all => all.violations.map(one => one.id + \
+            one.nodes[0].html))";
         assert_eq!(tab.run(found), json!([]), "{width}, {scheme}");
     }
 }

@@ -9,7 +9,8 @@ use super::pages::check_layout;
 use super::proxy::Proxy;
 use super::{apply, log_in, submit};
 
-/// Reports 40 steps with a loss of `SCALE / step`. With `--forever` it continues, and saves on request.
+/// Reports 40 steps with a loss of `SCALE / step`. With `--forever` it continues, and saves on
+/// request.
 const TRAINING: &str = "
 import itertools, sys, time, muster
 muster.init(sys.argv[1])

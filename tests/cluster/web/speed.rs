@@ -157,7 +157,8 @@ fn large_pages(instance: &Instance, tab: &Tab<'_>) {
 
     let flag = instance.data().join("flag");
     let script = format!(
-        "echo ready; until [ -e {} ]; do sleep 0.1; done; seq -f %0999g 100000; echo done; exec sleep 3000",
+        "echo ready; until [ -e {} ]; do sleep 0.1; done; seq -f %0999g 100000; echo done; exec \
+         sleep 3000",
         flag.display()
     );
     submit(instance, Job::shell("loud", 0, &script));

@@ -1,5 +1,6 @@
-//! A checkpoint is committed only when every rank has written its shard, and no rank discards a shard of it. All ranks
-//! of a generation resume from the same one: the newest that is kept and whole.
+//! A checkpoint is committed only when every rank has written its shard, and no rank discards a
+//! shard of it. All ranks of a generation resume from the same one: the newest that is kept and
+//! whole.
 
 use std::collections::BTreeMap;
 
@@ -60,8 +61,9 @@ impl Files {
         })
     }
 
-    /// Checks that a job's new list of checkpoints gives up the newest intact one only for a later one. No simulated
-    /// user removes checkpoints, and ranks delete the files of those that are not listed.
+    /// Checks that a job's new list of checkpoints gives up the newest intact one only for a later
+    /// one. No simulated user removes checkpoints, and ranks delete the files of those that are not
+    /// listed.
     fn keeps_latest(&self, job: JobId, kept: &[CheckpointId]) -> Result<(), Violation> {
         let is_whole = |checkpoint: &&CheckpointId| {
             replicas(job, self.committed[&(job, **checkpoint)])

@@ -1,5 +1,6 @@
-//! Committed entries are never lost or changed, no member skips one or applies one twice, and members at an equal index
-//! have equal states (State Machine Safety and Leader Completeness, Raft paper section 5.4.3).
+//! Committed entries are never lost or changed, no member skips one or applies one twice, and
+//! members at an equal index have equal states (State Machine Safety and Leader Completeness, Raft
+//! paper section 5.4.3).
 
 use muster_state::Digest;
 

@@ -1,5 +1,6 @@
-//! A job has at most one live attempt, as its real processes show it: no two programs of one job run under different
-//! fences, no rank runs twice, and none starts under a fence that is not the present one.
+//! A job has at most one live attempt, as its real processes show it: no two programs of one job
+//! run under different fences, no rank runs twice, and none starts under a fence that is not the
+//! present one.
 
 use muster_model::ReplicaId;
 
@@ -40,7 +41,8 @@ pub(crate) fn holds(
             let may_coexist = (index.is_some() || *under == fence) && is_other_rank(*rank, id);
             ensure(is_itself || may_coexist, INVARIANT, || {
                 format!(
-                    "{id} starts on agent {agent} under {fence} while {rank} runs on agent {} under {under}",
+                    "{id} starts on agent {agent} under {fence} while {rank} runs on agent {} \
+                     under {under}",
                     other.index
                 )
             })?;

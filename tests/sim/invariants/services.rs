@@ -1,5 +1,5 @@
-//! Replicas of services never end by themselves, get no requests once they are told to stop, and do not overlap with
-//! their successors where that is forbidden.
+//! Replicas of services never end by themselves, get no requests once they are told to stop, and do
+//! not overlap with their successors where that is forbidden.
 
 use muster_state::{Order, ServiceHealth};
 

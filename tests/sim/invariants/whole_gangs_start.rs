@@ -1,4 +1,5 @@
-//! All or none: a program starts only when every rank of its gang was prepared under the same fence, or has paused for it.
+//! All or none: a program starts only when every rank of its gang was prepared under the same
+//! fence, or has paused for it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

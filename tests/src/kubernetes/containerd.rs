@@ -71,8 +71,9 @@ impl Kubernetes {
     }
 }
 
-/// Returns the OCI specification that every container starts from. It mounts the machine's programs,
-/// Muster's Python environments and the tests' cache, so that images are tiny and manifests need no `hostPath`.
+/// Returns the OCI specification that every container starts from. It mounts the machine's
+/// programs, Muster's Python environments and the tests' cache, so that images are tiny and
+/// manifests need no `hostPath`.
 fn container_defaults() -> Value {
     let mount = |kind: &str, destination: &str, options: &str| {
         let options: Vec<&str> = options.split(',').collect();

@@ -1,5 +1,5 @@
-//! The control groups of a cluster. Without its own, the kubelet would keep measuring every group of
-//! the machine.
+//! The control groups of a cluster. Without its own, the kubelet would keep measuring every group
+//! of the machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,7 +24,8 @@ pub(super) fn is_cgroup_v2() -> bool {
 /// A child of this process's group in each hierarchy. Dropping it removes them.
 #[derive(Debug)]
 pub(super) struct ControlGroups {
-    /// By the controllers of their hierarchy, which are separated by commas and empty for cgroup v2.
+    /// By the controllers of their hierarchy, which are separated by commas and empty for cgroup
+    /// v2.
     directories: BTreeMap<String, PathBuf>,
 }
 

@@ -64,8 +64,8 @@ impl Image {
         self
     }
 
-    /// Adds an executable file at an absolute path. A directory such as `/usr/sbin` that gets a file
-    /// no longer shows this machine's.
+    /// Adds an executable file at an absolute path. A directory such as `/usr/sbin` that gets a
+    /// file no longer shows this machine's.
     #[must_use]
     pub fn with_text(mut self, path: &str, text: &str) -> Self {
         self.files.insert(path.trim_start_matches('/').into(), text.into());

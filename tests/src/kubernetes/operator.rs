@@ -32,7 +32,8 @@ impl Kubernetes {
         });
     }
 
-    /// Installs or upgrades the chart with values such as `replicas=2`, and waits until it is ready.
+    /// Installs or upgrades the chart with values such as `replicas=2`, and waits until it is
+    /// ready.
     pub fn install_chart(&self, values: &[&str]) {
         let mut arguments = vec!["upgrade", "--install", "muster-operator", chart(), "--wait"];
         arguments.extend(["--namespace", OPERATOR_NAMESPACE, "--create-namespace"]);
@@ -63,7 +64,8 @@ impl Kubernetes {
         }
     }
 
-    /// Installs the operator's image, its chart with these values, and the definitions of all kinds.
+    /// Installs the operator's image, its chart with these values, and the definitions of all
+    /// kinds.
     pub fn install_operator(&self, values: &[&str]) {
         self.load_operator_image();
         self.apply_generated(&["crds"]);

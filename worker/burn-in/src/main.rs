@@ -9,8 +9,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 const LAYER_COUNT: usize = 4;
 
-/// Repeats one training step on every GPU, and compares its gradients bit for bit. Prints a line of JSON for each device;
-/// the exit code is 1 if gradients differ.
+/// Repeats one training step on every GPU, and compares its gradients bit for bit. Prints a line of
+/// JSON for each device; the exit code is 1 if gradients differ.
 #[derive(Debug, Parser)]
 struct Args {
     /// How long to run the test.
@@ -19,7 +19,8 @@ struct Args {
     /// The number of rows and columns of the matrices.
     #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(i64).range(1..=16_384))]
     size: i64,
-    /// The digest of a good node with the same hardware, libraries and size. [default: that of the first device]
+    /// The digest of a good node with the same hardware, libraries and size. [default: that of the
+    /// first device]
     #[arg(long, value_name = "DIGEST", value_parser = |text: &str| u64::from_str_radix(text, 16))]
     expect: Option<u64>,
     /// Test the processor instead of the GPUs.
@@ -84,7 +85,8 @@ fn main() -> ExitCode {
     let steps: Vec<Step> = devices.iter().map(|device| Step::new(*device, args.size)).collect();
     let Some(first) = steps.first() else {
         eprintln!(
-            "error: libtorch sees no GPU; set LD_PRELOAD=libtorch_cuda.so, or test the processor with --cpu"
+            "error: libtorch sees no GPU; set LD_PRELOAD=libtorch_cuda.so, or test the processor \
+             with --cpu"
         );
         return ExitCode::from(2);
     };

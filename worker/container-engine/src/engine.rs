@@ -50,7 +50,8 @@ impl Engine {
     pub async fn connect(socket: &Path) -> Result<Self, Failure> {
         let unreachable = |error: &ApiError| {
             Failure::transient(format!(
-                "the container engine at {} does not answer: {}; start it, such as with systemctl start podman.socket",
+                "the container engine at {} does not answer: {}; start it, such as with systemctl \
+                 start podman.socket",
                 socket.display(),
                 error_message(error)
             ))

@@ -160,8 +160,8 @@ fn pull_failure(name: &str, error: &ApiError) -> PullError {
         return PullError::RateLimited(text);
     }
     if ["unauthorized", "denied", "authentication"].iter().any(|word| lower.contains(word)) {
-        text += "; if it is private, name a Secret of type kubernetes.io/dockerconfigjson in imagePullSecrets, or log in \
-                 on the node as the agent's user";
+        text += "; if it is private, name a Secret of type kubernetes.io/dockerconfigjson in \
+                 imagePullSecrets, or log in on the node as the agent's user";
     }
     // A bare "unknown" is not listed, because a failing registry uses it for transient errors.
     let permanent_errors = [

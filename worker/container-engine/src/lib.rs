@@ -1,7 +1,8 @@
-//! L2: a client of a container engine, Podman or Docker, through the API that both serve on a Unix socket.
+//! L2: a client of a container engine, Podman or Docker, through the API that both serve on a Unix
+//! socket.
 //!
-//! The agent uses it to pull images and to remove what a replica has left. The monitors of `muster-shim-services` use it to
-//! start and watch containers. Every request may be repeated.
+//! The agent uses it to pull images and to remove what a replica has left. The monitors of
+//! `muster-shim-services` use it to start and watch containers. Every request may be repeated.
 
 mod command;
 mod container;

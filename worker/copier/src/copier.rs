@@ -1,4 +1,5 @@
-//! The copier's main loop. It carries out the shim's latest order, and exits when its standard input is closed.
+//! The copier's main loop. It carries out the shim's latest order, and exits when its standard
+//! input is closed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -38,7 +39,8 @@ pub(crate) struct Setup {
     node: String,
     /// The job's checkpoint folder on this node.
     pub(crate) folder: PathBuf,
-    /// The job's folder in the storage, as a path or an S3 URI. Without one, shards are only copied between nodes.
+    /// The job's folder in the storage, as a path or an S3 URI. Without one, shards are only copied
+    /// between nodes.
     upload: Option<String>,
     /// The ranks of this replica's processes.
     pub(crate) ranks: Range<u32>,
@@ -183,7 +185,8 @@ impl Copier {
         }
     }
 
-    /// Runs `task` for one part of the order. When that part changes, the task is cancelled and started again.
+    /// Runs `task` for one part of the order. When that part changes, the task is cancelled and
+    /// started again.
     async fn on_change<T: Clone + PartialEq>(
         &self,
         select: fn(&CopierOrder) -> Option<T>,
@@ -205,8 +208,8 @@ impl Copier {
         }
     }
 
-    /// Retries a transfer until it succeeds. Only its first failure is reported, because reports enter the replicated
-    /// log.
+    /// Retries a transfer until it succeeds. Only its first failure is reported, because reports
+    /// enter the replicated log.
     async fn transfer(
         &self,
         checkpoint: CheckpointId,
@@ -220,13 +223,15 @@ impl Copier {
         report(Ok(retry(attempt, |error| report(Err(error.to_string()))).await));
     }
 
-    /// Returns the shards that this replica copies and uploads: those that its processes have written or verified.
+    /// Returns the shards that this replica copies and uploads: those that its processes have
+    /// written or verified.
     pub(crate) fn own_shards(&self, checkpoint: Committed) -> Vec<u32> {
         let is_own = |shard: &u32| self.setup.ranks.contains(&(*shard % self.setup.world_size));
         (0..checkpoint.shards.count).filter(is_own).collect()
     }
 
-    /// Renames the staging folder of a committed checkpoint. The training processes do the same, but perhaps later.
+    /// Renames the staging folder of a committed checkpoint. The training processes do the same,
+    /// but perhaps later.
     pub(crate) async fn publish(&self, id: CheckpointId) {
         let folder = &self.setup.folder;
         let staging = folder.join(format!(".staging-{id}"));

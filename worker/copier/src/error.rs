@@ -1,4 +1,5 @@
-//! Why a transfer failed. A gang may give up a checkpoint only after [`Error::Damaged`]; all other errors are retried.
+//! Why a transfer failed. A gang may give up a checkpoint only after [`Error::Damaged`]; all other
+//! errors are retried.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,8 @@ pub enum Error {
     #[error("{}: {source}; make or mount it", path.display())]
     NotMounted { path: PathBuf, source: io::Error },
     #[error(
-        "the bucket cannot be used (check its name, AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY): {0}"
+        "the bucket cannot be used (check its name, AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and \
+         AWS_SECRET_ACCESS_KEY): {0}"
     )]
     Bucket(#[from] muster_buckets::Error),
     /// The storage has no entries, although a checkpoint was uploaded to it.

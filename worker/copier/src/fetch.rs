@@ -1,4 +1,5 @@
-//! Assembles a complete checkpoint on this node: from its own disk, then from the other copiers, then from the storage.
+//! Assembles a complete checkpoint on this node: from its own disk, then from the other copiers,
+//! then from the storage.
 
 #[cfg(test)]
 mod tests;
@@ -20,14 +21,16 @@ use crate::store::{Source, Store};
 struct Search<'a> {
     checkpoint: Committed,
     local: &'a Store,
-    /// The shards that this node still lacks, each with the damage that was last found in a copy of it.
+    /// The shards that this node still lacks, each with the damage that was last found in a copy of
+    /// it.
     missing: BTreeMap<u32, Option<Damage>>,
     /// Why a source that might have them could not be read.
     source_error: Option<Error>,
 }
 
 impl Copier {
-    /// Retries until the checkpoint is complete, or until every source has responded and none has an intact copy.
+    /// Retries until the checkpoint is complete, or until every source has responded and none has
+    /// an intact copy.
     pub(crate) async fn fetch(&self, checkpoint: Committed) -> Result<Shards, Damage> {
         let last_warning = RefCell::new(String::new());
         let attempt = async || match Box::pin(self.try_fetch(checkpoint)).await {
@@ -43,7 +46,8 @@ impl Copier {
         retry(attempt, drop).await
     }
 
-    /// Fetches the pinned checkpoints that this node lacks. The gang can resume without them, so each gets one attempt.
+    /// Fetches the pinned checkpoints that this node lacks. The gang can resume without them, so
+    /// each gets one attempt.
     pub(crate) async fn fetch_pinned(&self) {
         let pinned = self.order.borrow().pinned.clone();
         for checkpoint in pinned {
@@ -75,7 +79,8 @@ impl Copier {
         }
         self.finish_from_storage(search).await?;
         if let Err(mismatch) = read_manifests(&self.local, checkpoint).await {
-            // The committed digest is a sum and does not identify the wrong manifest, so all are fetched again.
+            // The committed digest is a sum and does not identify the wrong manifest, so all are
+            // fetched again.
             match self.finish_from_storage(Search::new(checkpoint, &self.local)).await {
                 Err(Error::Damaged(_)) => return Err(mismatch),
                 other => other?,
@@ -103,7 +108,8 @@ impl Copier {
         result
     }
 
-    /// Keeps the replicas of a node from fetching the same files twice. Correctness does not depend on the lock.
+    /// Keeps the replicas of a node from fetching the same files twice. Correctness does not depend
+    /// on the lock.
     async fn lock_folder(&self) -> Option<File> {
         let folder = File::open(&self.setup.folder).ok()?;
         tokio::task::spawn_blocking(move || folder.lock().map(|()| folder)).await.ok()?.ok()
@@ -156,7 +162,8 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Recreates the missing shards if the committed digest shows that they have no files, as when only rank 0 writes.
+    /// Recreates the missing shards if the committed digest shows that they have no files, as when
+    /// only rank 0 writes.
     async fn restore_empty_shards(&mut self) -> Result<()> {
         if self.missing.is_empty() {
             return Ok(());

@@ -1,8 +1,10 @@
-//! L2: `muster copier SETUP`, which replicates checkpoints that are written to the nodes' own disks.
+//! L2: `muster copier SETUP`, which replicates checkpoints that are written to the nodes' own
+//! disks.
 //!
-//! The copier copies its replica's shards to another node and uploads them to the storage. Before a replica resumes,
-//! the copier fetches the shards that its node lacks. The Python module starts one copier in each replica, so it runs
-//! with the program's user, mounts and credentials. See docs/checkpoint-storage.md.
+//! The copier copies its replica's shards to another node and uploads them to the storage. Before a
+//! replica resumes, the copier fetches the shards that its node lacks. The Python module starts one
+//! copier in each replica, so it runs with the program's user, mounts and credentials. See
+//! docs/checkpoint-storage.md.
 
 mod copier;
 mod error;

@@ -1,7 +1,8 @@
 //! The client side of the protocol between the copiers of a gang.
 //!
-//! A connection carries one request and its response, each a line of JSON; the contents of a file follow the response.
-//! No copier writes to another's disk: the copier that is to hold a copy pulls it.
+//! A connection carries one request and its response, each a line of JSON; the contents of a file
+//! follow the response. No copier writes to another's disk: the copier that is to hold a copy pulls
+//! it.
 
 use std::io;
 use std::ops::Range;
@@ -40,8 +41,8 @@ pub(crate) struct Member {
 pub(crate) enum Request {
     /// Registers a copier with the first one.
     Join(Member),
-    /// Asks the first copier for the addresses of all others, in ring order after this member. Fails until all have
-    /// joined.
+    /// Asks the first copier for the addresses of all others, in ring order after this member.
+    /// Fails until all have joined.
     Others(Member),
     /// Like `Others`, but returns only the next copier on another node.
     #[serde(rename = "Neighbour")]
@@ -95,7 +96,8 @@ impl Source for Peer {
 }
 
 impl Copier {
-    /// Asks the first copier for other copiers. Retries for a short time, because they do not all start at once.
+    /// Asks the first copier for other copiers. Retries for a short time, because they do not all
+    /// start at once.
     pub(crate) async fn find_peers(&self, request: fn(Member) -> Request) -> Result<Vec<Peer>> {
         let attempt = async || {
             let first = self.order.borrow().copies.first.clone().ok_or(Error::NoFirstCopier)?;

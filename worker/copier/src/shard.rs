@@ -1,7 +1,7 @@
 //! Reads, verifies and copies shards.
 //!
-//! Every file is checked against its manifest while it is transferred, and the manifest is written last. A store that
-//! has the manifest has therefore received the whole shard.
+//! Every file is checked against its manifest while it is transferred, and the manifest is written
+//! last. A store that has the manifest has therefore received the whole shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
@@ -69,7 +69,8 @@ pub(crate) async fn list_shards(source: &impl Source, id: CheckpointId) -> Resul
     Ok(names.iter().filter_map(|name| name.strip_suffix(".json")?.parse().ok()).collect())
 }
 
-/// Reads all manifests of a checkpoint. Fails if they are not the committed ones, or disagree about a file.
+/// Reads all manifests of a checkpoint. Fails if they are not the committed ones, or disagree about
+/// a file.
 pub(crate) async fn read_manifests(
     source: &impl Source,
     checkpoint: Committed,
@@ -190,7 +191,8 @@ impl Shard {
 }
 
 impl FileEntry {
-    /// Passes the chunks through, and ends the stream with an error if their checksum is not this file's.
+    /// Passes the chunks through, and ends the stream with an error if their checksum is not this
+    /// file's.
     fn verifying<'a>(&'a self, chunks: Chunks<'a>) -> Chunks<'a> {
         let start = (chunks, Context::new(&SHA256));
         let verified = stream::try_unfold(start, move |(mut chunks, mut hash)| async move {

@@ -1,4 +1,5 @@
-//! A job's checkpoint folder, on a disk or in a bucket. Names are relative to it, and files are written atomically.
+//! A job's checkpoint folder, on a disk or in a bucket. Names are relative to it, and files are
+//! written atomically.
 
 use std::fs::Permissions;
 use std::io::{self, ErrorKind};
@@ -86,7 +87,8 @@ impl Store {
             Self::Folder(root) => require_mounted(root).await?,
         };
         let path = root.join(name);
-        // If the copier is killed, the temporary file is deleted with its checkpoint, and the program never sees it.
+        // If the copier is killed, the temporary file is deleted with its checkpoint, and the
+        // program never sees it.
         let temp_folder = name.split_once('/').map(|(top, _)| root.join(top).join(".muster"));
         let temp_folder = temp_folder.unwrap_or_else(|| root.to_owned());
         for folder in [&temp_folder, path.parent().unwrap_or(root)] {
@@ -138,8 +140,8 @@ impl Store {
     }
 }
 
-/// Checks that the parent of the job's folder, which the user has named, exists. The copier never creates it: if a
-/// mount is missing, uploads would end up on the node's own disk.
+/// Checks that the parent of the job's folder, which the user has named, exists. The copier never
+/// creates it: if a mount is missing, uploads would end up on the node's own disk.
 async fn require_mounted(root: &Path) -> Result<&Path> {
     let parent = root.parent().unwrap_or(root);
     match fs::metadata(parent).await {
@@ -148,7 +150,8 @@ async fn require_mounted(root: &Path) -> Result<&Path> {
     }
 }
 
-/// Creates the folders from `root` down to `folder`, but none above `root`, whose mount may vanish at any time.
+/// Creates the folders from `root` down to `folder`, but none above `root`, whose mount may vanish
+/// at any time.
 async fn create_folders(root: &Path, folder: &Path) -> Result<()> {
     let folders: Vec<_> = folder.ancestors().take_while(|path| path.starts_with(root)).collect();
     for folder in folders.into_iter().rev() {

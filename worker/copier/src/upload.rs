@@ -1,5 +1,5 @@
-//! Uploads to the storage. Every copier uploads its own shards; the first copier also checks the complete checkpoint
-//! and deletes those that are no longer kept.
+//! Uploads to the storage. Every copier uploads its own shards; the first copier also checks the
+//! complete checkpoint and deletes those that are no longer kept.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Copier {
         self.publish(id).await;
         let uploaded =
             copy_missing(&self.local, &storage.store, id, &shards, IfExists::Overwrite).await?;
-        // Nodes may see different folders under one path, and ranks may have overwritten each other's files.
+        // Nodes may see different folders under one path, and ranks may have overwritten each
+        // other's files.
         if self.is_first() {
             storage.wait_for_all_shards(checkpoint).await?;
             read_manifests(&storage.store, checkpoint).await?;
@@ -49,8 +50,8 @@ impl Copier {
         Ok(uploaded)
     }
 
-    /// Prunes the storage, and retries until that succeeds. This also runs when the copier starts, so wrong credentials
-    /// are reported before the first checkpoint.
+    /// Prunes the storage, and retries until that succeeds. This also runs when the copier starts,
+    /// so wrong credentials are reported before the first checkpoint.
     pub(crate) async fn apply_retention(&self, retention: Retention) {
         let report_tidied = || self.report.send_modify(|report| report.tidied = retention.uploaded);
         if self.is_first()
@@ -86,12 +87,14 @@ impl Storage {
     async fn prune(&self, Retention { kept, uploaded }: &Retention) -> Result<()> {
         let names = self.store.list("").await?;
         self.store.delete_temp_files(&names).await;
-        // Write only where the checkpoint is: a file in an empty mount point would make that look like the storage.
+        // Write only where the checkpoint is: a file in an empty mount point would make that look
+        // like the storage.
         if let Some(latest) = uploaded.filter(|id| names.contains(&id.to_string())) {
             self.store.write_bytes("latest.txt", format!("{latest}\n").into()).await?;
         }
         for id in names.iter().filter_map(|name| CheckpointId::of_folder(name)) {
-            // The order may be stale, so only checkpoints older than its newest one are known to be dropped.
+            // The order may be stale, so only checkpoints older than its newest one are known to be
+            // dropped.
             if Some(&id) < kept.last() && !kept.contains(&id) {
                 self.store.delete(&id.to_string()).await?;
             }

@@ -16,7 +16,8 @@ const MAX_EAGER_PERIOD: Millis = Millis(1_000);
 pub struct Health {
     probes: Probes,
     started: Millis,
-    /// Whether probes run more often than their periods say, because the container has not been ready yet.
+    /// Whether probes run more often than their periods say, because the container has not been
+    /// ready yet.
     is_eager: bool,
     startup: ProbeState,
     readiness: ProbeState,
@@ -61,8 +62,8 @@ impl Health {
         }
     }
 
-    /// Like [`Self::new`], for a container that requests may be waiting for. Until it is first ready, it is probed
-    /// often, and has as much time as otherwise.
+    /// Like [`Self::new`], for a container that requests may be waiting for. Until it is first
+    /// ready, it is probed often, and has as much time as otherwise.
     pub fn eager(probes: Probes, now: Millis) -> Self {
         Self { is_eager: true, ..Self::new(probes, now) }
     }

@@ -2,8 +2,8 @@
 //! `docs/adr/0028-watchers.md`.
 //!
 //! A shim and its watcher each send a byte on their connection whenever the previous one has been
-//! acknowledged. The kernel acknowledges it, so a process that is stopped or overloaded still counts
-//! as reachable. Times are milliseconds of the local boot clock.
+//! acknowledged. The kernel acknowledges it, so a process that is stopped or overloaded still
+//! counts as reachable. Times are milliseconds of the local boot clock.
 
 use muster_model::{Millis, SILENCE_TIMEOUT, seeded_bug};
 
@@ -30,7 +30,8 @@ impl Pulse {
         Self { last_contact: now, pending: None }
     }
 
-    /// Records that everything sent so far is acknowledged, and that the next pulse is sent at `now`.
+    /// Records that everything sent so far is acknowledged, and that the next pulse is sent at
+    /// `now`.
     pub fn send_next(&mut self, now: Millis) {
         if let Some(sent) = self.pending.replace(now) {
             self.record_contact(sent);

@@ -1,9 +1,9 @@
 //! The state machine of an agent's replicas: orders and observations in, actions and reports out.
 //!
-//! Orders are level-triggered and fenced. Repeating an order is harmless. An order with a newer fence
-//! first removes the replica's instances with older fences. Replicas that a full list of orders does not
-//! mention are removed too. The agent makes no decisions about jobs: it follows orders and reports observations. Without a
-//! coordinator it keeps its replicas running.
+//! Orders are level-triggered and fenced. Repeating an order is harmless. An order with a newer
+//! fence first removes the replica's instances with older fences. Replicas that a full list of
+//! orders does not mention are removed too. The agent makes no decisions about jobs: it follows
+//! orders and reports observations. Without a coordinator it keeps its replicas running.
 //!
 //! ```text
 //!  order Prepare        Ready seen        order Run         Running seen
@@ -222,8 +222,9 @@ impl Replicas {
         actions
     }
 
-    /// Whether an order is for a fence that the replica has left behind, while the coordinator does not know the later one.
-    /// That coordinator was restored from a backup, and would wait for a report for ever.
+    /// Whether an order is for a fence that the replica has left behind, while the coordinator does
+    /// not know the later one. That coordinator was restored from a backup, and would wait for a
+    /// report for ever.
     fn is_behind(&self, id: ReplicaId, fence: Fence, full: bool) -> bool {
         !self.known.contains_key(&(id, fence))
             && self
@@ -231,8 +232,8 @@ impl Replicas {
                 .any(|known| known > fence && (full || self.known[&(id, known)].clear))
     }
 
-    /// Whether a replica has to wait until another one is removed: an earlier instance of it, or one that uses the same
-    /// files because a restored coordinator has created its job again.
+    /// Whether a replica has to wait until another one is removed: an earlier instance of it, or
+    /// one that uses the same files because a restored coordinator has created its job again.
     fn has_predecessor(&self, key: (ReplicaId, Fence), spec: &LaunchSpec) -> bool {
         self.known.iter().any(|(other_key, other)| {
             let shares_files = || {

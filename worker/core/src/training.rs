@@ -184,8 +184,8 @@ impl Trainers {
         let refuse = |why| Err(Reply::Error { why });
         if version != PROTOCOL_VERSION {
             return refuse(format!(
-                "the program speaks version {version} of the protocol and the agent version {PROTOCOL_VERSION}; use the module \
-                 that the agent puts on PYTHONPATH"
+                "the program speaks version {version} of the protocol and the agent version \
+                 {PROTOCOL_VERSION}; use the module that the agent puts on PYTHONPATH"
             ));
         }
         if self.order.is_none() {
@@ -195,8 +195,8 @@ impl Trainers {
             || self.connected_ranks().count() >= local_size as usize
         {
             return refuse(format!(
-                "rank {rank} is taken, or more than {local_size} processes train in this replica; set RANK, \
-                 WORLD_SIZE, LOCAL_RANK and LOCAL_WORLD_SIZE in each, as torchrun does"
+                "rank {rank} is taken, or more than {local_size} processes train in this replica; \
+                 set RANK, WORLD_SIZE, LOCAL_RANK and LOCAL_WORLD_SIZE in each, as torchrun does"
             ));
         }
         if settings.folder.len().max(settings.upload.as_ref().map_or(0, String::len))
@@ -371,8 +371,8 @@ impl Trainers {
         }
     }
 
-    /// Fails the checkpoint that the gang is saving if a process has exited without its shard, so that
-    /// the other ranks do not wait for the timeout.
+    /// Fails the checkpoint that the gang is saving if a process has exited without its shard, so
+    /// that the other ranks do not wait for the timeout.
     fn abort_if_process_exited(&mut self, now: Millis) {
         let gang_checkpoint = self.order.as_ref().and_then(|order| order.open);
         let round = self.saving.as_ref().filter(|round| Some(round.checkpoint) >= gang_checkpoint);

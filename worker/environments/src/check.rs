@@ -99,12 +99,13 @@ impl CheckResponse {
     }
 }
 
-const PADDLE_WITHOUT_CUDA: &str = "this machine has a GPU, but the package paddlepaddle was built without CUDA; run the \
-     image itself with muster.dev/runtime: container";
+const PADDLE_WITHOUT_CUDA: &str = "this machine has a GPU, but the package paddlepaddle was built \
+     without CUDA; run the image itself with muster.dev/runtime: container";
 
 /// TensorFlow's packages do not include CUDA, and the CUDA extra exists only since 2.14.
-const TENSORFLOW_WITHOUT_CUDA: &str = "this machine has a GPU, but TensorFlow does not find it: there are no packages with \
-     CUDA for versions before 2.14; use a newer version, or run the image itself with muster.dev/runtime: container";
+const TENSORFLOW_WITHOUT_CUDA: &str = "this machine has a GPU, but TensorFlow does not find it: \
+     there are no packages with CUDA for versions before 2.14; use a newer version, or run the \
+     image itself with muster.dev/runtime: container";
 
 /// The inputs of a check.
 pub(crate) struct Check<'a> {
@@ -205,8 +206,8 @@ fn cuda_notice(built_for: &str, found: bool) -> Option<String> {
         "this machine has a GPU, but torch was built without CUDA".to_owned()
     } else {
         format!(
-            "this machine has a GPU, but torch, which was built for CUDA {built_for}, does not find \
-             it; the driver may be too old for it: pin an older torch, or update the driver"
+            "this machine has a GPU, but torch, which was built for CUDA {built_for}, does not \
+             find it; the driver may be too old for it: pin an older torch, or update the driver"
         )
     })
 }

@@ -23,7 +23,8 @@ pub struct Environment {
     pub key: EnvironmentKey,
     /// Such as `3.11.7`.
     pub python_version: String,
-    /// Variables for its processes: its own (`VIRTUAL_ENV`, `PYTHONNOUSERSITE`) and those of the spec.
+    /// Variables for its processes: its own (`VIRTUAL_ENV`, `PYTHONNOUSERSITE`) and those of the
+    /// spec.
     pub variables: BTreeMap<String, String>,
     /// Bytes on disk.
     pub size: u64,

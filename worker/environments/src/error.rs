@@ -15,7 +15,8 @@ use crate::version::PythonMinor;
 pub enum Error {
     /// No usable interpreter.
     #[error(
-        "no Python {} or newer was found ({searched}); install one (Debian, Ubuntu: apt install python3 python3-venv; Fedora: dnf install python3) or put it in the PATH of the agent",
+        "no Python {} or newer was found ({searched}); install one (Debian, Ubuntu: apt install \
+         python3 python3-venv; Fedora: dnf install python3) or put it in the PATH of the agent",
         PythonMinor::OLDEST
     )]
     NoPython {
@@ -24,7 +25,8 @@ pub enum Error {
     },
     /// The job requires an exact Python version that is not available.
     #[error(
-        "Python {wanted} is not on this machine, which has {found}, and could not be fetched; install it (uv python install {wanted}), or ask for another version"
+        "Python {wanted} is not on this machine, which has {found}, and could not be fetched; \
+         install it (uv python install {wanted}), or ask for another version"
     )]
     OtherPython {
         wanted: PythonMinor,
@@ -33,19 +35,23 @@ pub enum Error {
     },
     /// The interpreter cannot create virtual environments, and uv is not available.
     #[error(
-        "{} cannot make virtual environments, its modules venv and ensurepip are missing; install them (Debian, Ubuntu: apt install python3-venv), or put uv in the PATH of the agent",
+        "{} cannot make virtual environments, its modules venv and ensurepip are missing; install \
+         them (Debian, Ubuntu: apt install python3-venv), or put uv in the PATH of the agent",
         python.display()
     )]
     NoVenv { python: PathBuf },
     /// `MUSTER_UV` names something that is not uv.
     #[error(
-        "MUSTER_UV is {}, but {problem}; set it to a uv program of version 0.5 or newer, to off to use pip, or unset it",
+        "MUSTER_UV is {}, but {problem}; set it to a uv program of version 0.5 or newer, to off to \
+         use pip, or unset it",
         program.display()
     )]
     BadUv { program: PathBuf, problem: String },
     /// The disk is full, or nearly.
     #[error(
-        "there is no room for the environment under {}: {} MB are free; remove unused environments (muster env prune), clear the download cache (uv cache clean), or choose another folder{output}",
+        "there is no room for the environment under {}: {} MB are free; remove unused environments \
+         (muster env prune), clear the download cache (uv cache clean), or choose another \
+         folder{output}",
         root.display(), available / 1_000_000
     )]
     NoSpace {
@@ -56,7 +62,9 @@ pub enum Error {
     },
     /// The package index cannot be reached.
     #[error(
-        "{step} failed because the package index cannot be reached; check the network of this machine, or set PIP_INDEX_URL (or index-url in /etc/pip.conf) to an index that it can reach{output}"
+        "{step} failed because the package index cannot be reached; check the network of this \
+         machine, or set PIP_INDEX_URL (or index-url in /etc/pip.conf) to an index that it can \
+         reach{output}"
     )]
     NoNetwork { step: &'static str, output: Output },
     /// No combination of versions satisfies the requirements.
@@ -67,7 +75,8 @@ pub enum Error {
     Tool { step: &'static str, status: String, output: Output },
     /// The packages were installed, but the check of the environment failed.
     #[error(
-        "the environment was installed but does not work: {problem}; change the packages of the image's rule, or list in check: what must import{output}"
+        "the environment was installed but does not work: {problem}; change the packages of the \
+         image's rule, or list in check: what must import{output}"
     )]
     Check { problem: String, output: Output },
     /// The caller cancelled the build.
@@ -118,7 +127,8 @@ fn unsatisfiable(
         "--packages or your requirements",
     );
     format!(
-        "the packages {} cannot be installed together for Python {python}; change the versions in {location}{output}",
+        "the packages {} cannot be installed together for Python {python}; change the versions in \
+         {location}{output}",
         requirements.join(", ")
     )
 }

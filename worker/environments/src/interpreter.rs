@@ -135,7 +135,8 @@ impl Search<'_> {
         match (usable, constraint) {
             (Some(interpreter), Some(constraint)) => Ok(SelectedPython {
                 notice: Some(format!(
-                    "Python {constraint} is wanted but not on this machine; {} ({}) is used instead",
+                    "Python {constraint} is wanted but not on this machine; {} ({}) is used \
+                     instead",
                     interpreter.version,
                     interpreter.program.display()
                 )),

@@ -34,7 +34,8 @@ pub(crate) fn install(folder: &Path, site_packages: &Path, bin: &Path) -> io::Re
     })
 }
 
-/// Calls `copy` for each regular file below `from`. The layer's own files stay, because some are links to shared ones.
+/// Calls `copy` for each regular file below `from`. The layer's own files stay, because some are
+/// links to shared ones.
 fn copy_tree(
     from: &Path,
     to: &Path,

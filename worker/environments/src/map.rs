@@ -170,8 +170,8 @@ impl ImageMap {
         });
         let advice = match origin {
             JobOrigin::Manifest => format!(
-                "set the annotation {PACKAGES} (packages to install) or {ENVIRONMENT} (host, if this \
-                 is meant) on the pod template"
+                "set the annotation {PACKAGES} (packages to install) or {ENVIRONMENT} (host, if \
+                 this is meant) on the pod template"
             ),
             JobOrigin::CommandLine => {
                 "name packages to install with --packages, or leave out --image".to_owned()

@@ -6,9 +6,10 @@
 //! {a,b}        a or b                                 {version}      a version number, captured
 //! {version<2.3}  {version>=2}                         a version number with a bound, captured
 //! ```
-//! A pattern without a tag part matches every tag and digest of the name. The name part is normalised
-//! as references are, so `docker.io/library/python` and `python` are one pattern. A version number
-//! is digits with dots between them; `{python}` and `{version}` differ only in their name.
+//! A pattern without a tag part matches every tag and digest of the name. The name part is
+//! normalised as references are, so `docker.io/library/python` and `python` are one pattern. A
+//! version number is digits with dots between them; `{python}` and `{version}` differ only in their
+//! name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,7 +37,8 @@ pub enum Error {
     },
     /// Braces contain neither alternatives nor a version capture.
     #[error(
-        "{{{text}}} is neither a list of alternatives ({{a,b}}) nor a version ({{version}}, {{version<2.3}}, {{version>=2}})"
+        "{{{text}}} is neither a list of alternatives ({{a,b}}) nor a version ({{version}}, \
+         {{version<2.3}}, {{version>=2}})"
     )]
     Braces {
         /// The text between the braces.

@@ -19,7 +19,8 @@ impl ProcessId {
     /// Returns the process that has this pid now, or `None` if there is none or it is a zombie.
     pub fn of(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The second field is the command in parentheses and may hold anything; the last ')' ends it.
+        // The second field is the command in parentheses and may hold anything; the last ')' ends
+        // it.
         let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
         let state = fields.next()?;
         if matches!(state, "Z" | "X") {
@@ -100,7 +101,8 @@ mod tests {
             Command::new("sleep").arg("600").process_group(0).spawn().expect("sleep is everywhere");
         let id = ProcessId::of(child.id()).expect("it sleeps");
         id.kill_group();
-        // Until wait() it may be a zombie, which counts as dead; kill() delivers before wait returns.
+        // Until wait() it may be a zombie, which counts as dead; kill() delivers before wait
+        // returns.
         child.wait().expect("our child");
         assert!(!id.is_alive());
     }

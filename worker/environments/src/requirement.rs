@@ -50,7 +50,8 @@ pub enum Error {
     Extras { text: String },
     /// A version clause is invalid.
     #[error(
-        "{clause:?} in {text:?} is not a version constraint; write an operator (==, >=, <=, <, >, !=, ~=, ===) and a version number"
+        "{clause:?} in {text:?} is not a version constraint; write an operator (==, >=, <=, <, >, \
+         !=, ~=, ===) and a version number"
     )]
     Version { clause: String, text: String },
     /// A direct `name @ url` reference is invalid or not allowed here.

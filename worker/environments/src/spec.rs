@@ -53,9 +53,11 @@ pub enum Gpu {
     None,
     /// NVIDIA GPUs.
     Cuda {
-        /// The version of the kernel driver, such as 550.54.15 (NVML's `nvmlSystemGetDriverVersion`).
+        /// The version of the kernel driver, such as 550.54.15 (NVML's
+        /// `nvmlSystemGetDriverVersion`).
         driver: Version,
-        /// Whether one of them is older than Turing: PyTorch's builds for CUDA 12.8 and newer have no code for those.
+        /// Whether one of them is older than Turing: PyTorch's builds for CUDA 12.8 and newer have
+        /// no code for those.
         is_before_turing: bool,
     },
 }

@@ -1,9 +1,10 @@
 //! Tracks which processes use an environment and when it was last used.
 //!
-//! Two things protect an environment from pruning. A [`CacheLock`] is a shared flock that covers the
-//! time between `ensure` and the start of the processes. A user record names a process and protects
-//! the environment until that process exits, even across a restart of the agent, which a replica's
-//! shim outlives. Records of dead processes are ignored, and removed when the users are listed.
+//! Two things protect an environment from pruning. A [`CacheLock`] is a shared flock that covers
+//! the time between `ensure` and the start of the processes. A user record names a process and
+//! protects the environment until that process exits, even across a restart of the agent, which a
+//! replica's shim outlives. Records of dead processes are ignored, and removed when the users are
+//! listed.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};

@@ -40,7 +40,8 @@ impl Uv {
     }
 }
 
-/// Why uv, or a Python that uv downloads, is not available. The caller falls back to what the machine has.
+/// Why uv, or a Python that uv downloads, is not available. The caller falls back to what the
+/// machine has.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unavailable {
     #[error("MUSTER_UV is off")]

@@ -74,7 +74,8 @@ pub enum Error {
     Unreachable { registry: String, problem: String },
     /// The registry's certificate is not trusted.
     #[error(
-        "the certificate of {registry} is not trusted: {problem}; add its authority to those of this machine"
+        "the certificate of {registry} is not trusted: {problem}; add its authority to those of \
+         this machine"
     )]
     Certificate { registry: String, problem: String },
     /// A certificate authority file contains no certificate.

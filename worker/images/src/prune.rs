@@ -61,7 +61,8 @@ impl Store {
         Ok(images)
     }
 
-    /// Removes the images that nobody has used for `unused_for`, and all data that belongs to no image. Blocks.
+    /// Removes the images that nobody has used for `unused_for`, and all data that belongs to no
+    /// image. Blocks.
     pub fn prune(&self, unused_for: Duration) -> Result<Pruned, Error> {
         self.remove_leftovers();
         let before = self.usage();

@@ -1,4 +1,5 @@
-//! References of images in registries, by the grammar of `distribution/reference` (github.com/distribution).
+//! References of images in registries, by the grammar of `distribution/reference`
+//! (github.com/distribution).
 
 use std::fmt;
 use std::str::FromStr;
@@ -71,7 +72,8 @@ impl FromStr for Reference {
         };
         if repository.len() > 255 || !repository.split('/').all(is_path_component) {
             return Err(invalid(
-                "the parts of a repository's name consist of lowercase letters and digits, separated by dots, dashes or underscores",
+                "the parts of a repository's name consist of lowercase letters and digits, \
+                 separated by dots, dashes or underscores",
             ));
         }
         let official = registry == DOCKER_HUB && !repository.contains('/');

@@ -1,5 +1,5 @@
-//! Gets the parts of an image from the cheapest place: the previous pull, a neighbouring machine, or
-//! the registry.
+//! Gets the parts of an image from the cheapest place: the previous pull, a neighbouring machine,
+//! or the registry.
 
 use std::collections::BTreeMap;
 

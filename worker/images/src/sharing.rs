@@ -73,7 +73,8 @@ impl SharedPull {
         self.is_distrusted.store(true, Ordering::Relaxed);
     }
 
-    /// Requests a path of the registry API from the neighbour. The stream is empty if the request fails.
+    /// Requests a path of the registry API from the neighbour. The stream is empty if the request
+    /// fails.
     async fn request_from_neighbour(&self, path: &str, offset: u64) -> Option<Chunks> {
         if self.is_distrusted.load(Ordering::Relaxed) {
             return None;

@@ -118,8 +118,8 @@ impl Store {
         Self { uses_workers: true, ..self }
     }
 
-    /// Makes what is pulled from now on private to those who have this login. Others have to ask the
-    /// registry, although they reuse the layers if it admits them.
+    /// Makes what is pulled from now on private to those who have this login. Others have to ask
+    /// the registry, although they reuse the layers if it admits them.
     #[must_use]
     pub fn private_to(self, login: &Login) -> Self {
         let audience = Digest::of(&serde_json::to_vec(login).unwrap_or_default());

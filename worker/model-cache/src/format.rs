@@ -59,7 +59,8 @@ impl Format {
         }
     }
 
-    /// The modules that a fork server imports. Other libraries start threads when they are imported.
+    /// The modules that a fork server imports. Other libraries start threads when they are
+    /// imported.
     pub(crate) fn preloaded_modules(self) -> Option<&'static str> {
         match self {
             Self::Sklearn => Some(

@@ -165,8 +165,9 @@ impl Request {
         let version = requested.or(model.libraries.version.as_deref().filter(is_version));
         let warning = (requested.is_none() && !["", "latest"].contains(&tag)).then(|| {
             format!(
-                "runtimeVersion {tag} is ignored, because it does not name a version of the model's \
-                 library. The environment follows the model; the annotation {PACKAGES} changes it."
+                "runtimeVersion {tag} is ignored, because it does not name a version of the \
+                 model's library. The environment follows the model; the annotation {PACKAGES} \
+                 changes it."
             )
         });
         let (environment, server) = match (model.libraries.generates_text, self.wants_vllm) {

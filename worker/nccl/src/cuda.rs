@@ -107,7 +107,8 @@ impl Gpu {
 
 impl Rank<'_> {
     /// Returns the time of one iteration. With [`NcclPlan::repeat`], that is the best of several
-    /// batches, so that a thread which loses its core for a moment does not make the node look slow.
+    /// batches, so that a thread which loses its core for a moment does not make the node look
+    /// slow.
     pub(crate) fn measure(&mut self) -> Result<Duration, Error> {
         let started = Instant::now();
         let mut best = Duration::MAX;

@@ -1,7 +1,8 @@
 //! One node's part of the check. The process reads its [`Setup`], replies with its address, reads
 //! its plan, and replies with the bandwidth, each as a line of JSON.
 //!
-//! All four lines use the socket that is its standard input, because NCCL writes to standard output.
+//! All four lines use the socket that is its standard input, because NCCL writes to standard
+//! output.
 
 use std::fs::File;
 use std::io::{self, Write as _};

@@ -56,7 +56,8 @@ pub(crate) fn enter(account: &Account, paths: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// Covers `/proc`, through which a thread reaches the open files of its process whatever its rights.
+/// Covers `/proc`, through which a thread reaches the open files of its process whatever its
+/// rights.
 pub(crate) fn hide_processes() -> io::Result<()> {
     Ok(mount(Some("muster"), "/proc", Some("tmpfs"), MsFlags::MS_RDONLY, NONE)?)
 }

@@ -8,7 +8,8 @@ use thiserror::Error;
 pub enum Error {
     /// No socket could be bound.
     #[error(
-        "no port for the rendezvous store could be bound: {source}; free some sockets, or check the machine's network settings"
+        "no port for the rendezvous store could be bound: {source}; free some sockets, or check \
+         the machine's network settings"
     )]
     Bind {
         /// The error from the kernel.
@@ -16,7 +17,8 @@ pub enum Error {
     },
     /// The event loop's file descriptors or thread could not be created.
     #[error(
-        "the rendezvous store could not start, {what} failed: {source}; raise the limit of open files (ulimit -n) or of processes"
+        "the rendezvous store could not start, {what} failed: {source}; raise the limit of open \
+         files (ulimit -n) or of processes"
     )]
     Start {
         /// The call that failed.

@@ -63,36 +63,46 @@ impl fmt::Display for Event {
         match self {
             Self::NotTorch { peer, first_bytes } => write!(
                 f,
-                "the rendezvous store refused a connection from {peer} that is not torch.distributed's: it began with \"{}\"; check what else uses MASTER_PORT",
+                "the rendezvous store refused a connection from {peer} that is not \
+                 torch.distributed's: it began with \"{}\"; check what else uses MASTER_PORT",
                 first_bytes.escape_ascii()
             ),
             Self::UnknownOperation { peer, opcode } => write!(
                 f,
-                "the rendezvous store closed a connection from {peer}: it asked for operation {opcode}, which this version does not know; update Muster, or use an older torch"
+                "the rendezvous store closed a connection from {peer}: it asked for operation \
+                 {opcode}, which this version does not know; update Muster, or use an older torch"
             ),
             Self::Malformed { peer } => write!(
                 f,
-                "the rendezvous store closed a connection from {peer}: it sent the handshake twice; check what besides torch.distributed uses MASTER_PORT"
+                "the rendezvous store closed a connection from {peer}: it sent the handshake \
+                 twice; check what besides torch.distributed uses MASTER_PORT"
             ),
             Self::OverLimit { peer, limit: Limit::Memory, size } => write!(
                 f,
-                "the rendezvous store closed a connection from {peer}: all {size} bytes that the store may hold are in use; keep large data out of the store, or delete keys that are no longer needed"
+                "the rendezvous store closed a connection from {peer}: all {size} bytes that the \
+                 store may hold are in use; keep large data out of the store, or delete keys that \
+                 are no longer needed"
             ),
             Self::OverLimit { peer, limit, size } => write!(
                 f,
-                "the rendezvous store closed a connection from {peer}: {limit}, and it sent {size}; split the data, or send it with a collective"
+                "the rendezvous store closed a connection from {peer}: {limit}, and it sent \
+                 {size}; split the data, or send it with a collective"
             ),
             Self::NotANumber { peer, key } => write!(
                 f,
-                "the rendezvous store closed a connection from {peer}: it added to the key {key}, whose value is not a number; use another key for the counter"
+                "the rendezvous store closed a connection from {peer}: it added to the key {key}, \
+                 whose value is not a number; use another key for the counter"
             ),
             Self::NoDescriptors { connections } => write!(
                 f,
-                "the rendezvous store refuses new connections: it has {connections}, and the limit of open files is reached; raise it (ulimit -n, or LimitNOFILE of the agent's service)"
+                "the rendezvous store refuses new connections: it has {connections}, and the limit \
+                 of open files is reached; raise it (ulimit -n, or LimitNOFILE of the agent's \
+                 service)"
             ),
             Self::Failed { reason } => write!(
                 f,
-                "the rendezvous store has ended: {reason}; the job's processes see their connections closed, restart the job"
+                "the rendezvous store has ended: {reason}; the job's processes see their \
+                 connections closed, restart the job"
             ),
         }
     }

@@ -13,8 +13,8 @@ pub struct Options {
     /// before 2.4.1, or [`Options::distinct_pids`] unset); the rules are at the top of
     /// `store/inits.rs`.
     pub world_size: Option<u32>,
-    /// Whether each round of `init_process_group` gets a namespace of its own. Without it the store behaves
-    /// as upstream's, where a second round may read the addresses of the first.
+    /// Whether each round of `init_process_group` gets a namespace of its own. Without it the store
+    /// behaves as upstream's, where a second round may read the addresses of the first.
     pub separate_inits: bool,
     /// Whether an address and a process ID identify one process. Unset this if several replicas on
     /// a node run in containers that share the node's network but not its PID namespace.

@@ -71,7 +71,8 @@ impl Reservation {
         if address.is_ipv6() {
             set_ipv6_v6only(&socket, false)?;
         }
-        // Connections of an earlier generation may linger on the port; two listeners are still impossible.
+        // Connections of an earlier generation may linger on the port; two listeners are still
+        // impossible.
         set_socket_reuseaddr(&socket, true)?;
         // Accepted sockets inherit it.
         set_tcp_nodelay(&socket, true)?;

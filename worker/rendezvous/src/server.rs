@@ -24,7 +24,8 @@ use crate::{Error, Options, Reservation, Stats, Wait};
 #[derive(Debug)]
 pub struct Server;
 
-/// A running server. When it is closed or dropped, all its sockets are closed before the call returns.
+/// A running server. When it is closed or dropped, all its sockets are closed before the call
+/// returns.
 pub struct ServerHandle {
     shared: Arc<Shared>,
     port: u16,
@@ -130,7 +131,8 @@ impl ServerHandle {
         self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
     }
 
-    /// Closes every connection and the port. Clients see it at once, as a closed or a reset connection.
+    /// Closes every connection and the port. Clients see it at once, as a closed or a reset
+    /// connection.
     pub fn close(mut self) {
         self.stop_and_join();
     }

@@ -114,8 +114,8 @@ async fn monitor(task: &ContainerTask, requests: Requests) -> ExitStatus {
         run_container(&engine, &task.container, requests).await.unwrap_or_else(Into::into);
     if let Err(failure) = engine.remove(name).await {
         log_error(format_args!("{}", failure.reason));
-        // The engine may have failed while it started the container. Its processes must not survive; the agent removes the
-        // container together with the replica.
+        // The engine may have failed while it started the container. Its processes must not
+        // survive; the agent removes the container together with the replica.
         kill_processes(&task.container).await;
     }
     exit_status

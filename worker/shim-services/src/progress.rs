@@ -1,7 +1,9 @@
-//! The endpoint where a program reports its progress: the status endpoint of the Kubeflow trainer, for one replica.
+//! The endpoint where a program reports its progress: the status endpoint of the Kubeflow trainer,
+//! for one replica.
 //!
-//! The shim serves it on loopback: it runs exactly as long as the program, and needs no connection to the coordinator. A
-//! program may report as often as it likes, because the shim passes on only the latest report every few seconds.
+//! The shim serves it on loopback: it runs exactly as long as the program, and needs no connection
+//! to the coordinator. A program may report as often as it likes, because the shim passes on only
+//! the latest report every few seconds.
 
 mod payload;
 

@@ -171,8 +171,9 @@ impl Children {
         }
     }
 
-    /// Kills all control groups and descendants that exist at this moment. Repeat it until nothing is left. `signal`
-    /// chooses the signal by pid, because monitors of containers must survive to end their container.
+    /// Kills all control groups and descendants that exist at this moment. Repeat it until nothing
+    /// is left. `signal` chooses the signal by pid, because monitors of containers must survive to
+    /// end their container.
     pub(super) fn kill_everything(groups: &Groups, signal: impl Fn(i32) -> Option<Signal>) {
         groups.kill();
         for process in processes::descendants(getpid().as_raw_pid()) {

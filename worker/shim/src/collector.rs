@@ -169,8 +169,8 @@ impl Collector {
         }
     }
 
-    /// Reads the outputs of a step that has succeeded, or returns the last lines of one that has failed. `find` maps a path of
-    /// the container to a path of this process.
+    /// Reads the outputs of a step that has succeeded, or returns the last lines of one that has
+    /// failed. `find` maps a path of the container to a path of this process.
     pub(crate) fn read_outputs(
         &self,
         succeeded: bool,
@@ -197,7 +197,8 @@ impl Collector {
             };
             let Some(rest) = remaining.checked_sub(length.len()) else {
                 let reason = format!(
-                    "{path} has {} bytes, and {MAX_OUTPUT_VALUE_BYTES} bytes is the limit for all output values of a step; write an artifact instead",
+                    "{path} has {} bytes, and {MAX_OUTPUT_VALUE_BYTES} bytes is the limit for all \
+                     output values of a step; write an artifact instead",
                     length.len()
                 );
                 return StepOutputs { error: Some(reason), ..outputs };

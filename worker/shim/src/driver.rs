@@ -146,7 +146,8 @@ mod tests {
                     \tlibcuda.so.1 (libc6,x86-64) => /usr/lib/x86_64-linux-gnu/libcuda.so.1\n\
                     \tlibcuda.so.1 (libc6) => /usr/lib/i386-linux-gnu/libcuda.so.1\n\
                     \tlibcudart.so.12 (libc6,x86-64) => /usr/local/cuda/libcudart.so.12\n\
-                    \tlibnvidia-ml.so.1 (libc6,x86-64) => /usr/lib/x86_64-linux-gnu/libnvidia-ml.so.1\n";
+                    \tlibnvidia-ml.so.1 (libc6,x86-64) => \
+                    /usr/lib/x86_64-linux-gnu/libnvidia-ml.so.1\n";
         let found: Vec<String> = parse_ldconfig(text).into_keys().collect();
         assert_eq!(found, ["libcuda.so.1", "libnvidia-ml.so.1"]);
     }

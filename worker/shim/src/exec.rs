@@ -1,9 +1,10 @@
-//! Programs that users run in the replica: `kubectl exec`, `muster exec`, and the daemons that `mpirun` starts through
-//! `muster rsh`.
+//! Programs that users run in the replica: `kubectl exec`, `muster exec`, and the daemons that
+//! `mpirun` starts through `muster rsh`.
 //!
-//! A connection to the replica's exec socket names a program by an id. An unknown id starts a new program, a known one
-//! resumes it where its last connection broke (`muster/v1/exec.proto`). So a program survives a restart of the agent and
-//! of the coordinator between it and its client. It ends with the replica at the latest.
+//! A connection to the replica's exec socket names a program by an id. An unknown id starts a new
+//! program, a known one resumes it where its last connection broke (`muster/v1/exec.proto`). So a
+//! program survives a restart of the agent and of the coordinator between it and its client. It
+//! ends with the replica at the latest.
 
 mod connection;
 mod error;

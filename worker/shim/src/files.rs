@@ -67,8 +67,9 @@ pub(super) fn missing_notice(folders: &Folders, launch: &Launch, reason: &str) -
         return None;
     }
     Some(format!(
-        "the manifest names {}, which cannot be mounted on node {}: {reason}; use the variables that name the files \
-         (such as OMPI_MCA_orte_default_hostfile), run the agent as root, or allow user namespaces on the node",
+        "the manifest names {}, which cannot be mounted on node {}: {reason}; use the variables \
+         that name the files (such as OMPI_MCA_orte_default_hostfile), run the agent as root, or \
+         allow user namespaces on the node",
         target.display(),
         launch.node.name
     ))

@@ -77,8 +77,9 @@ pub(super) fn missing_notice(
 ) -> Option<String> {
     if metrics.is_some() {
         return Some(format!(
-            "the program cannot send its metrics, because katib-db-manager.kubeflow does not resolve on node {}: {reason}; let \
-             it print them, run the agent as root, or allow user namespaces on the node",
+            "the program cannot send its metrics, because katib-db-manager.kubeflow does not \
+             resolve on node {}: {reason}; let it print them, run the agent as root, or allow user \
+             namespaces on the node",
             launch.node.name
         ));
     }
@@ -87,8 +88,9 @@ pub(super) fn missing_notice(
         return None;
     }
     Some(format!(
-        "the manifest names {name}, which does not resolve on node {}: {reason}; use the addresses in the \
-         environment (such as MASTER_ADDR), run the agent as root, or allow user namespaces on the node",
+        "the manifest names {name}, which does not resolve on node {}: {reason}; use the addresses \
+         in the environment (such as MASTER_ADDR), run the agent as root, or allow user namespaces \
+         on the node",
         launch.node.name
     ))
 }
@@ -128,7 +130,8 @@ fn machine_name() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
 }
 
-/// Sets `HOSTNAME` unless the manifest does. Scripts use it as an address, so it is the replica's name only where that resolves.
+/// Sets `HOSTNAME` unless the manifest does. Scripts use it as an address, so it is the replica's
+/// name only where that resolves.
 pub(super) fn set_hostname(
     environment: &mut Vec<(String, String)>,
     launch: &Launch,

@@ -94,8 +94,8 @@ pub(super) fn security_context_notice(launch: &Launch) -> Option<String> {
             return None;
         }
         return Some(format!(
-            "container {} runs as {} with that account's groups, not as its securityContext says: node {} isolates \
-             users (see `muster account allow`)",
+            "container {} runs as {} with that account's groups, not as its securityContext says: \
+             node {} isolates users (see `muster account allow`)",
             container.name, account.name, launch.node.name
         ));
     }
@@ -106,8 +106,8 @@ pub(super) fn security_context_notice(launch: &Launch) -> Option<String> {
         return None;
     }
     Some(format!(
-        "container {} runs as the agent's user: securityContext applies to containers that run from their image \
-         (annotation muster.dev/runtime: container)",
+        "container {} runs as the agent's user: securityContext applies to containers that run \
+         from their image (annotation muster.dev/runtime: container)",
         container.name
     ))
 }

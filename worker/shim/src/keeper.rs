@@ -101,7 +101,8 @@ fn become_shim(mut link: &UnixStream, launch: &Launch, account: &Account) -> io:
         // This exchanges the right to mount on the host for that in a namespace of the account.
         unshare(CloneFlags::CLONE_NEWUSER).map_err(|error| {
             io::Error::other(format!(
-                "cannot create a user namespace ({error}); allow them with sysctl user.max_user_namespaces"
+                "cannot create a user namespace ({error}); allow them with sysctl \
+                 user.max_user_namespaces"
             ))
         })?;
     }
@@ -161,7 +162,8 @@ impl Keeper {
 }
 
 impl KeeperLink {
-    /// Opens the GPUs that the gang has on this node, and returns their indices. It works only once.
+    /// Opens the GPUs that the gang has on this node, and returns their indices. It works only
+    /// once.
     pub(crate) fn open_gang_gpus(&self) -> io::Result<Vec<u32>> {
         (&self.0).write_all(&[0])?;
         let mut line = String::new();

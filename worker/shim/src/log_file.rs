@@ -1,8 +1,10 @@
 //! The log file of a replica, with rotation.
 //!
-//! Lines are appended to the file with the name of the log. When it reaches its limit it is renamed to `<log>.<n>` with
-//! the next number, and the file before it is deleted. Of the first file, the beginning is kept, because it shows how the
-//! program was configured. A reader can tell from the numbers whether it has missed a file. A log that cannot be written never stops a rank: the lines are dropped.
+//! Lines are appended to the file with the name of the log. When it reaches its limit it is renamed
+//! to `<log>.<n>` with the next number, and the file before it is deleted. Of the first file, the
+//! beginning is kept, because it shows how the program was configured. A reader can tell from the
+//! numbers whether it has missed a file. A log that cannot be written never stops a rank: the lines
+//! are dropped.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -7,8 +7,9 @@
 //! 2026-11-23T16:06:17.223456789Z stdout F:c=sidecar:l=3 a line of another container's third process
 //! ```
 //!
-//! `P` means that no newline follows: the next text of the same source continues the line. The text is raw bytes without a
-//! newline. The format allows for more tags after the first; those here are Muster's.
+//! `P` means that no newline follows: the next text of the same source continues the line. The text
+//! is raw bytes without a newline. The format allows for more tags after the first; those here are
+//! Muster's.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -97,7 +98,8 @@ pub(crate) struct Head<'a> {
     pub(crate) tags: &'a Tags,
 }
 
-/// Parses a line without its newline. `None` if it has another format, such as the torn end of a file.
+/// Parses a line without its newline. `None` if it has another format, such as the torn end of a
+/// file.
 pub fn parse(line: &[u8]) -> Option<Entry> {
     let (head, text) = split_head(line)?;
     let mut words = head.split(' ');

@@ -132,8 +132,8 @@ impl Metrics {
         }
     }
 
-    /// Returns the line that best explains a trial without a result: the last one if the program has failed, and
-    /// otherwise the last one that mentions the objective.
+    /// Returns the line that best explains a trial without a result: the last one if the program
+    /// has failed, and otherwise the last one that mentions the objective.
     pub(crate) fn telling_line(&self, has_failed: bool) -> Option<String> {
         let line = if has_failed {
             &self.last_line

@@ -334,9 +334,10 @@ fn check_without_namespaces(
     for request in requests {
         if request.image.is_some() {
             return Err(Failure::permanent(format!(
-                "container {} needs its image, and the agent may not create mount namespaces ({error}); run the agent as root, \
-                 allow user namespaces on the node (sysctl user.max_user_namespaces, \
-                 kernel.apparmor_restrict_unprivileged_userns=0), or name a container engine with --engine",
+                "container {} needs its image, and the agent may not create mount namespaces \
+                 ({error}); run the agent as root, allow user namespaces on the node (sysctl \
+                 user.max_user_namespaces, kernel.apparmor_restrict_unprivileged_userns=0), or \
+                 name a container engine with --engine",
                 request.container.name
             )));
         }
@@ -344,15 +345,17 @@ fn check_without_namespaces(
             match volumes.need(mount)? {
                 Need::None => {}
                 Need::Preferred => notices.push(format!(
-                    "volume {} at {} is the machine's own {} (this agent may not create mount namespaces: {error})",
+                    "volume {} at {} is the machine's own {} (this agent may not create mount \
+                     namespaces: {error})",
                     mount.volume, mount.path, mount.path
                 )),
                 Need::Required => {
                     return Err(Failure::permanent(format!(
-                        "volume {} cannot be mounted at {} in container {}: the agent may not create mount namespaces \
-                         ({error}); run the agent as root, allow user namespaces on the node (sysctl \
-                         user.max_user_namespaces, kernel.apparmor_restrict_unprivileged_userns=0), or use a \
-                         hostPath volume at its own path",
+                        "volume {} cannot be mounted at {} in container {}: the agent may not \
+                         create mount namespaces ({error}); run the agent as root, allow user \
+                         namespaces on the node (sysctl user.max_user_namespaces, \
+                         kernel.apparmor_restrict_unprivileged_userns=0), or use a hostPath volume \
+                         at its own path",
                         mount.volume, mount.path, request.container.name
                     )));
                 }
@@ -375,8 +378,8 @@ fn enter_user_namespace_as_self() -> nix::Result<()> {
     map("gid_map", format!("{group} {group} 1"))
 }
 
-/// Enters a new user namespace. The kernel allows this only to a process with one thread, and still counts a thread that
-/// was joined a moment ago.
+/// Enters a new user namespace. The kernel allows this only to a process with one thread, and still
+/// counts a thread that was joined a moment ago.
 fn enter_user_namespace() -> nix::Result<()> {
     let mut tries = 1000;
     loop {
@@ -388,7 +391,8 @@ fn enter_user_namespace() -> nix::Result<()> {
     }
 }
 
-/// Moves this thread to a new mount namespace, to which the machine's mounts propagate but not back.
+/// Moves this thread to a new mount namespace, to which the machine's mounts propagate but not
+/// back.
 pub(super) fn enter_mount_namespace() -> nix::Result<()> {
     unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;

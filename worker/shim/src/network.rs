@@ -10,7 +10,8 @@ use muster_model::{JobKey, LighthouseSettings, Timestamp};
 
 use crate::record::Launch;
 
-/// The error of a [`Network`]. Its type belongs to the implementation, because this crate does not link the clients.
+/// The error of a [`Network`]. Its type belongs to the implementation, because this crate does not
+/// link the clients.
 pub type NetworkError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Protocols that few replicas need. The shim binary supplies the implementation, so that this

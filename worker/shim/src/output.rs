@@ -1,7 +1,7 @@
 //! Copies the output of the containers' processes to the log, line by line.
 //!
-//! Lines longer than 16 KiB are written in parts, as Kubernetes' runtimes do. An unfinished line is written after a tenth
-//! of a second, so that progress bars and prompts can be seen live.
+//! Lines longer than 16 KiB are written in parts, as Kubernetes' runtimes do. An unfinished line is
+//! written after a tenth of a second, so that progress bars and prompts can be seen live.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -204,8 +204,8 @@ impl Lines {
         }
     }
 
-    /// Appends to the line, and writes its full parts. A full part waits for the next byte, so that a line of exactly that
-    /// length is not split.
+    /// Appends to the line, and writes its full parts. A full part waits for the next byte, so that
+    /// a line of exactly that length is not split.
     fn extend(&mut self, mut bytes: &[u8], out: &mut Vec<u8>, stamp: &str) {
         while self.partial.len() + bytes.len() > MAX_PART_BYTES {
             let (head, tail) = bytes.split_at(MAX_PART_BYTES - self.partial.len());

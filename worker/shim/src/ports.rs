@@ -1,7 +1,7 @@
 //! Reserves a port for the program.
 //!
-//! The socket is bound, so that no other process gets the port, and does not listen, so that none connects to it. It is
-//! closed just before the program starts, which then binds the port itself.
+//! The socket is bound, so that no other process gets the port, and does not listen, so that none
+//! connects to it. It is closed just before the program starts, which then binds the port itself.
 
 use std::collections::hash_map::RandomState;
 use std::fs;
@@ -29,8 +29,8 @@ pub(super) struct FreePort {
 impl FreePort {
     /// Reserves a port, for IPv6 and IPv4 where the machine has both.
     ///
-    /// It is chosen at random below the kernel's ephemeral range, so that no outgoing connection takes it between its release
-    /// and the program's own bind.
+    /// It is chosen at random below the kernel's ephemeral range, so that no outgoing connection
+    /// takes it between its release and the program's own bind.
     pub(super) fn reserve() -> io::Result<Self> {
         for port in candidates() {
             if let Ok(reserved) = Self::bind(port) {

@@ -1,9 +1,11 @@
-//! Makes the TCP ports of a service's replica private, without a network namespace and without root.
+//! Makes the TCP ports of a service's replica private, without a network namespace and without
+//! root.
 //!
-//! The replica keeps its node's network, but the shim performs its calls of bind(2) and connect(2). Each port that the
-//! replica binds is replaced by a free one on loopback, and its own connections follow. A `Guard` on the listening socket
-//! drops the packets of others. A replica without a TCP endpoint binds real ports, and only its connections to upstreams
-//! are redirected. See `docs/adr/0034-services.md`.
+//! The replica keeps its node's network, but the shim performs its calls of bind(2) and connect(2).
+//! Each port that the replica binds is replaced by a free one on loopback, and its own connections
+//! follow. A `Guard` on the listening socket drops the packets of others. A replica without a TCP
+//! endpoint binds real ports, and only its connections to upstreams are redirected. See
+//! `docs/adr/0034-services.md`.
 
 mod guard;
 mod handover;
@@ -46,8 +48,8 @@ struct Ports {
     replaces_binds: bool,
 }
 
-/// Makes the ports of this thread and of everything that it starts from now on private, and serves the agent's
-/// requests on `requests`.
+/// Makes the ports of this thread and of everything that it starts from now on private, and serves
+/// the agent's requests on `requests`.
 pub(crate) fn enable(service: &ServiceSpec, requests: UnixListener) -> io::Result<()> {
     let ports = Arc::new(Ports {
         guard: Guard::choose()?,
@@ -95,7 +97,8 @@ fn handle(ports: &Arc<Ports>, call: Call) {
     let ports = Arc::clone(ports);
     let connect = move || call.finish(ports.connect(socket.as_fd(), target));
     if is_blocking {
-        // It waits while the listener's backlog is full. Without a thread, the call is dropped and fails.
+        // It waits while the listener's backlog is full. Without a thread, the call is dropped and
+        // fails.
         let _ = thread::Builder::new().name("connect".into()).spawn(connect);
     } else {
         connect();
@@ -119,8 +122,8 @@ impl Ports {
         }
     }
 
-    /// Returns the reserved port for one of the replica's ports. A server that has asked its socket for its port
-    /// knows the reserved one, so that is accepted too.
+    /// Returns the reserved port for one of the replica's ports. A server that has asked its socket
+    /// for its port knows the reserved one, so that is accepted too.
     fn find(&self, port: u16) -> Option<u16> {
         let reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
         let is_reserved = || reserved.values().any(|free| free.number == port).then_some(port);
@@ -145,7 +148,8 @@ impl Ports {
     }
 }
 
-/// Binds a socket to a reserved port, unless it has that port already: programs repeat connect(2) to learn its result.
+/// Binds a socket to a reserved port, unless it has that port already: programs repeat connect(2)
+/// to learn its result.
 fn bind_shared(socket: BorrowedFd<'_>, ip: Ipv4Addr, reserved: u16) -> io::Result<()> {
     let bound = SocketAddr::try_from(rustix::net::getsockname(socket)?)?;
     if bound.port() == reserved {

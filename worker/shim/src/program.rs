@@ -130,7 +130,8 @@ fn locate(
                 let is_root = rustix::process::geteuid().is_root();
                 if is_root && security.non_root && user.uid == 0 {
                     return Err(Failure::permanent(format!(
-                        "container {} would run as root, which its runAsNonRoot forbids: set runAsUser",
+                        "container {} would run as root, which its runAsNonRoot forbids: set \
+                         runAsUser",
                         container.spec.name
                     )));
                 }
@@ -267,8 +268,8 @@ fn directory(
     match launch::start_directory(container, launch.spec.submit_dir.as_deref()) {
         StartDirectory::Named(path) if Path::new(&path).is_dir() => Ok((path, None)),
         StartDirectory::Named(path) => Err(Failure::permanent(format!(
-            "the workingDir {path} of container {} {} on node {node}; create it there, mount it as a volume, or \
-             name another",
+            "the workingDir {path} of container {} {} on node {node}; create it there, mount it as \
+             a volume, or name another",
             container.name,
             if Path::new(&path).exists() { "is not a directory" } else { "does not exist" },
         ))),
@@ -284,8 +285,9 @@ fn directory(
                 None => "does not have".to_owned(),
             };
             let notice = format!(
-                "node {node} {problem} {path}, from where the job was submitted; container {} starts in an empty \
-                 directory instead: set workingDir, or share the directory between the nodes",
+                "node {node} {problem} {path}, from where the job was submitted; container {} \
+                 starts in an empty directory instead: set workingDir, or share the directory \
+                 between the nodes",
                 container.name
             );
             Ok((work_dir(), Some(notice)))
@@ -332,8 +334,8 @@ fn find_executable(
     if program.contains(char::is_whitespace) {
         let words: Vec<&str> = program.split_whitespace().collect();
         return Err(Failure::permanent(format!(
-            "command not found: `{program}`{of_container} is a single element of the list; write one for each \
-             word: {words:?}"
+            "command not found: `{program}`{of_container} is a single element of the list; write \
+             one for each word: {words:?}"
         )));
     }
     let mut checked: Vec<&str> = candidates.iter().map(String::as_str).collect();
@@ -375,8 +377,8 @@ fn check_interpreter(file: &Path, launch: &Launch) -> Result<(), Failure> {
         .and_then(|rest| rest.trim_start_matches([' ', '\t']).split([' ', '\t']).next());
     match interpreter {
         Some(interpreter) if interpreter.ends_with('\r') => Err(Failure::permanent(format!(
-            "cannot run {0}: it has Windows line endings, and so its first line asks for {interpreter:?}; convert it \
-             with `sed -i 's/\\r$//' {0}`",
+            "cannot run {0}: it has Windows line endings, and so its first line asks for \
+             {interpreter:?}; convert it with `sed -i 's/\\r$//' {0}`",
             file.display(),
         ))),
         Some(interpreter) if !Path::new(interpreter).exists() => Err(Failure::permanent(format!(

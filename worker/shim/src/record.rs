@@ -19,11 +19,11 @@
 //! | `volumes/`, `work/`, `mounts/` | shim | | what is mounted in the containers |
 //! | `passwd`, `group`, `roots/`, `overlays/` | keeper | before the shim exists | what only root can mount |
 //!
-//! On a node that isolates users, the directory is sticky. The job can add entries, but cannot change the first four or
-//! `shim.log`, which belong to root. The agent trusts no other entry.
+//! On a node that isolates users, the directory is sticky. The job can add entries, but cannot
+//! change the first four or `shim.log`, which belong to root. The agent trusts no other entry.
 //!
-//! Files appear complete: they are written under another name and renamed. They are not synced to disk: when the machine
-//! stops, the processes are gone, too, and the agent finds no shim.
+//! Files appear complete: they are written under another name and renamed. They are not synced to
+//! disk: when the machine stops, the processes are gone, too, and the agent finds no shim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -163,7 +163,8 @@ pub struct ImagePlan {
     /// The directory that the job was submitted from, if containers shall see it.
     #[serde(default)]
     pub submit_dir: Option<PathBuf>,
-    /// Variables that override the host's; `LD_LIBRARY_PATH` is appended instead. Set by the shim only.
+    /// Variables that override the host's; `LD_LIBRARY_PATH` is appended instead. Set by the shim
+    /// only.
     #[serde(skip)]
     pub variables: Vec<(String, String)>,
 }

@@ -1,7 +1,8 @@
 //! `muster rsh` in containers of any image: `mpirun` starts its daemons in other replicas with it.
 //!
-//! The image does not contain Muster, and may have another C library or none. So this program is mounted in the container
-//! together with the libraries that it uses on this machine, and with the agent's socket for ranks.
+//! The image does not contain Muster, and may have another C library or none. So this program is
+//! mounted in the container together with the libraries that it uses on this machine, and with the
+//! agent's socket for ranks.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -46,7 +47,8 @@ impl RemoteShell {
             Some((loader, _)) => {
                 let script = directory.join("muster.sh");
                 let text = format!(
-                    "#!/bin/sh\nexec {MOUNT_DIR}/{loader} --library-path {MOUNT_DIR} {MOUNT_DIR}/program \"$@\"\n"
+                    "#!/bin/sh\nexec {MOUNT_DIR}/{loader} --library-path {MOUNT_DIR} \
+                     {MOUNT_DIR}/program \"$@\"\n"
                 );
                 fs::write(&script, text)?;
                 fs::set_permissions(&script, Permissions::from_mode(0o555))?;
@@ -68,7 +70,8 @@ fn bind(source: &Path, target: &Path) -> Bind {
     Bind { source: text(source), target: text(target), read_only: true }
 }
 
-/// The libraries in the memory map of a process of this program, each with the name by which the loader looks for it.
+/// The libraries in the memory map of a process of this program, each with the name by which the
+/// loader looks for it.
 fn libraries(maps: &str, program: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     let code = maps.lines().filter(|line| {
         line.split_whitespace().nth(1).is_some_and(|permissions| permissions.contains('x'))
@@ -79,7 +82,8 @@ fn libraries(maps: &str, program: &Path) -> io::Result<Vec<(String, PathBuf)>> {
     paths.into_iter().map(|path| Ok((name(path)?, path.to_owned()))).collect()
 }
 
-/// Older C libraries are files such as `libc-2.31.so`; the loader uses the name of a link beside it.
+/// Older C libraries are files such as `libc-2.31.so`; the loader uses the name of a link beside
+/// it.
 fn name(path: &Path) -> io::Result<String> {
     let text = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let file_name = text(path);

@@ -52,7 +52,8 @@ pub fn log_error(message: std::fmt::Arguments<'_>) {
 
 fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     spawn::close_inherited();
-    // Leaves the agent's terminal and process group. Fails in a session leader, such as a shim that was started by hand.
+    // Leaves the agent's terminal and process group. Fails in a session leader, such as a shim that
+    // was started by hand.
     let _ = setsid();
     let listener = fcntl_dupfd_cloexec(io::stdin(), 3)?;
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;

@@ -1,13 +1,15 @@
 //! Starts one process of a container.
 //!
-//! This file and those below it need `unsafe` code: the standard library cannot create a child in a control group, and joining one
-//! later makes the kernel wait for every processor of the machine (10 ms and more).
+//! This file and those below it need `unsafe` code: the standard library cannot create a child in a
+//! control group, and joining one later makes the kernel wait for every processor of the machine
+//! (10 ms and more).
 //!
-//! The child leads a session of its own, dies with the shim (`PR_SET_PDEATHSIG`), has default signal handlers, and is in its
-//! control groups, mount namespace and working directory.
+//! The child leads a session of its own, dies with the shim (`PR_SET_PDEATHSIG`), has default
+//! signal handlers, and is in its control groups, mount namespace and working directory.
 #![allow(
     unsafe_code,
-    reason = "fork and exec; the child only makes system calls on prepared memory, see the SAFETY comments"
+    reason = "fork and exec; the child only makes system calls on prepared memory, see the SAFETY \
+        comments"
 )]
 
 mod pid_namespace;
@@ -152,7 +154,8 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
     if let (Some(unified), Err(error)) = (&options.join.unified, &forked)
         && cannot_make_in_group(error)
     {
-        // Before Linux 5.7, or in a sandbox that forbids the call, the child joins the group itself, as with v1.
+        // Before Linux 5.7, or in a sandbox that forbids the call, the child joins the group
+        // itself, as with v1.
         procs_file =
             File::options().write(true).open(unified.join("cgroup.procs")).map_err(join)?;
         child.join.push(procs_file.as_raw_fd());
@@ -241,8 +244,9 @@ unsafe fn fork_into(group: Option<RawFd>) -> io::Result<i32> {
                 cgroup: u64::try_from(group).unwrap_or_default(),
                 ..CloneArgs::default()
             };
-            // SAFETY: the kernel reads the arguments, whose size is given. Without CLONE_VM the child has
-            // a copy of this memory and goes on on a copy of this stack, as after fork(2).
+            // SAFETY: the kernel reads the arguments, whose size is given. Without CLONE_VM the
+            // child has a copy of this memory and goes on on a copy of this stack, as after
+            // fork(2).
             unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<CloneArgs>()) }
         }
     };
@@ -338,8 +342,9 @@ struct Child {
 impl Child {
     /// Forks; the child, and only the child, goes on with [`Self::run`].
     fn fork(&self, group: Option<&File>) -> io::Result<i32> {
-        // SAFETY: in the child, `run` makes system calls on memory and descriptors that were prepared before and
-        // never returns; it allocates nothing and takes no lock, which another thread may have held.
+        // SAFETY: in the child, `run` makes system calls on memory and descriptors that were
+        // prepared before and never returns; it allocates nothing and takes no lock, which another
+        // thread may have held.
         unsafe {
             match fork_into(group.map(|group| group.as_raw_fd())) {
                 Ok(0) => self.run(),
@@ -351,8 +356,8 @@ impl Child {
     /// Executes the program, or reports why that failed and exits.
     fn run(&self) -> ! {
         let step = self.prepare().err().unwrap_or_else(|| self.execute());
-        // SAFETY: errno is this thread's own; the byte buffer is on the stack; _exit(2) ends the process without
-        // running anything of the shim's.
+        // SAFETY: errno is this thread's own; the byte buffer is on the stack; _exit(2) ends the
+        // process without running anything of the shim's.
         unsafe {
             let errno = (*libc::__errno_location()).to_ne_bytes();
             let report = [step as u8, errno[0], errno[1], errno[2], errno[3]];
@@ -362,7 +367,8 @@ impl Child {
     }
 
     fn prepare(&self) -> Result<(), SpawnStage> {
-        // SAFETY: setsid(2) takes no memory. It fails only for a group leader, which a fresh child is not.
+        // SAFETY: setsid(2) takes no memory. It fails only for a group leader, which a fresh child
+        // is not.
         unsafe { libc::setsid() };
         self.die_with_parent()?;
         default_signals();
@@ -371,17 +377,20 @@ impl Child {
             check(SpawnStage::Fork, unsafe { libc::dup2(source, target) } >= 0)?;
         }
         if self.has_terminal {
-            // SAFETY: the request takes a number. The child leads a session that has no terminal yet.
+            // SAFETY: the request takes a number. The child leads a session that has no terminal
+            // yet.
             let done = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
             check(SpawnStage::Fork, done == 0)?;
         }
         for fd in &self.join {
-            // SAFETY: one byte of static memory is written to a descriptor that the parent holds open.
+            // SAFETY: one byte of static memory is written to a descriptor that the parent holds
+            // open.
             let written = unsafe { libc::write(*fd, b"0".as_ptr().cast(), 1) };
             check(SpawnStage::Join, written == 1)?;
         }
         if let Some(namespace) = self.namespace {
-            // SAFETY: setns(2) takes a descriptor, which the parent holds open. The child has one thread.
+            // SAFETY: setns(2) takes a descriptor, which the parent holds open. The child has one
+            // thread.
             let done = unsafe { libc::setns(namespace, libc::CLONE_NEWNS) };
             check(SpawnStage::Namespace, done == 0)?;
         }
@@ -396,10 +405,12 @@ impl Child {
         let gid = user.gid;
         for capability in (0..64).filter(|capability| CONTAINER_CAPABILITIES >> capability & 1 == 0)
         {
-            // SAFETY: prctl(2) with this option takes a number. It fails harmlessly for rights that the kernel does not know.
+            // SAFETY: prctl(2) with this option takes a number. It fails harmlessly for rights that
+            // the kernel does not know.
             unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
         }
-        // SAFETY: the calls take numbers and a list that `self` owns. The libc wrappers would signal other threads.
+        // SAFETY: the calls take numbers and a list that `self` owns. The libc wrappers would
+        // signal other threads.
         let done = unsafe {
             libc::syscall(libc::SYS_setgroups, user.groups.len(), user.groups.as_ptr()) == 0
                 && libc::syscall(libc::SYS_setresgid, gid, gid, gid) == 0
@@ -442,18 +453,19 @@ fn check(step: SpawnStage, succeeded: bool) -> Result<(), SpawnStage> {
     if succeeded { Ok(()) } else { Err(step) }
 }
 
-/// A rank must not inherit ignored signals from an agent that was started with `nohup` or in the background of a shell, nor
-/// the signals that the shim blocks for its main loop.
+/// A rank must not inherit ignored signals from an agent that was started with `nohup` or in the
+/// background of a shell, nor the signals that the shim blocks for its main loop.
 fn default_signals() {
     for signal in 1..=libc::SIGRTMAX() {
         if signal != libc::SIGKILL && signal != libc::SIGSTOP {
-            // SAFETY: SIG_DFL is a valid disposition for every signal; the call fails harmlessly for
-            // those that the C library keeps for itself.
+            // SAFETY: SIG_DFL is a valid disposition for every signal; the call fails harmlessly
+            // for those that the C library keeps for itself.
             unsafe { libc::signal(signal, libc::SIG_DFL) };
         }
     }
     let mut empty_mask = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
-    // SAFETY: sigemptyset(3) writes the whole set before it is read, and sigprocmask(2) only reads it.
+    // SAFETY: sigemptyset(3) writes the whole set before it is read, and sigprocmask(2) only reads
+    // it.
     unsafe {
         libc::sigemptyset(empty_mask.as_mut_ptr());
         libc::sigprocmask(libc::SIG_SETMASK, empty_mask.as_ptr(), ptr::null_mut());
@@ -462,10 +474,10 @@ fn default_signals() {
 
 /// Closes every descriptor except the standard three.
 ///
-/// Libraries of the agent may leave files open over an exec. The shim outlives the agent and must not keep them open, nor
-/// pass them to its ranks.
+/// Libraries of the agent may leave files open over an exec. The shim outlives the agent and must
+/// not keep them open, nor pass them to its ranks.
 pub(super) fn close_inherited() {
-    // SAFETY: called when the process has just started and has opened nothing itself, so that nobody owns a
-    // descriptor that is closed here.
+    // SAFETY: called when the process has just started and has opened nothing itself, so that
+    // nobody owns a descriptor that is closed here.
     unsafe { libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, 0u32) };
 }

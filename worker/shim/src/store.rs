@@ -1,5 +1,6 @@
-//! The rendezvous store, which the shim of rank 0 runs on a thread of its own. Its port is reserved when the replica is
-//! prepared, and served from the opening of the generation to the end of the replica.
+//! The rendezvous store, which the shim of rank 0 runs on a thread of its own. Its port is reserved
+//! when the replica is prepared, and served from the opening of the generation to the end of the
+//! replica.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -37,8 +38,9 @@ enum State {
 }
 
 impl Store {
-    /// Reserves a port. Clients that connect to it wait until the store is started. If the node's address is a loopback
-    /// address, only this machine can connect: the protocol has no authentication.
+    /// Reserves a port. Clients that connect to it wait until the store is started. If the node's
+    /// address is a loopback address, only this machine can connect: the protocol has no
+    /// authentication.
     pub(super) fn reserve(node_address: &str) -> Result<Self, Error> {
         let reservation = match node_address.parse::<Ipv4Addr>() {
             Ok(address) if address.is_loopback() => Reservation::bind_loopback(address, None)?,
@@ -104,8 +106,9 @@ impl Store {
             && server.stats().accepted == 0
         {
             notices.push(format!(
-                "no rank has connected to the rendezvous store (MASTER_ADDR and MASTER_PORT) for {} s; ranks that are to \
-                 train together call torch.distributed.init_process_group()",
+                "no rank has connected to the rendezvous store (MASTER_ADDR and MASTER_PORT) for \
+                 {} s; ranks that are to train together call \
+                 torch.distributed.init_process_group()",
                 NO_CONNECTION_WARNING_DELAY.as_secs()
             ));
         }

@@ -11,8 +11,9 @@
 //!      +------------------------+-----------------------+--> Killing: SIGKILL until nothing is left --> Exited
 //! ```
 //!
-//! The replica's exit status is that of the main container: of its first process that fails, or success when all of them
-//! have succeeded. Later exits of sidecars, or a later SIGKILL, do not change it.
+//! The replica's exit status is that of the main container: of its first process that fails, or
+//! success when all of them have succeeded. Later exits of sidecars, or a later SIGKILL, do not
+//! change it.
 
 mod checkpoint;
 mod containers;
@@ -288,7 +289,8 @@ impl Supervisor {
             LeaseAction::Nothing => {}
             LeaseAction::Terminate(grace) => {
                 self.control.notice(format!(
-                    "{} is stopped: its node is cut off from the coordinator, which may start it elsewhere soon",
+                    "{} is stopped: its node is cut off from the coordinator, which may start it \
+                     elsewhere soon",
                     self.launch.spec.name
                 ));
                 self.stop(grace);
@@ -308,7 +310,8 @@ impl Supervisor {
         if self.watch.as_mut().is_some_and(Watch::is_isolated) {
             if !self.killed {
                 self.control.notice(format!(
-                    "{} is killed: its node reaches neither the coordinator nor the next node of its gang",
+                    "{} is killed: its node reaches neither the coordinator nor the next node of \
+                     its gang",
                     self.launch.spec.name
                 ));
             }
@@ -330,8 +333,8 @@ impl Supervisor {
         {
             if now >= since + KILL_TIMEOUT {
                 self.control.notice(format!(
-                    "processes of {} do not end although they got SIGKILL; they hang in the kernel, perhaps on a \
-                     device or a network file system",
+                    "processes of {} do not end although they got SIGKILL; they hang in the \
+                     kernel, perhaps on a device or a network file system",
                     self.launch.spec.name
                 ));
                 self.finish();
@@ -384,7 +387,8 @@ impl Supervisor {
                 self.save_and_stop(grace);
             }
             Order::Training(order) => {
-                // The watcher's node may have left the gang. The leader ignores its reports from now on.
+                // The watcher's node may have left the gang. The leader ignores its reports from
+                // now on.
                 if matches!(order.recovery, Some(Recovery::Adopt { attempt, .. }) if attempt != self.launch.spec.fence.attempt)
                 {
                     self.watch = None;

@@ -48,7 +48,8 @@ impl WatchRequest {
         (Sha256::digest(signature) == Sha256::digest(request.signature(key))).then_some(request)
     }
 
-    /// The request is hashed first, so the keyed hash has an input of fixed length and cannot be extended.
+    /// The request is hashed first, so the keyed hash has an input of fixed length and cannot be
+    /// extended.
     fn signature(&self, key: &str) -> [u8; 32] {
         let digest = Sha256::digest(protocol::line(self));
         Sha256::new().chain_update(key).chain_update(digest).finalize().into()
@@ -84,7 +85,8 @@ enum Connection {
     Closed,
     Connecting(TcpStream),
     Open(TcpStream, Pulse),
-    /// The connection has failed without the watcher closing it, so it may still report the replica.
+    /// The connection has failed without the watcher closing it, so it may still report the
+    /// replica.
     Broken(Pulse),
 }
 

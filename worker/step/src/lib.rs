@@ -1,7 +1,9 @@
-//! L2: `muster step FOLDER [INPUT...] -- COMMAND...`, which the coordinator puts before the command of a pipeline step.
+//! L2: `muster step FOLDER [INPUT...] -- COMMAND...`, which the coordinator puts before the command
+//! of a pipeline step.
 //!
-//! It downloads the step's input artifacts from their buckets, runs the command, and then stores the output artifacts.
-//! `FOLDER` is the URI of the step's output folder, and each `INPUT` is the URI of an artifact in a bucket.
+//! It downloads the step's input artifacts from their buckets, runs the command, and then stores
+//! the output artifacts. `FOLDER` is the URI of the step's output folder, and each `INPUT` is the
+//! URI of an artifact in a bucket.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -35,13 +37,15 @@ enum Error {
 fn advice(error: &BucketError) -> &'static str {
     match error {
         BucketError::Storage(_) | BucketError::NoEndpoint => {
-            "\ncheck AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the Secret pipeline-storage"
+            "\ncheck AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the Secret \
+             pipeline-storage"
         }
         _ => "",
     }
 }
 
-/// Runs `muster step` with the arguments after `step`. Returns the command's exit code, or 1 if a transfer fails.
+/// Runs `muster step` with the arguments after `step`. Returns the command's exit code, or 1 if a
+/// transfer fails.
 pub fn run(arguments: &[String]) -> ExitCode {
     let result = muster_service::block_on(run_step(arguments));
     result.unwrap_or_else(|error| Err(Error::Runtime(error))).unwrap_or_else(|error| {
@@ -90,7 +94,8 @@ async fn prepare(folder: &str, inputs: &[String]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Copies artifacts that the command wrote to custom paths to their proper paths, and uploads those in buckets.
+/// Copies artifacts that the command wrote to custom paths to their proper paths, and uploads those
+/// in buckets.
 async fn store_outputs(folder: &str, inputs: &[String]) -> Result<(), Error> {
     let local_folder = PathBuf::from(local_path(folder));
     // An invalid output file is reported later, by the code that reads the step's output values.
@@ -118,7 +123,8 @@ async fn store_outputs(folder: &str, inputs: &[String]) -> Result<(), Error> {
     Ok(())
 }
 
-/// A bucket has no empty folders. Removing them here keeps later steps from trying to download them.
+/// A bucket has no empty folders. Removing them here keeps later steps from trying to download
+/// them.
 fn remove_empty_folders(parent: &Path) {
     for path in fs::read_dir(parent).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if muster_buckets::files(&path).is_ok_and(|files| files.is_empty()) {

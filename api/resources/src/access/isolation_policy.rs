@@ -1,4 +1,5 @@
-//! IsolationPolicy (`muster.dev/v1`): the namespaces whose jobs run only on nodes that isolate users.
+//! IsolationPolicy (`muster.dev/v1`): the namespaces whose jobs run only on nodes that isolate
+//! users.
 
 use muster_apimachinery::ResourceInfo;
 use muster_model::Namespace;

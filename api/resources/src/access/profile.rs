@@ -67,7 +67,8 @@ impl Definition for Profile {
             if resource_quota::is_quota_key(name) {
                 resource_quota::check_limit(name, &limit, findings);
             } else {
-                // Profiles often limit claims or services as well, which must not keep a team from being created.
+                // Profiles often limit claims or services as well, which must not keep a team from
+                // being created.
                 findings
                     .note(limit.path(), format!("has no effect; {}", resource_quota::KNOWN_KEYS));
             }
@@ -91,8 +92,8 @@ fn check_owner(owner: &JsonCursor<'_>, findings: &mut Findings) {
         None => findings.required(name.path(), "name the user who owns the team"),
         Some(user) if given == "User" && !is_dns1035_label(user) => findings.note(
             name.path(),
-            "nobody can log in with this name; use the name of a token (`muster token create --user`), which \
-             consists of a-z, 0-9 and -",
+            "nobody can log in with this name; use the name of a token (`muster token create \
+             --user`), which consists of a-z, 0-9 and -",
         ),
         Some(_) if given == "Group" => crate::access::role_binding::check_group(&name, findings),
         Some(_) => {}

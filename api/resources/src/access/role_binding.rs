@@ -129,7 +129,8 @@ pub(crate) fn check_group(name: &JsonCursor<'_>, findings: &mut Findings) {
     if name.text().is_some_and(|group| !group.starts_with("system:")) {
         findings.note(
             name.path(),
-            "this group has no members, because Muster users have no groups; bind each user, or a service account",
+            "this group has no members, because Muster users have no groups; bind each user, or a \
+             service account",
         );
     }
 }

@@ -13,8 +13,8 @@ use crate::schema::{Object, used};
 const FIRST_RESERVED_ID: i64 = 2_090_000_000;
 /// The limit of Linux on the length of a login name.
 const MAX_ACCOUNT_BYTES: usize = 255;
-const ROOT_ADVICE: &str = "a user cannot be mapped to root; to let the jobs of a namespace run as root, use \
-    `muster account allow NAMESPACE root`";
+const ROOT_ADVICE: &str = "a user cannot be mapped to root; to let the jobs of a namespace run as \
+    root, use `muster account allow NAMESPACE root`";
 
 static SPEC: Object =
     Object { name: "UnixAccountSpec", fields: &[used("account", Text), used("uid", Int32)] };

@@ -73,7 +73,8 @@ fn unknown_kinds_say_what_is_known() {
         (
             kind("kubeflow.org/v1", "PytorchJob"),
             format!(
-                "kind PytorchJob of kubeflow.org/v1 is not supported; did you mean PyTorchJob? {known}"
+                "kind PytorchJob of kubeflow.org/v1 is not supported; did you mean PyTorchJob? \
+                 {known}"
             ),
         ),
         (kind("batch/v1", "CronJob"), format!("kind CronJob of batch/v1 is not supported {known}")),
@@ -127,16 +128,16 @@ fn annotations_have_a_size_and_roles_a_description() {
     let large = with(job(), &[("metadata.annotations", json!({"a": "x".repeat(300_000)}))]);
     assert_eq!(
         errors(&large),
-        [
-            "metadata.annotations: too long, at most 262144 are allowed: bytes in all annotations together"
-        ]
+        ["metadata.annotations: too long, at most 262144 are allowed: bytes in all annotations \
+             together"]
     );
     let mut null_worker = workers();
     null_worker["spec"]["pytorchReplicaSpecs"]["Worker"] = Value::Null;
     assert_eq!(
         errors(&null_worker),
         [
-            "spec.pytorchReplicaSpecs.Worker: required: describe the replicas, or leave the type out",
+            "spec.pytorchReplicaSpecs.Worker: required: describe the replicas, or leave the type \
+             out",
             "spec.pytorchReplicaSpecs: required: describe a Master, Workers, or both",
         ]
     );

@@ -83,7 +83,8 @@ fn an_option_of_pods_has_no_effect_on_the_job_or_as_a_label() {
         assert_eq!(
             warnings(&with(job(), &[(&place, warm.clone())])),
             [format!(
-                "{place}[muster.dev/warm]: has no effect here; it is an annotation of a pod template"
+                "{place}[muster.dev/warm]: has no effect here; it is an annotation of a pod \
+                 template"
             )]
         );
     }

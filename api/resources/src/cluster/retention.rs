@@ -1,4 +1,5 @@
-//! RetentionPolicy (`muster.dev/v1`): how long finished jobs, experiments, runs and cached results are kept.
+//! RetentionPolicy (`muster.dev/v1`): how long finished jobs, experiments, runs and cached results
+//! are kept.
 
 use muster_apimachinery::{Column, ResourceInfo};
 use muster_model::annotations::{ValueType, duration};

@@ -9,8 +9,8 @@ pub fn is_started_by_shell(collector: &Value) -> bool {
     matches!(collector["collector"]["kind"].as_str(), Some("StdOut" | "File" | "TensorFlowEvent"))
 }
 
-/// Wraps a `customCollector` in a job, so that it is admitted like any other container. Empty volumes stand in for those
-/// of the trial's pod.
+/// Wraps a `customCollector` in a job, so that it is admitted like any other container. Empty
+/// volumes stand in for those of the trial's pod.
 pub fn collector_job(container: &Value) -> Value {
     let mounts = container["volumeMounts"].as_array().into_iter().flatten();
     let names: BTreeSet<&str> = mounts.filter_map(|mount| mount["name"].as_str()).collect();

@@ -12,10 +12,12 @@ use crate::parse::document::parse_documents;
 /// The delimiters of a placeholder.
 const PLACEHOLDER_OPEN: &str = "${trialParameters.";
 const PLACEHOLDER_CLOSE: char = '}';
-/// What stands for the delimiters while YAML is parsed, because a placeholder is not valid in every position.
+/// What stands for the delimiters while YAML is parsed, because a placeholder is not valid in every
+/// position.
 const PLACEHOLDER_MARKERS: [&str; 2] = ["\u{e000}", "\u{e001}"];
 /// The trial metadata that a parameter can refer to, for messages.
-pub(crate) const METADATA_REFERENCES: &str = "${trialSpec.Name}, ${trialSpec.Namespace}, ${trialSpec.Kind}, ${trialSpec.APIVersion}, \
+pub(crate) const METADATA_REFERENCES: &str = "${trialSpec.Name}, ${trialSpec.Namespace}, \
+                               ${trialSpec.Kind}, ${trialSpec.APIVersion}, \
                                ${trialSpec.Annotations[KEY]} or ${trialSpec.Labels[KEY]}";
 
 /// A trial template, by source.
@@ -59,7 +61,8 @@ pub enum TemplateError {
     },
     /// The template has no placeholder for a trial parameter.
     #[error(
-        "the template does not use {name}; write ${{trialParameters.{name}}} where its value belongs"
+        "the template does not use {name}; write ${{trialParameters.{name}}} where its value \
+         belongs"
     )]
     Unused {
         /// The name of the trial parameter.
@@ -158,7 +161,8 @@ impl TemplateText<'_> {
     }
 }
 
-/// Replaces the commands of the containers named `primary`, which `template` has at the same places as `job`.
+/// Replaces the commands of the containers named `primary`, which `template` has at the same places
+/// as `job`.
 fn split_commands(
     job: &mut Value,
     template: &Value,

@@ -1,15 +1,16 @@
 //! Splits the command of a trial into words.
 //!
-//! Katib joins the command and its arguments with spaces and runs the result with `sh -c`, and its manifests rely on
-//! that. The items that can only be meant for a shell are split here, before the values are filled in, so a value always
-//! arrives whole and is never run as code.
+//! Katib joins the command and its arguments with spaces and runs the result with `sh -c`, and its
+//! manifests rely on that. The items that can only be meant for a shell are split here, before the
+//! values are filled in, so a value always arrives whole and is never run as code.
 
 use serde_json::Value;
 
 const SHELL_NAMES: [&str; 5] = ["sh", "bash", "dash", "ash", "zsh"];
 const SHELL_OPERATORS: [&str; 7] = ["&&", "||", "|", ">", ">>", "2>", "2>&1"];
 
-/// Returns `command` and `args` of a container as one list of words, or `None` if they are right as they are.
+/// Returns `command` and `args` of a container as one list of words, or `None` if they are right as
+/// they are.
 pub(super) fn split(container: &Value) -> Option<Vec<String>> {
     let items = ["command", "args"].into_iter().filter_map(|name| container[name].as_array());
     let items: Vec<&str> = items.flatten().map(Value::as_str).collect::<Option<_>>()?;
@@ -120,7 +121,8 @@ fn is_script_option(item: &str) -> bool {
     item.starts_with('-') && !item.starts_with("--") && item.ends_with('c')
 }
 
-/// Whether an item is an option with its value after a blank, several options, or a value in quotes.
+/// Whether an item is an option with its value after a blank, several options, or a value in
+/// quotes.
 fn is_for_shell(item: &str) -> bool {
     let is_quoted = |text: &str| {
         text.len() > 1 && ['"', '\''].iter().any(|&q| text.starts_with(q) && text.ends_with(q))
@@ -135,7 +137,8 @@ fn is_for_shell(item: &str) -> bool {
     }
 }
 
-/// Splits a text at blanks and removes its quotes, as a shell does. Returns `None` if a quote is not closed.
+/// Splits a text at blanks and removes its quotes, as a shell does. Returns `None` if a quote is
+/// not closed.
 fn tokens(text: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word = None::<String>;
@@ -160,7 +163,8 @@ fn tokens(text: &str) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
-/// Runs words in a shell. The script has only their syntax, and refers to all other text by position.
+/// Runs words in a shell. The script has only their syntax, and refers to all other text by
+/// position.
 fn in_shell(words: &[Word]) -> Vec<String> {
     let mut script = Vec::new();
     let mut arguments = Vec::new();

@@ -1,4 +1,5 @@
-//! ClusterTrainingRuntime (`trainer.kubeflow.org/v1alpha1`): a blueprint for TrainJobs of every namespace.
+//! ClusterTrainingRuntime (`trainer.kubeflow.org/v1alpha1`): a blueprint for TrainJobs of every
+//! namespace.
 
 use muster_apimachinery::ResourceInfo;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Admission of a job whose replicas run as pods of a Kubernetes cluster.
 //!
-//! The kinds validate and expand it as for a Muster cluster. Pod templates are left to the API server, and are returned
-//! whole.
+//! The kinds validate and expand it as for a Muster cluster. Pod templates are left to the API
+//! server, and are returned whole.
 
 use muster_model::{GangSpec, Namespace};
 use serde_json::Value;

@@ -1,9 +1,9 @@
 //! PaddleJob (`kubeflow.org/v1`): defaults, validation, expansion.
 //!
 //! The contract is that of the v1 training operator (`pkg/webhooks/paddlepaddle`,
-//! `pkg/controller.v1/paddlepaddle`); where Muster differs, `docs/divergences.md` says why. With a Master, which
-//! is a parameter server, the Workers are its trainers; without one they train collectively. Paddle's launcher
-//! numbers the replicas itself, so no rank variable is set.
+//! `pkg/controller.v1/paddlepaddle`); where Muster differs, `docs/divergences.md` says why. With a
+//! Master, which is a parameter server, the Workers are its trainers; without one they train
+//! collectively. Paddle's launcher numbers the replicas itself, so no rank variable is set.
 
 #[cfg(test)]
 mod tests;
@@ -93,7 +93,8 @@ impl Kind for PaddleJob {
                 .set("PADDLE_JOB_ID", text(job.name))
                 .set("PADDLE_NNODES", text(total))
                 .set("POD_IP_DUMMY", Template::hole(Variable::NodeAddress))
-                // Without it Paddle's launcher takes the address of the host name, which is 127.0.1.1 on many machines.
+                // Without it Paddle's launcher takes the address of the host name, which is
+                // 127.0.1.1 on many machines.
                 .set("POD_IP", Template::hole(Variable::NodeAddress))
                 .set("PADDLE_MASTER", leader_endpoint());
             match (master, replica_spec.role) {

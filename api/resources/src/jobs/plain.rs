@@ -1,4 +1,5 @@
-//! The plain kinds of Kubernetes: a `batch/v1` Job and a bare Pod. Their replicas do not know each other.
+//! The plain kinds of Kubernetes: a `batch/v1` Job and a bare Pod. Their replicas do not know each
+//! other.
 
 mod defaults;
 mod job;

@@ -1,4 +1,5 @@
-//! `kubeflow.org/v1`: what the training kinds share (`common_types.go` of the v1 training operator).
+//! `kubeflow.org/v1`: what the training kinds share (`common_types.go` of the v1 training
+//! operator).
 
 use crate::schema::Object;
 use crate::schema::Type::{Flag, Int32, Int64, Map, Object as Obj, Quantity, Text};

@@ -34,7 +34,8 @@ impl Definition for TrainingRuntime {
     }
 }
 
-/// The fields of a runtime. Values are checked with each job that refers to it, which may patch them.
+/// The fields of a runtime. Values are checked with each job that refers to it, which may patch
+/// them.
 pub(crate) const FIELDS: &[Field] = &[used("spec", Any)];
 
 pub(crate) fn check(runtime: &JsonCursor<'_>, findings: &mut Findings) {

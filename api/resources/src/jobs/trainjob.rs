@@ -195,7 +195,8 @@ fn prepare(job: &Job<'_>, findings: &mut Findings) -> Option<Prepared> {
     Some(Prepared { blueprint, path_mappings, nodes })
 }
 
-/// Returns the pod template of a step, with the containers of the steps that it waits for as init containers.
+/// Returns the pod template of a step, with the containers of the steps that it waits for as init
+/// containers.
 fn whole_template(blueprint: &Blueprint, step: &Step) -> Value {
     let list = |step: &Step, name: &str| {
         step.job["template"]["spec"][name].as_array().cloned().unwrap_or_default()
@@ -242,7 +243,8 @@ fn warn_about_missing_processes(
         && inspect(&[&main.command[..], &main.args[..]].concat()).launcher.is_none()
     {
         let advice = format!(
-            "the command is not a launcher such as torchrun, so each node runs one process, not {wanted}; start it with torchrun"
+            "the command is not a launcher such as torchrun, so each node runs one process, not \
+             {wanted}; start it with torchrun"
         );
         findings.note(field.path(), advice);
     }
@@ -283,7 +285,8 @@ fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
                 )
             }
             available => format!(
-                "{runtime_kind} {text} must be created before the TrainJob is created; there are: {}",
+                "{runtime_kind} {text} must be created before the TrainJob is created; there are: \
+                 {}",
                 available.join(", ")
             ),
         };
@@ -303,7 +306,8 @@ fn check_policy(job: &Job<'_>, blueprint: &Blueprint, findings: &mut Findings) {
     let mut refuse = |advice: &str| findings.forbidden(reference.path(), advice);
     if blueprint.trainer().is_none() {
         refuse(
-            "the runtime has no job that trains: none is labelled as the step trainer, and none is called node",
+            "the runtime has no job that trains: none is labelled as the step trainer, and none is \
+             called node",
         );
     }
     if let [first, second, ..] = blueprint.policies.as_slice() {
@@ -347,7 +351,8 @@ fn set_nodes(job: &Job<'_>, blueprint: &mut Blueprint, findings: &mut Findings) 
     nodes
 }
 
-/// Adds the namespace's PodDefaults to the pod templates. A malformed one is reported when it is read.
+/// Adds the namespace's PodDefaults to the pod templates. A malformed one is reported when it is
+/// read.
 fn apply_pod_defaults(job: &Job<'_>, steps: &mut [Step], findings: &mut Findings) {
     if job.pod_defaults.is_empty() {
         return;

@@ -1,10 +1,11 @@
 //! Decides which fields of a job may change after its creation.
 //!
 //! Labels and annotations may change, and so may the policies that a running gang can follow:
-//! suspend, deadline, time to live, backoff limit, clean-pod policy, queue, priority, gates, and the Workers of an
-//! elastic job. Everything else describes the running gang and is immutable; upstream accepts such changes
-//! but mostly ignores them. While a job is suspended its pods may change too, so that a queue such
-//! as Kueue can decide where they run. An update that resumes a stopped job may change its whole spec.
+//! suspend, deadline, time to live, backoff limit, clean-pod policy, queue, priority, gates, and
+//! the Workers of an elastic job. Everything else describes the running gang and is immutable;
+//! upstream accepts such changes but mostly ignores them. While a job is suspended its pods may
+//! change too, so that a queue such as Kueue can decide where they run. An update that resumes a
+//! stopped job may change its whole spec.
 
 #[cfg(test)]
 mod tests;
@@ -70,8 +71,8 @@ fn mutable(stored: &Value, kind: &dyn Kind) -> Vec<&'static str> {
     kind.mutable().iter().copied().chain(scales(stored).then_some(WORKERS)).collect()
 }
 
-/// Whether an update gives [`RESUME`] a new value. A job with an owner cannot be resumed, because its owner has already
-/// acted on its result.
+/// Whether an update gives [`RESUME`] a new value. A job with an owner cannot be resumed, because
+/// its owner has already acted on its result.
 pub(crate) fn resumes(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
     let path = ["metadata", "annotations", RESUME];
     value_at(new, &path).is_some_and(|value| Some(value) != value_at(stored, &path))
@@ -79,7 +80,8 @@ pub(crate) fn resumes(stored: &Value, new: &Value, kind: &dyn Kind) -> bool {
         && stored["metadata"]["ownerReferences"][0].is_null()
 }
 
-/// Whether an update may change the whole spec, because it resumes a job that has ended or is suspended.
+/// Whether an update may change the whole spec, because it resumes a job that has ended or is
+/// suspended.
 pub(crate) fn replaces_spec(stored: &Value, status: &Value, new: &Value, kind: &dyn Kind) -> bool {
     resumes(stored, new, kind) && (has_ended(status) || is_suspended(stored, kind))
 }
@@ -110,8 +112,8 @@ pub(crate) fn immutable(
     for error in &mut errors {
         let path = error.path.as_str();
         let advice = if has_ended(status) && kind.suspend_path().is_some() {
-            "the job has ended; replace it with `kubectl replace --force` or `muster run`, or continue it from its \
-             checkpoints with `muster run --resume`"
+            "the job has ended; replace it with `kubectl replace --force` or `muster run`, or \
+             continue it from its checkpoints with `muster run --resume`"
         } else if path == WORKERS {
             "can change only while the job is suspended, or within the range of an elasticPolicy"
         } else if path == FOLDER_PATH || more.iter().any(|more| path.starts_with(more)) {

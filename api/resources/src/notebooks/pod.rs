@@ -78,8 +78,9 @@ impl NotebookPod {
         add_probes(container, &json!({"path": path, "port": port}), timeout);
         let requirement = (!is_built_in).then(|| {
             format!(
-                "The image must start a server on port {port} that answers at {path}. Give the server $NB_PREFIX as its base \
-                 path, or set the annotation {REWRITE_URI} to / if it answers only there."
+                "The image must start a server on port {port} that answers at {path}. Give the \
+                 server $NB_PREFIX as its base path, or set the annotation {REWRITE_URI} to / if \
+                 it answers only there."
             )
         });
         let endpoint = Endpoint { name: route::ENDPOINT.into(), port, is_socket: is_built_in };
@@ -120,7 +121,8 @@ fn pod_metadata(metadata: &Value) -> Value {
     json!({"labels": labels, "annotations": annotations})
 }
 
-/// Whether an image is one of Kubeflow's or Jupyter's that start JupyterLab, and that an environment stands for.
+/// Whether an image is one of Kubeflow's or Jupyter's that start JupyterLab, and that an
+/// environment stands for.
 fn is_known_image(image: &str) -> bool {
     let mut parts = image.split('@').next().unwrap_or_default().rsplit('/');
     let name = parts.next().and_then(|name| name.split(':').next()).unwrap_or_default();
@@ -140,7 +142,8 @@ fn is_known_image(image: &str) -> bool {
     }
 }
 
-/// Sets the command and the packages of Muster's own server where it applies, and returns whether it does.
+/// Sets the command and the packages of Muster's own server where it applies, and returns whether
+/// it does.
 fn use_built_in_server(template: &mut Value) -> bool {
     let wants_image = text(&template["metadata"]["annotations"][RUNTIME])
         .trim()
@@ -205,7 +208,8 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
     });
     template["metadata"]["annotations"][KUBECONFIG_ANNOTATION] = kubeconfig.to_string().into();
     let spec = &mut template["spec"];
-    // `muster` insists on a private token file, although the coordinator knows the notebook by its connection.
+    // `muster` insists on a private token file, although the coordinator knows the notebook by its
+    // connection.
     let files = json!([
         {"path": "kubeconfig", "fieldRef": {"fieldPath": format!("metadata.annotations['{KUBECONFIG_ANNOTATION}']")}},
         {"path": "token", "mode": 0o600, "fieldRef": {"fieldPath": "metadata.name"}},

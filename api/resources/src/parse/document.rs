@@ -1,7 +1,7 @@
 //! Documents: manifest text in, JSON values out.
 //!
-//! A manifest is YAML with any number of documents, or JSON with any number of objects. Both are read
-//! the way `kubectl` reads them (`sigs.k8s.io/yaml`, which follows YAML 1.1), because the same
+//! A manifest is YAML with any number of documents, or JSON with any number of objects. Both are
+//! read the way `kubectl` reads them (`sigs.k8s.io/yaml`, which follows YAML 1.1), because the same
 //! file must mean the same here. Rules and edges:
 //! - at most [`MAX_BYTES`], the request limit of etcd and so of every Kubernetes API server;
 //! - anchors, aliases and merge keys work, as long as their expansion stays within that limit, too;
@@ -86,7 +86,8 @@ impl Document {
 pub enum Error {
     /// The whole text is too large.
     #[error(
-        "the manifest has {size} bytes; at most {MAX_BYTES} (1.5 MiB) are accepted: keep data in a file that the job reads, and name that file here"
+        "the manifest has {size} bytes; at most {MAX_BYTES} (1.5 MiB) are accepted: keep data in a \
+         file that the job reads, and name that file here"
     )]
     TooLarge {
         /// The size of the text in bytes.
@@ -131,7 +132,8 @@ pub enum Error {
     },
     /// The aliases of a document expand to more than [`MAX_BYTES`].
     #[error(
-        "{place}: the aliases of this document expand to more than {MAX_BYTES} bytes; write fewer aliases of aliases"
+        "{place}: the aliases of this document expand to more than {MAX_BYTES} bytes; write fewer \
+         aliases of aliases"
     )]
     AliasExpansion {
         /// Where the limit was exceeded.
@@ -139,7 +141,8 @@ pub enum Error {
     },
     /// The values that the text repeats take too much memory.
     #[error(
-        "{place}: the values that this text repeats (anchors, aliases, the kind of a list) take more than {} MiB of memory; use fewer aliases, or split the file",
+        "{place}: the values that this text repeats (anchors, aliases, the kind of a list) take \
+         more than {} MiB of memory; use fewer aliases, or split the file",
         MAX_COPIED_BYTES >> 20
     )]
     TooManyCopies {
@@ -156,7 +159,8 @@ pub enum Error {
     },
     /// A document is a list or a plain value.
     #[error(
-        "{place}: a manifest must be an object with apiVersion, kind, metadata and spec; found {found}"
+        "{place}: a manifest must be an object with apiVersion, kind, metadata and spec; found \
+         {found}"
     )]
     NotAnObject {
         /// Where the document starts.

@@ -22,7 +22,8 @@ const POD_STATUS: &[&str] =
     &["hostIP", "message", "nominatedNodeName", "phase", "podIP", "podIPs", "reason", "startTime"];
 
 impl Resource {
-    /// Whether objects can have the field at a path such as `spec.nodeName`. Where Muster has no schema, any field can exist.
+    /// Whether objects can have the field at a path such as `spec.nodeName`. Where Muster has no
+    /// schema, any field can exist.
     pub fn may_have_field(self, path: &str) -> bool {
         let definition = self.definition();
         let (first, rest) = path.split_once('.').unwrap_or((path, ""));

@@ -107,7 +107,8 @@ impl Findings {
         self.platform != Platform::Muster
     }
 
-    /// Calls `read`, and drops its findings on Kubernetes, where other components judge those fields.
+    /// Calls `read`, and drops its findings on Kubernetes, where other components judge those
+    /// fields.
     pub(crate) fn on_muster_only<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
         if self.is_on_kubernetes() { read(&mut Self::default()) } else { read(self) }
     }

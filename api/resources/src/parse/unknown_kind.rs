@@ -36,23 +36,31 @@ fn equivalent(api_version: &str, kind: &str) -> Option<&'static str> {
     let (group, _) = api_version.split_once('/')?;
     Some(match (group, kind) {
         ("scheduling.volcano.sh", "Queue") => {
-            "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: deserved is nominalQuota, capability is nominalQuota plus borrowingLimit, parent is cohortName, and weight is fairSharing.weight (docs/queues.md)"
+            "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: deserved \
+             is nominalQuota, capability is nominalQuota plus borrowingLimit, parent is \
+             cohortName, and weight is fairSharing.weight (docs/queues.md)"
         }
         ("scheduling.run.ai", "Queue") => {
-            "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: quota is nominalQuota, limit is nominalQuota plus borrowingLimit, parentQueue is cohortName, and overQuotaWeight is fairSharing.weight (docs/queues.md)"
+            "use `muster queue create NAME --gpus N`, or a ClusterQueue and a LocalQueue: quota is \
+             nominalQuota, limit is nominalQuota plus borrowingLimit, parentQueue is cohortName, \
+             and overQuotaWeight is fairSharing.weight (docs/queues.md)"
         }
         ("scheduling.volcano.sh" | "scheduling.run.ai", "PodGroup") => {
-            "the pods of a job are always placed together; remove the PodGroup, and name the queue and the priority class in the job"
+            "the pods of a job are always placed together; remove the PodGroup, and name the queue \
+             and the priority class in the job"
         }
         ("kueue.x-k8s.io", "Workload") => "submit the job; Muster shows a Workload for each job",
         ("serving.kserve.io", "LLMInferenceService" | "LLMInferenceServiceConfig") => {
-            "use an InferenceService with the format huggingface, which runs vLLM on a GPU (docs/serving.md)"
+            "use an InferenceService with the format huggingface, which runs vLLM on a GPU \
+             (docs/serving.md)"
         }
         ("serving.kserve.io", "TrainedModel") => {
-            "create an InferenceService for each model; with minReplicas: 0, idle ones use no resources"
+            "create an InferenceService for each model; with minReplicas: 0, idle ones use no \
+             resources"
         }
         ("serving.kserve.io", "ClusterStorageContainer") => {
-            "nodes fetch models themselves; for another source, use an init container (docs/model-servers.md)"
+            "nodes fetch models themselves; for another source, use an init container \
+             (docs/model-servers.md)"
         }
         ("serving.kserve.io", kind) if kind.starts_with("LocalModel") => {
             "remove it; every node caches the models that it has fetched"

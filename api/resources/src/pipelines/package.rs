@@ -22,7 +22,8 @@ pub enum PackageError {
     Syntax(#[from] document::Error),
     /// A document is neither a pipeline nor a platform spec.
     #[error(
-        "this is not a compiled pipeline: a document has neither pipelineInfo nor platforms; compile it with kfp 2"
+        "this is not a compiled pipeline: a document has neither pipelineInfo nor platforms; \
+         compile it with kfp 2"
     )]
     UnknownDocument,
     /// It has two pipelines, or two platform specs.

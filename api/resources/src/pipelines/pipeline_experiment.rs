@@ -1,4 +1,5 @@
-//! PipelineExperiment (`muster.dev/v1`): runs of pipelines that belong together. KFP calls it an experiment.
+//! PipelineExperiment (`muster.dev/v1`): runs of pipelines that belong together. KFP calls it an
+//! experiment.
 
 use muster_apimachinery::{Column, ResourceInfo};
 

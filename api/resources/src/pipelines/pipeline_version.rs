@@ -1,4 +1,5 @@
-//! PipelineVersion (`pipelines.kubeflow.org/v2beta1`): a compiled pipeline that was uploaded, as upstream has it.
+//! PipelineVersion (`pipelines.kubeflow.org/v2beta1`): a compiled pipeline that was uploaded, as
+//! upstream has it.
 
 use muster_apimachinery::{Column, ResourceInfo};
 

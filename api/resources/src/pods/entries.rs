@@ -46,7 +46,8 @@ pub(crate) fn check_entries(
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         let is_key = (1..=MAX_KEY_LEN).contains(&key.len()) && key.chars().all(is_plain);
         if !is_key || key == "." || key.starts_with("..") {
-            let advice = "a key has up to 253 letters, digits, '-', '_' and '.', and does not begin with '..'";
+            let advice = "a key has up to 253 letters, digits, '-', '_' and '.', and does not \
+                begin with '..'";
             findings.invalid(value.path(), key, advice);
         }
         let Some(text) = value.text() else {

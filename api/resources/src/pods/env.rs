@@ -49,8 +49,8 @@ pub(super) fn read(
         if name.text().is_some_and(|name| name.ends_with("_SOCKET_IFNAME"))
             && value.text() == Some("eth0")
         {
-            let advice = "replicas use the network of their node, which may have no eth0; leave the variable out, and the \
-                          agent names the interface";
+            let advice = "replicas use the network of their node, which may have no eth0; leave \
+                          the variable out, and the agent names the interface";
             findings.note(value.path(), advice);
         }
         if let Some(source) = source(&node, container, spec, findings) {

@@ -1,6 +1,6 @@
-//! Strategic merges of pod templates, as far as patches of a runtime need them (`k8s.io/apimachinery`
-//! `strategicpatch`): objects are merged field by field, a null takes a field away, some lists are merged by a key of their
-//! items, and all other values are replaced.
+//! Strategic merges of pod templates, as far as patches of a runtime need them
+//! (`k8s.io/apimachinery` `strategicpatch`): objects are merged field by field, a null takes a
+//! field away, some lists are merged by a key of their items, and all other values are replaced.
 
 use serde_json::{Map, Value};
 

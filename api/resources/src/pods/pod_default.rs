@@ -1,4 +1,5 @@
-//! PodDefault (`kubeflow.org/v1alpha1`): additions to the new pods of a namespace whose labels it selects.
+//! PodDefault (`kubeflow.org/v1alpha1`): additions to the new pods of a namespace whose labels it
+//! selects.
 
 use muster_apimachinery::{Column, ResourceInfo, selects};
 use muster_model::FieldPath;
@@ -16,7 +17,8 @@ pub const POD_DEFAULTS: &str = "poddefaults.kubeflow.org";
 const EXCLUDE_ANNOTATION: &str = "poddefault.admission.kubeflow.org/exclude";
 const APPLIED_ANNOTATION_PREFIX: &str = "poddefault.admission.kubeflow.org/poddefault-";
 
-/// The lists that go into a pod's spec: their name in a PodDefault, their name in a pod, and the field that identifies an item.
+/// The lists that go into a pod's spec: their name in a PodDefault, their name in a pod, and the
+/// field that identifies an item.
 const POD_LISTS: [(&str, &str, Option<&str>); 5] = [
     ("volumes", "volumes", Some("name")),
     ("initContainers", "initContainers", Some("name")),
@@ -89,7 +91,8 @@ impl Definition for PodDefault {
     }
 }
 
-/// Whether a volume projects the token of a service account, as the usual PodDefault for Kubeflow Pipelines does.
+/// Whether a volume projects the token of a service account, as the usual PodDefault for Kubeflow
+/// Pipelines does.
 fn is_token(volume: &Value) -> bool {
     items(&volume["projected"]["sources"])
         .iter()
@@ -131,7 +134,10 @@ pub(crate) fn apply_to_pod(
         for conflict in merge(pod, &additions) {
             findings.forbidden(
                 path,
-                format!("PodDefault {name} sets {conflict} differently; remove one of them, or the label that selects it"),
+                format!(
+                    "PodDefault {name} sets {conflict} differently; remove one of them, or the \
+                    label that selects it"
+                ),
             );
         }
     }

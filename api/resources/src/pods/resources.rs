@@ -97,7 +97,8 @@ fn known_name(name: &str, node: &JsonCursor<'_>, findings: &mut Findings) -> Opt
     let advice = match suggestion {
         Some(suggestion) => format!("unknown resource; did you mean {suggestion}?"),
         None if is_label_key(name) => {
-            "unknown resource; a device's name has a vendor's domain in front, such as nvidia.com/gpu"
+            "unknown resource; a device's name has a vendor's domain in front, such as \
+             nvidia.com/gpu"
                 .to_owned()
         }
         None => LABEL_KEY.to_owned(),

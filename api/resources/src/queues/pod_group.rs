@@ -1,4 +1,5 @@
-//! PodGroup (`scheduling.k8s.io/v1beta1`): gang fields for the jobs whose pods name it in `schedulingGroup`.
+//! PodGroup (`scheduling.k8s.io/v1beta1`): gang fields for the jobs whose pods name it in
+//! `schedulingGroup`.
 
 use muster_apimachinery::ResourceInfo;
 

@@ -13,7 +13,8 @@ use crate::resource::{Access, Definition, QuotaResource, Source};
 use crate::schema::Type::{Any, List, Map as MapOf, Object as Obj, Quantity as Amount, Text};
 use crate::schema::{self, Object, unsupported};
 
-pub(crate) const KNOWN_KEYS: &str = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, pods and count/KINDS of jobs can be limited";
+pub(crate) const KNOWN_KEYS: &str = "cpu, memory, requests.RESOURCE, limits.cpu, limits.memory, \
+    pods and count/KINDS of jobs can be limited";
 const NO_SCOPES_ADVICE: &str = "only a scopeSelector for PriorityClass can narrow a quota";
 
 pub(crate) static SPEC: Object = Object {

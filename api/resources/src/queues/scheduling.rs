@@ -1,7 +1,8 @@
-//! Translates what a manifest asks of the scheduler, in the dialects of Kubernetes, Kueue, Volcano and KAI.
+//! Translates what a manifest asks of the scheduler, in the dialects of Kubernetes, Kueue, Volcano
+//! and KAI.
 //!
-//! A label or annotation of the job takes precedence over one of its pod templates. Unusable values get a warning and
-//! never an error, because earlier versions ran such manifests.
+//! A label or annotation of the job takes precedence over one of its pod templates. Unusable values
+//! get a warning and never an error, because earlier versions ran such manifests.
 
 pub(crate) mod group;
 mod keys;
@@ -133,7 +134,8 @@ fn with_known_kind(
     Dependency { kind, ..dependency }
 }
 
-/// Adds the requests of the pod templates. Roles share a domain if all of them are in one of Kueue's pod set groups.
+/// Adds the requests of the pod templates. Roles share a domain if all of them are in one of
+/// Kueue's pod set groups.
 fn add_role_topologies(
     policy: &mut SchedulingPolicy,
     job: &Job<'_>,
@@ -159,7 +161,8 @@ fn add_role_topologies(
     if roles.iter().any(|role| group_of(role).is_some()) {
         findings.note(
             job.spec.path(),
-            "podset-group-name has an effect only if all roles are in one group and request the same topology",
+            "podset-group-name has an effect only if all roles are in one group and request the \
+             same topology",
         );
     }
     policy.role_topology = requests;
@@ -175,8 +178,8 @@ fn entries<'m>(manifest: &'m Value, map: &str) -> BTreeMap<&'m String, &'m Value
     entries.filter(|(key, _)| keys::concerns_scheduler(key)).collect()
 }
 
-/// Gives a job the queue, priority and preemptibility of the experiment or pipeline run that creates it, unless the job
-/// or one of its pod templates has its own.
+/// Gives a job the queue, priority and preemptibility of the experiment or pipeline run that
+/// creates it, unless the job or one of its pod templates has its own.
 pub fn inherit_scheduling(owner: &Value, job: &mut Value) {
     for (map, key) in
         [("labels", QUEUE_LABEL), ("labels", PRIORITY_CLASS_LABEL), ("annotations", PREEMPTIBLE)]
@@ -197,9 +200,10 @@ fn find_field<'m>(node: &JsonCursor<'m>, name: &str) -> Option<JsonCursor<'m>> {
 }
 
 impl Resource {
-    /// Handles `suspend: true` in a job that is submitted to one of Kueue's queues. There it means that the queue
-    /// starts the job, so it is cleared for a new job, and keeps its value in the `stored` one.
-    /// `has_default_queue` is whether the namespace has a queue for jobs that name none.
+    /// Handles `suspend: true` in a job that is submitted to one of Kueue's queues. There it means
+    /// that the queue starts the job, so it is cleared for a new job, and keeps its value in the
+    /// `stored` one. `has_default_queue` is whether the namespace has a queue for jobs that name
+    /// none.
     pub fn leave_start_to_queue(
         self,
         job: &mut Value,

@@ -37,7 +37,8 @@ impl Team {
         self
     }
 
-    /// The ResourceFlavor, which all teams share, the ClusterQueue and the LocalQueue, in this order.
+    /// The ResourceFlavor, which all teams share, the ClusterQueue and the LocalQueue, in this
+    /// order.
     pub fn manifests(&self) -> Vec<Value> {
         let local_name = self.local_name.as_deref().unwrap_or(DEFAULT_QUEUE);
         vec![

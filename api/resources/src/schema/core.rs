@@ -46,7 +46,8 @@ static OWNER: Object = Object {
     ],
 };
 
-/// The `metadata` of a pod template. As in Kubernetes, a pod takes its name and namespace from its job.
+/// The `metadata` of a pod template. As in Kubernetes, a pod takes its name and namespace from its
+/// job.
 static TEMPLATE_METADATA: Object = Object {
     name: "PodTemplateMeta",
     fields: &[
@@ -66,7 +67,8 @@ pub(crate) static POD_TEMPLATE: Object = Object {
     fields: &[used("metadata", Obj(&TEMPLATE_METADATA)), used("spec", Obj(&POD))],
 };
 
-/// `activeDeadlineSeconds` must come first; see [`with_deadline`]. Services replace the first three, and notebooks the first four.
+/// `activeDeadlineSeconds` must come first; see [`with_deadline`]. Services replace the first
+/// three, and notebooks the first four.
 static POD_FIELDS: [Field; 43] = [
     ignored_with_advice("activeDeadlineSeconds", Int64, "use spec.runPolicy.activeDeadlineSeconds"),
     ignored_unless("serviceAccount", Text, &["default"]),

@@ -1,4 +1,5 @@
-//! Checks that every field that a schema declares as [`used`](super::used) changes the outcome of a manifest.
+//! Checks that every field that a schema declares as [`used`](super::used) changes the outcome of a
+//! manifest.
 
 use std::collections::BTreeSet;
 
@@ -23,14 +24,15 @@ struct Occurrence {
 }
 
 impl Coverage {
-    /// Leaves out the fields of a type, and everything below them, because another test covers them.
+    /// Leaves out the fields of a type, and everything below them, because another test covers
+    /// them.
     pub(crate) fn skip(&mut self, object: &'static Object) {
         self.skipped.insert(object.name);
     }
 
-    /// Removes and alters each used field in the `spec` of a valid example. The field is shown to work if that changes the
-    /// outcome, or if no other value is accepted. `outcome` returns what a manifest does, including its warnings, or `None`
-    /// if it is refused.
+    /// Removes and alters each used field in the `spec` of a valid example. The field is shown to
+    /// work if that changes the outcome, or if no other value is accepted. `outcome` returns what a
+    /// manifest does, including its warnings, or `None` if it is refused.
     pub(crate) fn examine<T: PartialEq>(
         &mut self,
         spec: &'static Object,
@@ -63,8 +65,8 @@ impl Coverage {
         let missing = self.missing();
         assert!(
             missing.is_empty(),
-            "no example shows an effect of {missing:?}; add one with a value other than the default, or declare the field \
-             as ignored or unsupported"
+            "no example shows an effect of {missing:?}; add one with a value other than the \
+             default, or declare the field as ignored or unsupported"
         );
     }
 

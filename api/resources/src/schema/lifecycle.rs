@@ -75,7 +75,8 @@ static CAPABILITIES: Object =
 pub(super) static SECURITY: Object = Object {
     name: "SecurityContext",
     fields: &[
-        // The node decides: container engines and nodes that isolate users forbid it, and others allow it.
+        // The node decides: container engines and nodes that isolate users forbid it, and others
+        // allow it.
         ignored_unless("allowPrivilegeEscalation", Flag, &[]),
         ignored("appArmorProfile", Obj(&PROFILE)),
         ignored("capabilities", Obj(&CAPABILITIES)),

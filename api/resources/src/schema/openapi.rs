@@ -7,7 +7,8 @@ use super::core::METADATA;
 use super::{Field, Object, Support, Type, used};
 use muster_apimachinery::ResourceInfo;
 
-/// The types of a resource with these fields, its own first. References are `#/components/schemas/PREFIX.NAME`.
+/// The types of a resource with these fields, its own first. References are
+/// `#/components/schemas/PREFIX.NAME`.
 pub(crate) fn schemas(
     info: &ResourceInfo,
     spec: Option<&'static Object>,

@@ -63,7 +63,8 @@ fn every_type_is_checked_with_its_path() {
         (json!({"large": 1.5}), "o.large: must be an integer, found a number (1.5)"),
         (
             json!({"amount": "1.5Gx"}),
-            "o.amount: invalid value \"1.5Gx\": the quantity has the unknown suffix \"Gx\"; use one of Ki Mi Gi Ti Pi Ei, n u m k M G T P E, or an exponent such as e3",
+            "o.amount: invalid value \"1.5Gx\": the quantity has the unknown suffix \"Gx\"; use \
+             one of Ki Mi Gi Ti Pi Ei, n u m k M G T P E, or an exponent such as e3",
         ),
         (json!({"amount": []}), "o.amount: must be a quantity such as 500m or 2Gi, found a list"),
         (json!({"texts": "x"}), "o.texts: must be a list, found a string (\"x\")"),

@@ -73,12 +73,15 @@ pub(super) fn check(annotations: &JsonCursor<'_>, findings: &mut Findings) {
         match key {
             DEPLOYMENT_MODE if text == "ModelMesh" => findings.forbidden(
                 value.path(),
-                "ModelMesh is not supported; remove the annotation, and set minReplicas: 0 to free the resources of idle models",
+                "ModelMesh is not supported; remove the annotation, and set minReplicas: 0 to free \
+                 the resources of idle models",
             ),
             DEPLOYMENT_MODE => {
                 keyword(&value, &["Knative", "Standard", "Serverless", "RawDeployment"], findings);
             }
-            STOP_ANNOTATION | TAG_ROUTING if !["true", "false"].contains(&&*text.to_ascii_lowercase()) => {
+            STOP_ANNOTATION | TAG_ROUTING
+                if !["true", "false"].contains(&&*text.to_ascii_lowercase()) =>
+            {
                 findings.not_supported(value.path(), text, &["true", "false"]);
             }
             "storage.kserve.io/readonly" if text != "true" => {
@@ -88,8 +91,11 @@ pub(super) fn check(annotations: &JsonCursor<'_>, findings: &mut Findings) {
                 value.path(),
                 "there is no Istio; the gateway authenticates and routes every request",
             ),
-            _ if UPSTREAM_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) && !KNOWN_ANNOTATIONS.contains(&key) => {
-                let advice = nearest(key, KNOWN_ANNOTATIONS).map(|known| format!("; did you mean {known}?"));
+            _ if UPSTREAM_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+                && !KNOWN_ANNOTATIONS.contains(&key) =>
+            {
+                let advice =
+                    nearest(key, KNOWN_ANNOTATIONS).map(|known| format!("; did you mean {known}?"));
                 let advice = advice.unwrap_or_default();
                 findings.note(value.path(), format!("accepted, but not acted on{advice}"));
             }

@@ -27,7 +27,8 @@ pub(super) fn overlay(base: &mut Value, user: &Value) {
             merge(base, &json!({field: null}));
         }
     }
-    // The runtime's request must not exceed the user's limit, nor its limit undercut the user's request.
+    // The runtime's request must not exceed the user's limit, nor its limit undercut the user's
+    // request.
     for (given, other) in [("limits", "requests"), ("requests", "limits")] {
         for (name, amount) in JsonCursor::root(&user["resources"][given]).entries() {
             let amount = amount.value();

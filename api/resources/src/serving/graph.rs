@@ -1,4 +1,5 @@
-//! InferenceGraph (`serving.kserve.io/v1alpha1`): services that are chained, combined or chosen from.
+//! InferenceGraph (`serving.kserve.io/v1alpha1`): services that are chained, combined or chosen
+//! from.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -79,7 +79,8 @@ impl Definition for InferenceService {
     /// stored as `model`, and so does not remove that field.
     fn prepare_change(&self, stored: &Value, new: &Value) -> Option<Value> {
         let predictor = &new["spec"]["predictor"];
-        // A container with another name may be a sidecar, unless kubectl has applied it without a model.
+        // A container with another name may be a sidecar, unless kubectl has applied it without a
+        // model.
         let [old_text, new_text] =
             [stored, new].map(|it| it["metadata"]["annotations"][LAST_APPLIED].as_str());
         let applied = new_text.filter(|_| new_text != old_text).map(serde_json::from_str::<Value>);

@@ -187,8 +187,8 @@ impl<'m> ComponentSpec<'m> {
     }
 }
 
-/// Prepares two predictors so that merging them leaves one server: the canary's over the stable one's, or in its place
-/// if they have different forms.
+/// Prepares two predictors so that merging them leaves one server: the canary's over the stable
+/// one's, or in its place if they have different forms.
 fn align_servers(stable: &mut Value, canary: &mut Value) {
     let is_server = |container: &Value| container["name"] == SERVER_CONTAINER;
     let has_server = |predictor: &Value| items(&predictor["containers"]).iter().any(is_server);

@@ -53,8 +53,8 @@ impl fmt::Display for Component {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServiceStatus {
-    /// The `metadata.generation` that the status describes. While an update loads and the previous revision serves, it
-    /// is still that of the previous manifest.
+    /// The `metadata.generation` that the status describes. While an update loads and the previous
+    /// revision serves, it is still that of the previous manifest.
     pub observed_generation: u64,
     /// The URL to which a client appends a path such as `/v1/models/NAME:predict`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,7 +74,8 @@ pub struct ServiceStatus {
 }
 
 impl ServiceStatus {
-    /// Whether the controller has seen this `metadata.generation`, even if the update is still in progress.
+    /// Whether the controller has seen this `metadata.generation`, even if the update is still in
+    /// progress.
     pub fn has_observed(&self, generation: u64) -> bool {
         let latest = self.conditions.get(ConditionType::LatestDeploymentReady);
         latest.and_then(|latest| latest.observed_generation) == Some(generation)
@@ -284,7 +285,8 @@ pub struct Condition {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
     pub last_transition_time: String,
-    /// The `metadata.generation` that the condition describes, if it may differ from that of the status.
+    /// The `metadata.generation` that the condition describes, if it may differ from that of the
+    /// status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<u64>,
 }

@@ -57,7 +57,8 @@ const RUNTIMES: [Runtime; 11] = [
     Runtime { name: UNIVERSAL_RUNTIME, formats: &[("auto", "1")], priority: 1 },
 ];
 
-/// The runtime that serves any format if a service names it. It sets no resources, as `muster run` sets none.
+/// The runtime that serves any format if a service names it. It sets no resources, as `muster run`
+/// sets none.
 pub(super) const UNIVERSAL_RUNTIME: &str = "muster-model-server";
 
 /// The only runtime whose image tag is the version of a framework.
@@ -114,7 +115,8 @@ fn container(args: Value) -> Value {
     })
 }
 
-/// Leaves only the arguments that KServe's own servers take, for a manifest that replaces the image.
+/// Leaves only the arguments that KServe's own servers take, for a manifest that replaces the
+/// image.
 pub(super) fn adapt_to_other_image(container: &mut Value) {
     let Some(fields) = container.as_object_mut() else { return };
     fields.retain(|name, _| name != "command" && name != "readinessProbe");

@@ -458,7 +458,8 @@ fn every_field_of_a_service_or_a_graph_has_an_effect() {
     coverage.examine(&schema::GRAPH, &full_graph(), |manifest| {
         admit(manifest, &[]).ok().map(|(stored, warnings)| (graph_of(&stored), warnings))
     });
-    // The fields of pods and containers are passed on as they are, and the tests of pods cover them.
+    // The fields of pods and containers are passed on as they are, and the tests of pods cover
+    // them.
     let is_own = |name: &&str| {
         let (owner, field) = name.split_once('.').unwrap();
         match owner {

@@ -221,7 +221,8 @@ fn check_built_in(
     if version.nonempty().is_some() && is_built_in(server) && !is_tensorflow {
         findings.note(
             version.path(),
-            "has no effect; the environment follows the library that saved the model, and the annotation muster.dev/packages changes it",
+            "has no effect; the environment follows the library that saved the model, and the \
+             annotation muster.dev/packages changes it",
         );
     }
     match template.replica.models.first().map(|first| &first.location) {

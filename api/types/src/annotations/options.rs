@@ -15,8 +15,9 @@ use crate::time::Millis;
 
 /// The options of a pod.
 ///
-/// Only the canonical spellings count here. Admission has already rewritten the others, and a job that an earlier
-/// version admitted must keep the meaning that it had then, on agents of both versions.
+/// Only the canonical spellings count here. Admission has already rewritten the others, and a job
+/// that an earlier version admitted must keep the meaning that it had then, on agents of both
+/// versions.
 #[derive(Debug, Clone, Copy)]
 pub struct PodOptions<'a>(&'a BTreeMap<String, String>);
 
@@ -49,7 +50,8 @@ impl<'a> PodOptions<'a> {
         self.text(keys::SPREAD) == Some("true")
     }
 
-    /// The number that the replica at this position of an array gets, if the pod lists such numbers.
+    /// The number that the replica at this position of an array gets, if the pod lists such
+    /// numbers.
     pub fn array_index(self, position: u32) -> Option<u32> {
         self.text(keys::ARRAY)?.parse::<ArrayIndexes>().ok()?.get(position)
     }
@@ -91,7 +93,8 @@ impl<'a> PodOptions<'a> {
         self.text(keys::VIRTUAL_ENVIRONMENT)
     }
 
-    /// The requirements to add to the environment. The node parses them, because they may name its files.
+    /// The requirements to add to the environment. The node parses them, because they may name its
+    /// files.
     pub fn packages(self) -> Option<&'a str> {
         self.text(keys::PACKAGES)
     }
@@ -220,7 +223,8 @@ pub enum Folder<'a> {
 /// The options in the manifest of a job, or of an experiment, whose trials inherit them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobOptions<'a> {
-    /// The folder that the job runs in, where nodes do not see the directory that it was submitted from.
+    /// The folder that the job runs in, where nodes do not see the directory that it was submitted
+    /// from.
     pub folder: Option<Folder<'a>>,
     /// The directory that the job was submitted from.
     pub submit_dir: Option<&'a str>,
@@ -285,7 +289,8 @@ fn written<'a>(manifest: &'a Value, key: &str) -> Option<&'a str> {
     manifest["metadata"]["annotations"][key].as_str()
 }
 
-/// The canonical value of an annotation; `None` if it is absent or unusable. Manifests are stored as they were written.
+/// The canonical value of an annotation; `None` if it is absent or unusable. Manifests are stored
+/// as they were written.
 fn usable<'a>(manifest: &'a Value, key: &str) -> Option<&'a str> {
     registered(key).value_type.canonical(written(manifest, key)?).ok()
 }

@@ -110,49 +110,50 @@ keys! {
         scopes: POD,
         value_type: ValueType::Environment,
         default: "the rule for the image",
-        description: "The [environment](images.md) to run in, whatever the image: `host` (the node's own programs), \
-            `none`, or a rule of the node's image map.",
+        description: "The [environment](images.md) to run in, whatever the image: `host` (the \
+            node's own programs), `none`, or a rule of the node's image map.",
     }
     VIRTUAL_ENVIRONMENT = "muster.dev/virtual-environment" {
         scopes: POD,
         value_type: ValueType::Path,
         default: "",
-        description: "With the environment `host`: the virtual environment to use. `muster run` and `muster apply` set it \
-            to the active one.",
+        description: "With the environment `host`: the virtual environment to use. `muster run` \
+            and `muster apply` set it to the active one.",
     }
     PACKAGES = "muster.dev/packages" {
         scopes: POD,
         value_type: ValueType::List("Python requirements"),
         default: "",
-        description: "Packages to add to the environment, such as `scikit-learn, pandas==2.2, -r requirements.txt`. The \
-            node checks them.",
+        description: "Packages to add to the environment, such as `scikit-learn, pandas==2.2, -r \
+            requirements.txt`. The node checks them.",
     }
     PROCESS_PACKAGES = "muster.dev/process-packages" {
         scopes: POD,
         value_type: ValueType::List("Python requirements"),
         default: "",
-        description: "Packages to add only if the image is mapped to an environment. Pipelines set it to a step's \
-            `packages_to_install`.",
+        description: "Packages to add only if the image is mapped to an environment. Pipelines set \
+            it to a step's `packages_to_install`.",
     }
     NO_DEPS = "muster.dev/no-deps" {
         scopes: POD,
         value_type: ValueType::List("package names"),
         default: "",
-        description: "The names of those packages that are installed without their dependencies, as by `pip install --no-deps`.",
+        description: "The names of those packages that are installed without their dependencies, \
+            as by `pip install --no-deps`.",
     }
     COPY_ON_WRITE = "muster.dev/copy-on-write" {
         scopes: POD,
         value_type: ValueType::List("volumes"),
         default: "",
-        description: "The pod may change these `hostPath` volumes and claims, but its changes are discarded with it. \
-            Pipelines set it to a step's input artifacts.",
+        description: "The pod may change these `hostPath` volumes and claims, but its changes are \
+            discarded with it. Pipelines set it to a step's input artifacts.",
     }
     IMAGE = "muster.dev/image" {
         scopes: POD,
         value_type: ValueType::Choice(&["required"]),
         default: "",
-        description: "Fail unless this image, or the version of Python that it names, is available. Otherwise a substitute \
-            may run, with a warning.",
+        description: "Fail unless this image, or the version of Python that it names, is \
+            available. Otherwise a substitute may run, with a warning.",
     }
     RUNTIME = "muster.dev/runtime" {
         scopes: POD,
@@ -164,8 +165,8 @@ keys! {
         scopes: POD,
         value_type: ValueType::FlagOrModules,
         default: "only restarts are warm",
-        description: "[Start Python warm](warm-starts.md), with these modules imported. `true` stands for numpy, torch and \
-            `torch._dynamo`.",
+        description: "[Start Python warm](warm-starts.md), with these modules imported. `true` \
+            stands for numpy, torch and `torch._dynamo`.",
     }
     SPREAD = "muster.dev/spread" {
         scopes: POD,
@@ -183,21 +184,22 @@ keys! {
         scopes: POD,
         value_type: ValueType::Signal,
         default: "",
-        description: "Send the program a signal this many seconds (60 if omitted) before `activeDeadlineSeconds` ends, \
-            and before a preemption stops it, such as `USR1@60`.",
+        description: "Send the program a signal this many seconds (60 if omitted) before \
+            `activeDeadlineSeconds` ends, and before a preemption stops it, such as `USR1@60`.",
     }
     ARRAY = "muster.dev/array" {
         scopes: POD,
         value_type: ValueType::Indexes,
         default: "",
-        description: "The numbers that the replicas of an [array](job-scheduling.md#arrays) get in `MUSTER_ARRAY_INDEX`, \
-            one for each. Set by `muster run --array`.",
+        description: "The numbers that the replicas of an [array](job-scheduling.md#arrays) get in \
+            `MUSTER_ARRAY_INDEX`, one for each. Set by `muster run --array`.",
     }
     LIGHTHOUSE = "muster.dev/lighthouse" {
         scopes: POD,
         value_type: ValueType::Name,
         default: "",
-        description: "The [torchft lighthouse](torchft.md) to use. Jobs of a namespace with the same name form one quorum.",
+        description: "The [torchft lighthouse](torchft.md) to use. Jobs of a namespace with the \
+            same name form one quorum.",
     }
     LIGHTHOUSE_MIN_REPLICAS = "muster.dev/lighthouse-min-replicas" {
         scopes: POD,
@@ -221,33 +223,37 @@ keys! {
         scopes: POD,
         value_type: ValueType::CountOrInput,
         default: "1",
-        description: "Only in a step of a [pipeline](pipelines.md): run the step as a `PyTorchJob` with this many ranks.",
+        description: "Only in a step of a [pipeline](pipelines.md): run the step as a `PyTorchJob` \
+            with this many ranks.",
     }
     LAUNCHER = "muster.dev/launcher" {
         scopes: &[Scope::PyTorchJob, Scope::PodTemplate],
         value_type: ValueType::Choice(LauncherChoice::NAMES),
         default: "detected from the command",
-        description: "Only in a `PyTorchJob`. `agent`: Muster starts `nprocPerNode` processes per replica, as torchrun \
-            would. `command`: the command starts a launcher itself.",
+        description: "Only in a `PyTorchJob`. `agent`: Muster starts `nprocPerNode` processes per \
+            replica, as torchrun would. `command`: the command starts a launcher itself.",
     }
     ORIGIN = "muster.dev/origin" {
         scopes: POD,
         value_type: ValueType::Choice(&[crate::JobOrigin::COMMAND_LINE]),
         default: "",
-        description: "Set by `muster run -- PROGRAM`. Messages about the job then name flags instead of manifest fields.",
+        description: "Set by `muster run -- PROGRAM`. Messages about the job then name flags \
+            instead of manifest fields.",
     }
     FOLDER = "muster.dev/folder" {
         scopes: &[Scope::Job, Scope::Experiment, Scope::PodTemplate],
         value_type: ValueType::Folder,
         default: "",
-        description: "On a job or an experiment, `send` makes `muster apply` [send the manifest's directory](running.md) \
-            to the nodes. Muster replaces the value with the digest of what was sent.",
+        description: "On a job or an experiment, `send` makes `muster apply` [send the manifest's \
+            directory](running.md) to the nodes. Muster replaces the value with the digest of what \
+            was sent.",
     }
     SUBMIT_DIR = "muster.dev/submit-dir" {
         scopes: SUBMITTED,
         value_type: ValueType::Path,
         default: "the directory of the manifest",
-        description: "The directory in which containers start, and against which relative paths are resolved.",
+        description: "The directory in which containers start, and against which relative paths \
+            are resolved.",
     }
     RUN = "muster.dev/run" {
         scopes: SUBMITTED,
@@ -259,28 +265,30 @@ keys! {
         scopes: &[Scope::Job],
         value_type: ValueType::Text,
         default: "",
-        description: "An update that gives this annotation a new value [continues](resuming.md) a job that has ended, \
-            from its checkpoints. The same update may change the whole `spec` of an ended or suspended job.",
+        description: "An update that gives this annotation a new value [continues](resuming.md) a \
+            job that has ended, from its checkpoints. The same update may change the whole `spec` \
+            of an ended or suspended job.",
     }
     AFTER = "muster.dev/after" {
         scopes: &[Scope::Job],
         value_type: ValueType::List("jobs"),
         default: "",
-        description: "[Start only after](job-scheduling.md#dependencies) these jobs have succeeded. `failure:JOB` waits \
-            for a failure, and `any:JOB` for any end.",
+        description: "[Start only after](job-scheduling.md#dependencies) these jobs have \
+            succeeded. `failure:JOB` waits for a failure, and `any:JOB` for any end.",
     }
     PREEMPTIBLE = "muster.dev/preemptible" {
         scopes: &[Scope::Job, Scope::Experiment, Scope::PipelineRun, Scope::PodTemplate],
         value_type: ValueType::Flag,
         default: "`false`",
-        description: "The job may use any idle resources, and [gives way](scheduling.md) when another job needs them. \
-            Also on a pod template or a pipeline run.",
+        description: "The job may use any idle resources, and [gives way](scheduling.md) when \
+            another job needs them. Also on a pod template or a pipeline run.",
     }
     SIDECAR = "muster.dev/sidecar" {
         scopes: &[Scope::KubernetesJob],
         value_type: ValueType::Flag,
         default: "the operator's `--sidecar-by-default`",
-        description: "Add the [sidecar](kubernetes-operator.md) to the pods, for checkpoints and `muster.step`.",
+        description: "Add the [sidecar](kubernetes-operator.md) to the pods, for checkpoints and \
+            `muster.step`.",
     }
     OPERATOR_STATE = "muster.dev/operator-state" {
         scopes: &[Scope::KubernetesJob],
@@ -316,7 +324,8 @@ keys! {
         scopes: &[Scope::LocalQueue],
         value_type: ValueType::Gpus,
         default: "all GPUs of a node",
-        description: "The GPUs that `muster run -- PROGRAM` takes on each node without `--gpus` and `--nproc-per-node`.",
+        description: "The GPUs that `muster run -- PROGRAM` takes on each node without `--gpus` \
+            and `--nproc-per-node`.",
     }
     RANK = "muster.dev/rank" {
         scopes: REPLICA,
@@ -388,7 +397,8 @@ keys! {
         scopes: &[Scope::PriorityClass],
         value_type: ValueType::List("user names"),
         default: "everybody",
-        description: "[Reserves the class](queues.md#priorities) for these users, and for the allowed namespaces.",
+        description: "[Reserves the class](queues.md#priorities) for these users, and for the \
+            allowed namespaces.",
     }
     ALLOWED_NAMESPACES = "muster.dev/allowed-namespaces" {
         scopes: &[Scope::PriorityClass],
@@ -424,7 +434,8 @@ keys! {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
-        description: "The agent sets it to `false` if the node cannot run containers from their images.",
+        description: "The agent sets it to `false` if the node cannot run containers from their \
+            images.",
     }
     GPU_SHARING = "muster.dev/gpu-sharing" {
         scopes: &[Scope::NodeLabel],
@@ -437,45 +448,51 @@ keys! {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
-        description: "Agents from version 0.3 on set it to `true`. Only such nodes get replicas of [services](services.md).",
+        description: "Agents from version 0.3 on set it to `true`. Only such nodes get replicas of \
+            [services](services.md).",
     }
     RUN_AS = "muster.dev/run-as" {
         scopes: &[Scope::Namespace],
         value_type: ValueType::Choice(&["own-account", "manifest-user", "root"]),
         default: "`own-account`",
-        description: "Which [accounts](teams.md#other-accounts) the namespace's jobs may ask for on nodes that isolate \
-            users. `muster account allow` sets it.",
+        description: "Which [accounts](teams.md#other-accounts) the namespace's jobs may ask for \
+            on nodes that isolate users. `muster account allow` sets it.",
     }
     MAX_QUEUE = "muster.dev/max-queue" {
         scopes: &[Scope::InferenceService],
         value_type: ValueType::Count("requests"),
         default: "1000",
-        description: "How many requests may [wait for a replica](serving-gateway.md#queue-limits-and-failures) of one revision.",
+        description: "How many requests may [wait for a \
+            replica](serving-gateway.md#queue-limits-and-failures) of one revision.",
     }
     IDLE_TIMEOUT = "muster.dev/idle-timeout" {
         scopes: &[Scope::Namespace, Scope::LocalQueue, Scope::ClusterQueue, Scope::Notebook],
         value_type: ValueType::Duration,
         default: "never",
-        description: "Notebooks are [stopped](notebooks.md#idle-stop) after this long without activity. It may also be on a \
-            LocalQueue, a ClusterQueue or a Notebook; the shortest applies.",
+        description: "Notebooks are [stopped](notebooks.md#idle-stop) after this long without \
+            activity. It may also be on a LocalQueue, a ClusterQueue or a Notebook; the shortest \
+            applies.",
     }
     SHARED_CLAIMS = "muster.dev/shared-claims" {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
-        description: "The agent sets it to `true` if its `--claims-dir` is on a network file system. A notebook then need \
-            not return to [the node of its home](notebooks.md#what-is-kept).",
+        description: "The agent sets it to `true` if its `--claims-dir` is on a network file \
+            system. A notebook then need not return to [the node of its \
+            home](notebooks.md#what-is-kept).",
     }
     ISOLATES_USERS = "muster.dev/isolates-users" {
         scopes: &[Scope::NodeLabel],
         value_type: ValueType::Text,
         default: "",
-        description: "The agent sets it to `true` if it runs each job as [its own account](security.md).",
+        description: "The agent sets it to `true` if it runs each job as [its own \
+            account](security.md).",
     }
     SPARE = "muster.dev/spare" {
         scopes: &[Scope::NodeTaint],
         value_type: ValueType::Text,
         default: "",
-        description: "Keeps the node free as a [hot spare](restarts.md): it only replaces failed nodes.",
+        description: "Keeps the node free as a [hot spare](restarts.md): it only replaces failed \
+            nodes.",
     }
 }

@@ -72,7 +72,8 @@ fn lighthouse_keys() -> String {
 }
 
 impl ValueType {
-    /// The canonical spelling of a value. Keywords may be in any case, and blanks around a value are ignored.
+    /// The canonical spelling of a value. Keywords may be in any case, and blanks around a value
+    /// are ignored.
     ///
     /// # Errors
     /// The value is not of this type.
@@ -176,8 +177,8 @@ fn is_module_list(text: &str) -> bool {
 /// What runs the containers of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RuntimeChoice {
-    /// Processes of the node if its image map has an environment for the image. Containers if it has none, or if only
-    /// the image has the program.
+    /// Processes of the node if its image map has an environment for the image. Containers if it
+    /// has none, or if only the image has the program.
     #[default]
     Auto,
     /// Processes of the node.

@@ -78,7 +78,8 @@ impl SchedulerConfig {
         Ok(Priority { never_preempts, ..of_workload })
     }
 
-    /// The class of pods that name none. Among several defaults the lowest counts, as in Kubernetes.
+    /// The class of pods that name none. Among several defaults the lowest counts, as in
+    /// Kubernetes.
     pub fn default_class(&self) -> Option<&PriorityClass> {
         let defaults = self.priority_classes.values().filter(|class| class.is_global_default);
         defaults.min_by_key(|class| class.value)
@@ -192,7 +193,8 @@ impl SchedulerConfig {
                 let queue = max_run_time.and(queue).cloned();
                 Err(QueueWait::RunTimeTooLong { queue, requested, max })
             }
-            // A job's own limit may start anew or be raised while it runs, so the maximum still applies.
+            // A job's own limit may start anew or be raised while it runs, so the maximum still
+            // applies.
             (Some(_), _) => Ok(max),
             (None, _) => {
                 Ok(default_run_time.or(self.limits.default_run_time).into_iter().chain(max).min())

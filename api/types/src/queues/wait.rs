@@ -144,7 +144,8 @@ impl fmt::Display for QueueFault {
             ),
             Self::UnknownTopology { flavor, topology } => write!(
                 f,
-                "the Topology {topology} of its ResourceFlavor {flavor} does not exist; create it, or remove the flavor's topologyName"
+                "the Topology {topology} of its ResourceFlavor {flavor} does not exist; create it, \
+                 or remove the flavor's topologyName"
             ),
             Self::CohortCycle(cohorts) => {
                 let names: Vec<_> =
@@ -169,7 +170,8 @@ impl fmt::Display for QueueWait {
             ),
             Self::QueueRequired { namespace, known } => write!(
                 f,
-                "every job in this cluster needs a queue (`muster run --queue`); the queues of namespace {namespace} are: {}",
+                "every job in this cluster needs a queue (`muster run --queue`); the queues of \
+                 namespace {namespace} are: {}",
                 list(known)
             ),
             Self::UnknownClass { name, known } => {
@@ -181,7 +183,8 @@ impl fmt::Display for QueueWait {
             }
             Self::ForbiddenClass { name, known } => write!(
                 f,
-                "priority class {name:?} is reserved for other users and namespaces; this job may use: {}",
+                "priority class {name:?} is reserved for other users and namespaces; this job may \
+                 use: {}",
                 list(known)
             ),
             Self::Inactive { queue, fault } => {
@@ -192,11 +195,13 @@ impl fmt::Display for QueueWait {
             }
             Self::NamespaceNotSelected { queue, namespace } => write!(
                 f,
-                "the namespaceSelector of ClusterQueue {queue} does not select namespace {namespace}; `namespaceSelector: {{}}` selects all"
+                "the namespaceSelector of ClusterQueue {queue} does not select namespace \
+                 {namespace}; `namespaceSelector: {{}}` selects all"
             ),
             Self::RunTimeTooLong { queue, requested, max } => write!(
                 f,
-                "its time limit of {requested} is above the maximum of {max} in {}: ask for less time",
+                "its time limit of {requested} is above the maximum of {max} in {}: ask for less \
+                 time",
                 scope(queue.as_ref())
             ),
             Self::NoFlavor { queue, resource, reasons } if reasons.is_empty() => {
@@ -209,13 +214,15 @@ impl fmt::Display for QueueWait {
             ),
             Self::ExceedsQuota { queue, flavor, resource, needs, max } => write!(
                 f,
-                "needs {} {resource}, but queue {queue} can never hold more than {} (flavor {flavor}): request less, or have the quota raised",
+                "needs {} {resource}, but queue {queue} can never hold more than {} (flavor \
+                 {flavor}): request less, or have the quota raised",
                 show_amount(resource, *needs),
                 show_amount(resource, *max),
             ),
             Self::QuotaInUse { queue, flavor, resource, needs, available } => write!(
                 f,
-                "waiting for quota in queue {queue}: needs {} {resource}, and {} is available (flavor {flavor})",
+                "waiting for quota in queue {queue}: needs {} {resource}, and {} is available \
+                 (flavor {flavor})",
                 show_amount(resource, *needs),
                 show_amount(resource, *available),
             ),

@@ -10,8 +10,8 @@ use crate::ids::JobId;
 pub const PATH_PREFIX: &str = "/notebook/";
 /// The name of the replica's endpoint.
 pub const ENDPOINT: &str = "notebook";
-/// The route of an [upstream](crate::service::Upstream) that leads to the coordinator's HTTP APIs, with the rights of an editor
-/// of the replica's namespace. No published route can have this name.
+/// The route of an [upstream](crate::service::Upstream) that leads to the coordinator's HTTP APIs,
+/// with the rights of an editor of the replica's namespace. No published route can have this name.
 pub const HTTP_API_ROUTE: &str = ":http-api";
 /// Like [`HTTP_API_ROUTE`], for the gRPC API.
 pub const GRPC_API_ROUTE: &str = ":grpc-api";

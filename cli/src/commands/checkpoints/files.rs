@@ -100,7 +100,8 @@ fn staging_of(root: &Path, checkpoint: &Checkpoint) -> PathBuf {
     root.join(format!(".staging-{}", checkpoint.name))
 }
 
-/// Returns the paths of the folders that are aborted or being written, as far as this machine sees them.
+/// Returns the paths of the folders that are aborted or being written, as far as this machine sees
+/// them.
 pub(super) fn uncommitted(root: &Path, committed: &[Checkpoint]) -> Vec<String> {
     let is_uncommitted = |entry: &fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();

@@ -54,7 +54,8 @@ pub(super) async fn run(
         }
     }
     if !args.no_wait {
-        // Most objects are gone at once, so one list finds the few to wait for. Their phase may have changed.
+        // Most objects are gone at once, so one list finds the few to wait for. Their phase may
+        // have changed.
         let in_any_phase = |request| api::ListRequest { phase: String::new(), ..request };
         let requests: Vec<_> = requests.into_iter().map(in_any_phase).collect();
         let deleted: BTreeSet<&str> = selected.iter().map(|object| object.uid.as_str()).collect();
@@ -78,7 +79,8 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
             if names.is_empty() { Resource::named(&kind).first().copied() } else { None };
         let Some(resource) = resource else {
             return Err(Failure::usage(format!(
-                "--all and the filters take types, such as `jobs` or `experiments,pipelineruns`, not {:?}",
+                "--all and the filters take types, such as `jobs` or `experiments,pipelineruns`, \
+                 not {:?}",
                 args.jobs.join(" ")
             )));
         };

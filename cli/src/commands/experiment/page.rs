@@ -6,16 +6,17 @@ use std::fmt::Write as _;
 use super::drawing;
 use super::results::Results;
 
-const STYLE: &str = "body{font:15px system-ui,sans-serif;max-width:880px;margin:24px auto;padding:0 12px;color:#222}\
-    h1{font-size:22px}h2{font-size:16px;margin:28px 0 4px}svg{max-width:100%;height:auto}.slices svg{max-width:49%}";
+const STYLE: &str = "body{font:15px system-ui,sans-serif;max-width:880px;margin:24px auto;padding:0 12px;color:#222}h1{font-size:22px}h2{font-size:16px;margin:28px 0 4px}svg{max-width:100%;height:auto}.slices \
+    svg{max-width:49%}";
 
 pub(super) fn render(results: &Results) -> Result<String, Box<dyn Error + Send + Sync>> {
     let name = escape(&results.experiment);
     let metric = escape(&results.metric);
     let extreme = if results.maximizes { "greatest" } else { "least" };
     let mut page = format!(
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>{name}</title><style>{STYLE}</style>\
-         <h1>{name}: the {extreme} {metric} of {} trials</h1>",
+        "<!doctype html><html lang=\"en\"><meta \
+         charset=\"utf-8\"><title>{name}</title><style>{STYLE}</style><h1>{name}: the {extreme} \
+         {metric} of {} trials</h1>",
         results.trials.len()
     );
     let mut add = |title: &str, class: &str, drawings: &str| {

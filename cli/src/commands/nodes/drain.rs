@@ -1,7 +1,8 @@
-//! `muster nodes drain`: evicts all gangs, one after the other or all at once, until nothing runs on the nodes any more.
+//! `muster nodes drain`: evicts all gangs, one after the other or all at once, until nothing runs
+//! on the nodes any more.
 //!
-//! All nodes are cordoned first, so that an evicted gang is not scheduled on another one of them. Every step can be
-//! repeated, so an interrupted drain can be started again.
+//! All nodes are cordoned first, so that an evicted gang is not scheduled on another one of them.
+//! Every step can be repeated, so an interrupted drain can be started again.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -89,8 +90,8 @@ async fn evict_all(
         }
         for name in remaining.unreachable.iter().filter(|name| !warned.contains(*name)) {
             status_bar.print_message(&format!(
-                "node {name} is unreachable, and its ranks may still be running: start its agent, or, if the machine is \
-                 permanently gone, use `muster nodes remove {name}`"
+                "node {name} is unreachable, and its ranks may still be running: start its agent, \
+                 or, if the machine is permanently gone, use `muster nodes remove {name}`"
             ));
         }
         warned = remaining.unreachable.clone();
@@ -177,8 +178,9 @@ fn check_restart_policies(remaining: &Remaining, args: &Drain) -> Result<(), Fai
     Err(Failure::refused(
         ErrorCode::CANNOT_EVICT,
         format!(
-            "there are running jobs with restartPolicy Never: {}; an evicted gang starts again on other nodes. Use --force to \
-             allow that, or wait until they have ended; the nodes stay cordoned",
+            "there are running jobs with restartPolicy Never: {}; an evicted gang starts again on \
+             other nodes. Use --force to allow that, or wait until they have ended; the nodes stay \
+             cordoned",
             names.join(", ")
         ),
     ))

@@ -69,7 +69,8 @@ pub(super) async fn follow(
             next = updates.next() => next?,
             _ = tokio::signal::ctrl_c() => {
                 drop(view);
-                print_message(format!("{run} is still running; muster pipeline follow {run} shows it, muster pipeline stop {run} stops it"));
+                print_message(format!("{run} is still running; muster pipeline follow {run} shows \
+                    it, muster pipeline stop {run} stops it"));
                 return Ok(ExitCode::from(EXIT_INTERRUPTED));
             }
         };

@@ -113,13 +113,16 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         .is_err()
     {
         return Err(std::io::Error::other(format!(
-            "MLflow does not listen at {socket}; see muster logs {NAME}. On a cluster, run a server that all nodes reach, and \
-             name it as MLFLOW_TRACKING_URI in the ConfigMap {NAME}"
-        )).into());
+            "MLflow does not listen at {socket}; see muster logs {NAME}. On a cluster, run a \
+             server that all nodes reach, and name it as MLFLOW_TRACKING_URI in the ConfigMap \
+             {NAME}"
+        ))
+        .into());
     }
     line(&address);
     print_message(
-        "steps that start from now on log to this server; muster delete job mlflow stops it and keeps its data",
+        "steps that start from now on log to this server; muster delete job mlflow stops it and \
+         keeps its data",
     );
     Ok(ExitCode::SUCCESS)
 }

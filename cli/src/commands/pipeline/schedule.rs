@@ -38,7 +38,8 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
     print_one(&client.get(request).await?, args.output.output)?;
     if !args.pipeline.no_cache && args.pipeline.max_cache_age.is_none() {
         print_message(
-            "steps whose inputs have not changed are taken from earlier runs; --no-cache or --max-cache-age prevents that",
+            "steps whose inputs have not changed are taken from earlier runs; --no-cache or \
+             --max-cache-age prevents that",
         );
     }
     Ok(ExitCode::SUCCESS)
@@ -52,14 +53,16 @@ fn with_seconds(cron: &str) -> Result<String, Failure> {
         _ if cron.starts_with('@') => cron.to_owned(),
         _ => {
             return Err(Failure::usage(format!(
-                "--cron {cron:?}: write minute, hour, day, month and day of the week, as in \"30 2 * * *\""
+                "--cron {cron:?}: write minute, hour, day, month and day of the week, as in \"30 2 \
+                 * * *\""
             )));
         }
     };
     match Schedule::cron(&full) {
         Ok(_) => Ok(full),
         Err(error) => Err(Failure::usage(format!(
-            "--cron {cron:?}: {error} The fields are minute (0-59), hour (0-23), day, month and day of the week."
+            "--cron {cron:?}: {error} The fields are minute (0-59), hour (0-23), day, month and \
+             day of the week."
         ))),
     }
 }

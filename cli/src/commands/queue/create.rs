@@ -66,7 +66,8 @@ pub(super) async fn run(
     }
     if let Some(name) = &team.local_name {
         print_message(format!(
-            "namespace {namespace} already has a default queue; jobs use this one with `muster run --queue {name}`"
+            "namespace {namespace} already has a default queue; jobs use this one with `muster run \
+             --queue {name}`"
         ));
     }
     print_results(results, format)

@@ -38,7 +38,8 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
 async fn rows(client: &Client, namespace: &str) -> Result<Vec<QueueRow>, Failure> {
     match objects(client, CLUSTER_QUEUES, "").await {
         Ok(queues) => Ok(QueueRow::all(&queues, &objects(client, LOCAL_QUEUES, "").await?)),
-        // A user whose roles are all in namespaces sees the part of each queue that the namespace uses.
+        // A user whose roles are all in namespaces sees the part of each queue that the namespace
+        // uses.
         Err(error) if error.code() == Some(ErrorCode::PERMISSION_DENIED) => {
             let locals = objects(client, LOCAL_QUEUES, namespace).await?;
             Ok(QueueRow::all(&locals, &locals))

@@ -22,9 +22,11 @@ pub(super) struct Attachments {
     volumes: Vec<Volume>,
     /// Existing Secrets, whose keys become variables.
     secrets: Vec<String>,
-    /// The variables of this shell that go into the job's own Secret. Their values are read only when that is created.
+    /// The variables of this shell that go into the job's own Secret. Their values are read only
+    /// when that is created.
     pub(super) secret_variables: BTreeSet<String>,
-    /// The name of that Secret. It is unique, because the Secret of a replaced job is deleted in the background.
+    /// The name of that Secret. It is unique, because the Secret of a replaced job is deleted in
+    /// the background.
     pub(super) own_secret: String,
 }
 
@@ -57,7 +59,8 @@ impl Attachments {
         for text in &flags.secret {
             if let Some((name, _)) = text.split_once('=') {
                 problems.push(format!(
-                    "--secret {name}=...: other users can read a command line; export {name}, and write --secret {name}"
+                    "--secret {name}=...: other users can read a command line; export {name}, and \
+                     write --secret {name}"
                 ));
             } else if is_dns1123_subdomain(text) {
                 attachments.secrets.push(text.clone());
@@ -65,7 +68,8 @@ impl Attachments {
                 attachments.secret_variables.insert(text.clone());
             } else {
                 problems.push(format!(
-                    "--secret {text}: this is neither an exported variable of this shell nor a valid name of a Secret"
+                    "--secret {text}: this is neither an exported variable of this shell nor a \
+                     valid name of a Secret"
                 ));
             }
         }
@@ -120,8 +124,8 @@ impl Attachments {
         created
     }
 
-    /// Creates the missing claims and the job's own Secret, for which the job waits. The job comes first so that it owns
-    /// the Secret from the start.
+    /// Creates the missing claims and the job's own Secret, for which the job waits. The job comes
+    /// first so that it owns the Secret from the start.
     pub(super) async fn create(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
         for volume in &self.volumes {
             let Source::Claim(name) = &volume.source else { continue };

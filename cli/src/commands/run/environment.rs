@@ -69,7 +69,8 @@ pub(super) fn find(
         let mut resolved = host(Path::new(&active), "the active virtual environment");
         if !may_have_torch(Path::new(&active)) {
             resolved.description.push_str(
-                " (it has no torch: if the program needs it, install it there, or use --image pytorch/pytorch)",
+                " (it has no torch: if the program needs it, install it there, or use --image \
+                 pytorch/pytorch)",
             );
         }
         return resolved;
@@ -103,7 +104,8 @@ fn from_flags(
                 [&conflicting[..], &[("requirements", !flags.requirements.is_empty())]].concat();
             for (option, _) in conflicting.iter().filter(|(_, given)| *given) {
                 problems.push(format!(
-                    "--{option} cannot be used with --python {python}, which has packages of its own; install them there"
+                    "--{option} cannot be used with --python {python}, which has packages of its \
+                     own; install them there"
                 ));
             }
             return from_interpreter(python, directory, problems);
@@ -153,7 +155,8 @@ fn from_interpreter(
     let prefix = if path.is_dir() { prefix_of(&path.join("bin/python")) } else { prefix_of(&path) };
     if prefix.is_none() {
         problems.push(format!(
-            "--python {python}: this is neither a version such as 3.12 nor the path of a virtual environment or its Python"
+            "--python {python}: this is neither a version such as 3.12 nor the path of a virtual \
+             environment or its Python"
         ));
     }
     host(&prefix.unwrap_or_default(), "--python")
@@ -201,8 +204,8 @@ fn from_requirements(
     if let Err(errors) = requirements {
         problems.extend(errors.iter().map(ToString::to_string));
         problems.push(format!(
-            "{REQUIREMENTS_FILE} cannot be installed; install it in a virtual environment and activate that, or choose with \
-             --packages or --python"
+            "{REQUIREMENTS_FILE} cannot be installed; install it in a virtual environment and \
+             activate that, or choose with --packages or --python"
         ));
     }
     from_image(PYTORCH_IMAGE, &list)

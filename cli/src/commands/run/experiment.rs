@@ -26,8 +26,9 @@ pub(super) use earlier::Earlier;
 
 /// Without a terminal, progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-const PACKAGES_ADVICE: &str = "name the packages in the annotation muster.dev/packages of the trial's pod template, \
-    or set muster.dev/environment: host there to use your active virtual environment";
+const PACKAGES_ADVICE: &str = "name the packages in the annotation muster.dev/packages of the \
+    trial's pod template, or set muster.dev/environment: host there to use your active virtual \
+    environment";
 
 /// Returns whether the manifests contain experiments, and no jobs that could be followed.
 pub(super) fn should_follow(manifests: &[Manifest]) -> bool {
@@ -71,7 +72,8 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
         // If the name is invalid, the submission says so.
         match Earlier::fetch(client, namespace, name).await.ok().flatten() {
             Some(earlier) if !earlier.has_ended() => print_message(format!(
-                "{name} is already running; to start anew, run `muster delete {}experiment {name}` first",
+                "{name} is already running; to start anew, run `muster delete {}experiment {name}` \
+                 first",
                 namespace_option(&earlier.reference)
             )),
             Some(earlier) if earlier.is_continued_by(&new) => {
@@ -167,7 +169,8 @@ async fn clean_up(
         let name = &experiment.name;
         let option = namespace_option(experiment);
         print_message(format!(
-            "all trials: `muster describe {option}experiment {name}`, `muster experiment export {option}{name}`"
+            "all trials: `muster describe {option}experiment {name}`, `muster experiment export \
+             {option}{name}`"
         ));
     }
     Ok(())

@@ -1,7 +1,8 @@
-//! Freezes an environment of this machine, so that nodes that do not share it can build the same one.
+//! Freezes an environment of this machine, so that nodes that do not share it can build the same
+//! one.
 //!
-//! Packages from an index or from conda are installed there by name and version. All others are sent as they are
-//! installed here, so the nodes need neither their sources nor a build.
+//! Packages from an index or from conda are installed there by name and version. All others are
+//! sent as they are installed here, so the nodes need neither their sources nor a build.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,7 +35,8 @@ struct Listing {
     packages: LocalPackages,
 }
 
-/// The files of the packages that are sent with the folder, by their paths below [`LOCAL_PACKAGES_FOLDER`].
+/// The files of the packages that are sent with the folder, by their paths below
+/// [`LOCAL_PACKAGES_FOLDER`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 pub(super) struct LocalPackages {
     /// Files of this machine.
@@ -44,7 +46,8 @@ pub(super) struct LocalPackages {
 }
 
 impl LocalPackages {
-    /// Writes the adapted files to `scratch`. Returns the source of each file by its path in the sent folder.
+    /// Writes the adapted files to `scratch`. Returns the source of each file by its path in the
+    /// sent folder.
     pub(super) fn stage(&self, scratch: &Path) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
         let mut sources = self.files.clone();
         for (index, (path, text)) in self.texts.iter().enumerate() {
@@ -57,8 +60,8 @@ impl LocalPackages {
     }
 }
 
-/// Returns an environment that the nodes build with the same packages as `environment`. `directory` is the folder that
-/// they get.
+/// Returns an environment that the nodes build with the same packages as `environment`. `directory`
+/// is the folder that they get.
 pub(super) fn freeze(
     environment: &Path,
     directory: &Path,
@@ -70,7 +73,8 @@ pub(super) fn freeze(
         Failure::refused(
             ErrorCode::ENVIRONMENT_FAILED,
             format!(
-                "{python} cannot list its packages: {reason}; name what the nodes need with --packages or --image"
+                "{python} cannot list its packages: {reason}; name what the nodes need with \
+                 --packages or --image"
             ),
         )
     };

@@ -41,7 +41,8 @@ pub(super) fn print(flags: &Program, directory: &Path) {
     }
 }
 
-/// Whether standard input is a pipe or file with data. An empty pipe is usual in scripts, and means nothing.
+/// Whether standard input is a pipe or file with data. An empty pipe is usual in scripts, and means
+/// nothing.
 fn has_input() -> bool {
     let stdin = std::io::stdin();
     let kind = fstat(&stdin).map(|status| FileType::from_raw_mode(status.st_mode));

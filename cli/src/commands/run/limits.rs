@@ -24,7 +24,8 @@ impl Limits {
             let seconds = seconds(text).filter(|seconds| *seconds > 0);
             if seconds.is_none() {
                 problems.push(format!(
-                    "--time {text}: write minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS as for Slurm, or a unit, such as 90s or 2h"
+                    "--time {text}: write minutes, HOURS:MINUTES:SECONDS or DAYS-HOURS as for \
+                     Slurm, or a unit, such as 90s or 2h"
                 ));
             }
             seconds
@@ -40,7 +41,8 @@ impl Limits {
             && signal.before.0 / 1000 >= seconds
         {
             problems.push(format!(
-                "--signal {signal}: the whole --time is {seconds} seconds; send it later or set a longer time"
+                "--signal {signal}: the whole --time is {seconds} seconds; send it later or set a \
+                 longer time"
             ));
         }
         Self { seconds, signal, restarts: flags.max_restarts, ttl_seconds: None }

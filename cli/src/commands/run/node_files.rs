@@ -1,5 +1,5 @@
-//! Protects the files that a run wrote on its nodes, where it ran in a copy of the user's folder. Deleting the job
-//! deletes that copy, and nothing else has those files.
+//! Protects the files that a run wrote on its nodes, where it ran in a copy of the user's folder.
+//! Deleting the job deletes that copy, and nothing else has those files.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -17,8 +17,8 @@ use crate::commands::cp::WrittenFiles;
 use crate::exit::Failure;
 use crate::output::{print_message, shell_line};
 
-/// How much the replaced runs of one name may take in the data directory. Muster never deletes their files, so it
-/// stops replacing jobs at this limit.
+/// How much the replaced runs of one name may take in the data directory. Muster never deletes
+/// their files, so it stops replacing jobs at this limit.
 const MAX_SAVED_BYTES: u64 = 4_000_000_000;
 /// How long the end of a run waits for the names of its files.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +27,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_NAMES_SHOWN: usize = 5;
 
-/// Copies the files of a job that is about to be replaced into the data directory. The job must stay if this fails.
+/// Copies the files of a job that is about to be replaced into the data directory. The job must
+/// stay if this fails.
 pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Result<(), Failure> {
     let deadline = Instant::now() + STOP_TIMEOUT;
     let written = loop {
@@ -47,8 +48,8 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         let option = namespace_option(job);
         let message = format!(
             "{name} is not replaced, because it has moved and its earlier nodes may have the only \
-             copy of files that it wrote. They are below `folders` in those agents' data directories. \
-             `muster delete {option}{name}` deletes them"
+             copy of files that it wrote. They are below `folders` in those agents' data \
+             directories. `muster delete {option}{name}` deletes them"
         );
         return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
     }
@@ -73,14 +74,16 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         let option = namespace_option(job);
         let saved_root = saved_root.display();
         let message = format!(
-            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved in {saved_root}: \
-             {failure}. Copy them with `muster cp {option}{name}:PATH .`, then run `muster delete {option}{name}`"
+            "{name} is not replaced, because the files that it wrote on its nodes cannot be saved \
+             in {saved_root}: {failure}. Copy them with `muster cp {option}{name}:PATH .`, then \
+             run `muster delete {option}{name}`"
         );
         Failure::refused(ErrorCode::ALREADY_EXISTS, message)
     })
 }
 
-/// Tells the user which files of a run that has ended exist only on its nodes. `is_deleted`: `--rm` was given.
+/// Tells the user which files of a run that has ended exist only on its nodes. `is_deleted`: `--rm`
+/// was given.
 pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
     let Ok(Some(written)) = WrittenFiles::of(client, job).await else { return };
     let name = &job.name;

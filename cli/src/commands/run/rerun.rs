@@ -49,7 +49,8 @@ pub(super) async fn create(
     let resumable = resumable.filter(EarlierRun::is_unfinished);
     if let Some(EarlierRun { job, latest: Some(checkpoint), .. }) = &resumable {
         print_message(format!(
-            "this run starts from the beginning; {0} has a checkpoint of step {1}, and `--resume {0}` continues from it",
+            "this run starts from the beginning; {0} has a checkpoint of step {1}, and `--resume \
+             {0}` continues from it",
             job.name, checkpoint.step
         ));
     }

@@ -1,4 +1,5 @@
-//! `muster run --resume`: continues an earlier run from its checkpoints, with the present program and options.
+//! `muster run --resume`: continues an earlier run from its checkpoints, with the present program
+//! and options.
 //!
 //! The earlier job is updated and runs again, so one job owns a checkpoint folder at any time.
 
@@ -39,7 +40,8 @@ impl EarlierRun {
         }))
     }
 
-    /// Returns the run of this program from this directory that has the newest checkpoint, or else its first run.
+    /// Returns the run of this program from this directory that has the newest checkpoint, or else
+    /// its first run.
     pub(super) async fn of_program(
         client: &Client,
         global: &Global,
@@ -82,8 +84,8 @@ impl EarlierRun {
         let option = node_files::namespace_option(&job);
         let missing = || {
             let message = format!(
-                "there is no run {name} to resume; `muster get` lists the jobs, and a run without --resume starts from \
-                 the beginning"
+                "there is no run {name} to resume; `muster get` lists the jobs, and a run without \
+                 --resume starts from the beginning"
             );
             Failure::refused(ErrorCode::NOT_FOUND, message)
         };
@@ -92,22 +94,24 @@ impl EarlierRun {
         let run = Self::fetch(client, job).await?.ok_or_else(missing)?;
         if !matches!(&*run.summary.phase, "Succeeded" | "Failed" | "Suspended") {
             let message = format!(
-                "{name} is still running, and only one run can write to its checkpoints; follow it with `muster logs \
-                 {option}-f {name}`, or stop it with `muster suspend {option}{name}`"
+                "{name} is still running, and only one run can write to its checkpoints; follow it \
+                 with `muster logs {option}-f {name}`, or stop it with `muster suspend \
+                 {option}{name}`"
             );
             return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
         }
         if run.latest.is_none() {
             let message = format!(
-                "{name} has no checkpoint to resume from; a program saves them with muster.checkpoint(), and a run \
-                 without --resume starts from the beginning"
+                "{name} has no checkpoint to resume from; a program saves them with \
+                 muster.checkpoint(), and a run without --resume starts from the beginning"
             );
             return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         }
         Ok(run)
     }
 
-    /// Whether the run has its files, and perhaps its checkpoints, in copies of its folder on the nodes.
+    /// Whether the run has its files, and perhaps its checkpoints, in copies of its folder on the
+    /// nodes.
     fn has_sent_folder(&self) -> bool {
         JobOptions::of(&self.manifest).sent_folder().is_some()
     }
@@ -149,7 +153,8 @@ pub(super) async fn program(
             let run = EarlierRun::of_program(client, global, &training).await?;
             run.map(|run| run.job).ok_or_else(|| {
                 let message = format!(
-                    "there is no run of {} from {} to resume; `muster get` lists the jobs, and --resume RUN names one",
+                    "there is no run of {} from {} to resume; `muster get` lists the jobs, and \
+                     --resume RUN names one",
                     training.run, training.directory
                 );
                 Failure::refused(ErrorCode::NOT_FOUND, message)
@@ -160,7 +165,8 @@ pub(super) async fn program(
     let options = JobOptions::of(&earlier.manifest);
     if let Some(directory) = options.submit_dir.filter(|path| *path != training.directory) {
         return Err(Failure::usage(format!(
-            "{} ran in {directory}, where it looks for its checkpoints; resume it from there, or with --workdir",
+            "{} ran in {directory}, where it looks for its checkpoints; resume it from there, or \
+             with --workdir",
             earlier.job.name
         )));
     }
@@ -246,7 +252,8 @@ fn job_of(document: &Value, global: &Global) -> Option<api::Ref> {
 pub(super) async fn advise(client: &Client, job: &api::Ref) {
     if let Ok(Some(Checkpoint { step, .. })) = training::latest_checkpoint(client, job).await {
         print_message(format!(
-            "{} has a checkpoint of step {step}; to continue from it, repeat the command with `muster run --resume`",
+            "{} has a checkpoint of step {step}; to continue from it, repeat the command with \
+             `muster run --resume`",
             job.name
         ));
     }

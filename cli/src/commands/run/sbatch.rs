@@ -146,8 +146,8 @@ fn count(text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| *number > 0)
 }
 
-/// Returns the options by their long names. As with sbatch, the first command ends the directives, and the last value of an
-/// option counts.
+/// Returns the options by their long names. As with sbatch, the first command ends the directives,
+/// and the last value of an option counts.
 fn read_options(script: &str) -> BTreeMap<String, String> {
     let lines = script.trim_start_matches('\u{feff}').lines();
     let header = lines.take_while(|line| line.trim().is_empty() || line.trim().starts_with('#'));

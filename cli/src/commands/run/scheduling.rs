@@ -23,7 +23,8 @@ pub(super) struct KnownNames {
 }
 
 impl KnownNames {
-    /// Whatever cannot be read is left to the coordinator, which warns about names that it does not know.
+    /// Whatever cannot be read is left to the coordinator, which warns about names that it does not
+    /// know.
     pub(super) async fn look_up(client: &Client, namespace: &str, flags: &Program) -> Self {
         let get = |kind: &str, name: &str| {
             client.get(api::GetRequest {
@@ -128,7 +129,10 @@ impl Scheduling {
             if let Some(name) =
                 name.as_ref().filter(|name| !is_dns1123_subdomain(name) || !is_label_value(name))
             {
-                problems.push(format!("{option} {name}: write a name of at most 63 lower-case letters, digits, '-' and '.'"));
+                problems.push(format!(
+                    "{option} {name}: write a name of at most 63 lower-case \
+                    letters, digits, '-' and '.'"
+                ));
             }
         }
         Self {
@@ -194,7 +198,8 @@ fn topology(text: &str, nodes: &[LabelledNode], problems: &mut Vec<String>) -> T
         ));
     } else if are_labels_known && nodes.iter().all(|node| !node.labels.contains_key(label)) {
         problems.push(format!(
-            "--topology {text}: no ready node has the label {label}; set it with `muster nodes label NODE {label}=VALUE`"
+            "--topology {text}: no ready node has the label {label}; set it with `muster nodes \
+             label NODE {label}=VALUE`"
         ));
     }
     match preferred {

@@ -110,7 +110,8 @@ pub(super) fn training(
     let outside = program.script(&directory).and_then(|script| std::fs::canonicalize(script).ok());
     if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(&directory)) {
         problems.push(format!(
-            "{} is outside of {}, the only folder that is sent to the nodes; use --workdir to choose a folder that contains it",
+            "{} is outside of {}, the only folder that is sent to the nodes; use --workdir to \
+             choose a folder that contains it",
             script.display(),
             directory.display()
         ));
@@ -121,15 +122,16 @@ pub(super) fn training(
     {
         let program = &program.command[0];
         problems.push(format!(
-            "--nproc-per-node {number}: {program} starts the processes itself; pass their number to it instead"
+            "--nproc-per-node {number}: {program} starts the processes itself; pass their number \
+             to it instead"
         ));
     }
     if let Some(number) = flags.nproc_per_node.as_ref()
         && flags.pty
     {
         problems.push(format!(
-            "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus says how many GPUs it has, \
-             and torchrun starts processes there"
+            "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus \
+             says how many GPUs it has, and torchrun starts processes there"
         ));
     }
     let per_gpu = program.python().is_some() && !is_launcher;
@@ -206,7 +208,8 @@ pub(super) fn training(
     })
 }
 
-/// Returns the job's variables: those of the shell, the commit, and the `given` ones, which take precedence.
+/// Returns the job's variables: those of the shell, the commit, and the `given` ones, which take
+/// precedence.
 fn all_variables(
     given: Vec<(String, String)>,
     attachments: &Attachments,
@@ -216,7 +219,8 @@ fn all_variables(
         given.iter().filter(|(name, value)| shell_variables::may_be_secret(name, value))
     {
         print_message(format!(
-            "warning: everyone who may read the job sees {name}; if it is secret, export it and use --secret {name}"
+            "warning: everyone who may read the job sees {name}; if it is secret, export it and \
+             use --secret {name}"
         ));
     }
     let is_given = |name: &str| {

@@ -141,7 +141,8 @@ impl SearchSpec {
         })
     }
 
-    /// Creates the experiment and follows it. It replaces an ended search of the same program from the same directory.
+    /// Creates the experiment and follows it. It replaces an ended search of the same program from
+    /// the same directory.
     pub(super) async fn run(
         &self,
         client: &Client,

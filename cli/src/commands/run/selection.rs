@@ -63,7 +63,8 @@ impl Selection {
         }
         if are_labels_known && selection.sizes(nodes).is_empty() {
             problems.push(
-                "no ready node satisfies all of --node-selector and --gpu-model; `muster get nodes -o yaml` shows their labels"
+                "no ready node satisfies all of --node-selector and --gpu-model; `muster get nodes \
+                 -o yaml` shows their labels"
                     .to_owned(),
             );
         }

@@ -1,7 +1,7 @@
 //! `--export`: the variables of this shell that a program gets without `--env`.
 //!
-//! Everyone who may read a job sees its variables, so secrets stay behind. So do variables that describe this machine,
-//! because they would be wrong on another one.
+//! Everyone who may read a job sees its variables, so secrets stay behind. So do variables that
+//! describe this machine, because they would be wrong on another one.
 
 use std::path::Path;
 
@@ -11,22 +11,25 @@ use crate::output::print_message;
 // In these lists, `*` at the start or the end of a pattern stands for any text.
 
 /// The settings of training libraries.
-const FAMILIES: &str = "NCCL_* GLOO_* UCX_* FI_* CUDA_* CUBLAS_* CUDNN_* NVIDIA_TF32_OVERRIDE TORCH_* PYTORCH_* \
-    TORCHDYNAMO_* TORCHINDUCTOR_* TRITON_* OMP_* MKL_* HF_* HUGGING_FACE_* TRANSFORMERS_* TOKENIZERS_* ACCELERATE_* \
-    DEEPSPEED_* WANDB_* MLFLOW_* COMET_* NEPTUNE_* JAX_* XLA_* TF_CPP_* TF_FORCE_* TF_ENABLE_* KERAS_* PYTHONPATH \
-    PYTHONHASHSEED PYTHONWARNINGS PYTHONFAULTHANDLER";
+const FAMILIES: &str = "NCCL_* GLOO_* UCX_* FI_* CUDA_* CUBLAS_* CUDNN_* NVIDIA_TF32_OVERRIDE \
+    TORCH_* PYTORCH_* TORCHDYNAMO_* TORCHINDUCTOR_* TRITON_* OMP_* MKL_* HF_* HUGGING_FACE_* \
+    TRANSFORMERS_* TOKENIZERS_* ACCELERATE_* DEEPSPEED_* WANDB_* MLFLOW_* COMET_* NEPTUNE_* JAX_* \
+    XLA_* TF_CPP_* TF_FORCE_* TF_ENABLE_* KERAS_* PYTHONPATH PYTHONHASHSEED PYTHONWARNINGS \
+    PYTHONFAULTHANDLER";
 /// Variables of the login session and of launchers, for which a rank has its own values.
-const SESSION: &str = "_ PATH HOME USER LOGNAME SHELL SHLVL PWD OLDPWD HOSTNAME TERM TMPDIR DISPLAY LS_COLORS PS1 \
-    SSH_* XDG_* DBUS_* TMUX* VIRTUAL_ENV* CONDA_* _CE_* PYTHONHOME MUSTER_* SLURM_* TORCHELASTIC_* PET_* MASTER_ADDR \
-    MASTER_PORT RANK LOCAL_RANK WORLD_SIZE LOCAL_WORLD_SIZE";
+const SESSION: &str = "_ PATH HOME USER LOGNAME SHELL SHLVL PWD OLDPWD HOSTNAME TERM TMPDIR \
+    DISPLAY LS_COLORS PS1 SSH_* XDG_* DBUS_* TMUX* VIRTUAL_ENV* CONDA_* _CE_* PYTHONHOME MUSTER_* \
+    SLURM_* TORCHELASTIC_* PET_* MASTER_ADDR MASTER_PORT RANK LOCAL_RANK WORLD_SIZE \
+    LOCAL_WORLD_SIZE";
 /// Variables that choose GPUs, which the agent assigns.
 const GPU_CHOICE: &str = "*_VISIBLE_DEVICES CUDA_DEVICE_ORDER";
 /// Variables that name hardware or installed software.
-const MACHINE: &str = "*_IFNAME *_IFACE *_DEVICES *_NUM_THREADS *_PROXY *_proxy *_VERSION NCCL_IB_* NCCL_NET* \
-    NCCL_SOCKET_FAMILY NCCL_COMM_ID NCCL_HOSTID UCX_TLS FI_* OMP_PLACES TORCH_CUDA_ARCH_LIST WANDB_SERVICE";
+const MACHINE: &str = "*_IFNAME *_IFACE *_DEVICES *_NUM_THREADS *_PROXY *_proxy *_VERSION \
+    NCCL_IB_* NCCL_NET* NCCL_SOCKET_FAMILY NCCL_COMM_ID NCCL_HOSTID UCX_TLS FI_* OMP_PLACES \
+    TORCH_CUDA_ARCH_LIST WANDB_SERVICE";
 /// The words of a name that mark a secret.
-const SECRET_WORDS: &str = "*TOKEN *KEY *KEYS *SECRET *SECRETS *PASSWORD *PASSWD PASS PASSPHRASE PWD PAT AUTH \
-    AUTHORIZATION CREDENTIAL* COOKIE* HEADERS DSN WEBHOOK";
+const SECRET_WORDS: &str = "*TOKEN *KEY *KEYS *SECRET *SECRETS *PASSWORD *PASSWD PASS PASSPHRASE \
+    PWD PAT AUTH AUTHORIZATION CREDENTIAL* COOKIE* HEADERS DSN WEBHOOK";
 
 /// What happens to a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,8 +52,8 @@ pub(super) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Returns the variables to pass on, and tells the user about them and those that stay behind. `is_given` is whether
-    /// another option sets a variable.
+    /// Returns the variables to pass on, and tells the user about them and those that stay behind.
+    /// `is_given` is whether another option sets a variable.
     pub(super) fn select(self, is_given: impl Fn(&str) -> bool) -> Vec<(String, String)> {
         let mut shell: Vec<(String, String)> = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))

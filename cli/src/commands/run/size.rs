@@ -176,7 +176,8 @@ fn processes(request: &ProcessRequest<'_>, problems: &mut Vec<String>) -> u32 {
                     None => describe_shortage(request.available_gpus, request.nodes),
                 };
                 problems.push(format!(
-                    "--nproc-per-node {number}: {shortage}; ask for {gpus} or fewer, or train on the cores with --gpus 0"
+                    "--nproc-per-node {number}: {shortage}; ask for {gpus} or fewer, or train on \
+                     the cores with --gpus 0"
                 ));
             }
             number
@@ -320,12 +321,14 @@ mod tests {
             (
                 &[("nproc", "8")][..],
                 &[2][..],
-                "--nproc-per-node 8: no node has more than 2 GPUs; ask for 2 or fewer, or train on the cores with --gpus 0",
+                "--nproc-per-node 8: no node has more than 2 GPUs; ask for 2 or fewer, or train on \
+                 the cores with --gpus 0",
             ),
             (
                 &[("nproc", "8"), ("gpus", "2")],
                 &[4],
-                "--nproc-per-node 8: --gpus 2 allows at most 2 processes; ask for 2 or fewer, or train on the cores with --gpus 0",
+                "--nproc-per-node 8: --gpus 2 allows at most 2 processes; ask for 2 or fewer, or \
+                 train on the cores with --gpus 0",
             ),
             (
                 &[("nproc", "gpu")],

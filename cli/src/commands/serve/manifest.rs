@@ -34,7 +34,8 @@ impl<'a> Service<'a> {
         for text in &args.secret {
             if let Some((name, _)) = text.split_once('=') {
                 problems.push(format!(
-                    "--secret {name}=...: other users can read a command line; export {name}, and write --secret {name}"
+                    "--secret {name}=...: other users can read a command line; export {name}, and \
+                     write --secret {name}"
                 ));
             } else if is_dns1123_subdomain(text) {
                 secrets.push(text.clone());
@@ -42,7 +43,8 @@ impl<'a> Service<'a> {
                 variables.insert(text.as_str(), value);
             } else {
                 problems.push(format!(
-                    "--secret {text}: this is neither an exported variable of this shell nor a valid name of a Secret"
+                    "--secret {text}: this is neither an exported variable of this shell nor a \
+                     valid name of a Secret"
                 ));
             }
         }

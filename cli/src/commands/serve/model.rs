@@ -44,7 +44,8 @@ impl Model {
             Some((job, file)) => format!("job://{job}/{file}"),
             None if is_like_file => {
                 let message = format!(
-                    "{text} does not exist; for a file that a job wrote on its node, write JOB:{text}"
+                    "{text} does not exist; for a file that a job wrote on its node, write \
+                     JOB:{text}"
                 );
                 return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
             }

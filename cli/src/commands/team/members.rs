@@ -106,7 +106,8 @@ fn check(bindings: &[Value], members: &TeamMembers, is_adding: bool) -> Result<(
     let team = &members.team;
     let problem = |name: &String| match roles.get(name.as_str()) {
         Some(roles) if roles.contains("owner") => Some(format!(
-            "{name} owns team {team}; an admin of the cluster changes that with `muster team update {team} --owner USER`"
+            "{name} owns team {team}; an admin of the cluster changes that with `muster team \
+             update {team} --owner USER`"
         )),
         Some(_) => None,
         None if is_adding => user(name).err().map(|rule| format!("{name:?}: {rule}")),
@@ -167,14 +168,16 @@ async fn warn_of_grants(client: &Client, members: &TeamMembers) {
             grants.find(|grant| grant.namespace.is_empty() || grant.namespace == members.team)
         {
             print_message(format!(
-                "warning: the token {} still grants the role {} there; replace it with one that does not",
+                "warning: the token {} still grants the role {} there; replace it with one that \
+                 does not",
                 token.id, grant.role
             ));
         }
     }
 }
 
-/// Lists the tokens for an admin of the cluster. Others do not try, which would be logged as a denial.
+/// Lists the tokens for an admin of the cluster. Others do not try, which would be logged as a
+/// denial.
 async fn tokens(client: &Client) -> Option<Vec<muster_client::api::TokenInfo>> {
     let grants = client.who_am_i().await.ok()?.grants;
     grants.iter().find(|grant| grant.namespace.is_empty() && grant.role == "admin")?;

@@ -53,7 +53,8 @@ pub fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     caller.ok_or_else(|| Status::internal("the access layer did not identify the caller"))
 }
 
-/// Requires that the caller may use the Unix account of a job, as running a program in it or copying its files does.
+/// Requires that the caller may use the Unix account of a job, as running a program in it or
+/// copying its files does.
 ///
 /// # Errors
 /// When the job runs as the account of another user, and the caller is not an admin of the cluster.
@@ -63,8 +64,8 @@ pub fn require_own_account(caller: &Caller, job: &Job) -> Result<(), Status> {
         return Ok(());
     }
     Err(forbidden(format!(
-        "{caller} cannot run programs in {} or copy its files: it runs as the Unix account of {}, which only that user \
-         and admins of the cluster may use",
+        "{caller} cannot run programs in {} or copy its files: it runs as the Unix account of {}, \
+         which only that user and admins of the cluster may use",
         job.key,
         job.user(),
     )))
@@ -97,7 +98,8 @@ impl Caller {
         }
     }
 
-    /// Returns whether the caller has a role in a namespace, or cluster-wide if `namespace` is `None`.
+    /// Returns whether the caller has a role in a namespace, or cluster-wide if `namespace` is
+    /// `None`.
     pub fn has_role(&self, role: AccessRole, namespace: Option<&Namespace>) -> bool {
         match self {
             Self::Owner => true,
@@ -131,8 +133,9 @@ impl Caller {
         };
         let held = held.map_or("none".into(), |held| held.to_string());
         Err(forbidden(format!(
-            "{self} cannot {operation} {scope}: that needs the role {role} there, and the one held is {held}; an admin of the \
-             cluster grants roles with `muster token create --user` or `muster team add`"
+            "{self} cannot {operation} {scope}: that needs the role {role} there, and the one held \
+             is {held}; an admin of the cluster grants roles with `muster token create --user` or \
+             `muster team add`"
         )))
     }
 
@@ -194,7 +197,8 @@ mod tests {
         let message = refused.message();
         assert!(
             message.starts_with(
-                "user \"ada\" cannot delete jobs in namespace team: that needs the role editor there, and the one held is viewer"
+                "user \"ada\" cannot delete jobs in namespace team: that needs the role editor \
+                 there, and the one held is viewer"
             ),
             "{message}"
         );

@@ -70,7 +70,8 @@ impl Guard {
             (None, Some(bearer)) => self.authenticate_bearer(bearer)?,
             (None, None) => {
                 return Err(unauthenticated(
-                    "no credentials were given; pass a token with --token-file, or log in with `muster login`",
+                    "no credentials were given; pass a token with --token-file, or log in with \
+                     `muster login`",
                 ));
             }
         };
@@ -87,7 +88,8 @@ impl Guard {
                 Code::Unauthenticated,
                 ErrorCode::UNAUTHENTICATED,
                 format!(
-                    "the certificate of {subject} was revoked; if that was a mistake, join again with a token"
+                    "the certificate of {subject} was revoked; if that was a mistake, join again \
+                     with a token"
                 ),
             ));
         }
@@ -101,8 +103,8 @@ impl Guard {
             Subject::User { name } => {
                 let grants = self.grants_of(name).ok_or_else(|| {
                     unauthenticated(
-                        "the user of this certificate is no longer known: the token was removed or has expired; ask an \
-                         admin of the cluster for a new one",
+                        "the user of this certificate is no longer known: the token was removed or \
+                         has expired; ask an admin of the cluster for a new one",
                     )
                 })?;
                 self.user_with_bindings(name.clone(), grants, &[])
@@ -171,8 +173,8 @@ impl Guard {
             return Ok(Caller::Owner);
         }
         Err(unauthenticated(
-            "the token is missing or wrong; it is in the coordinator's data directory, in a file that only its \
-             owner can read: pass it with --token-file",
+            "the token is missing or wrong; it is in the coordinator's data directory, in a file \
+             that only its owner can read: pass it with --token-file",
         ))
     }
 
@@ -185,7 +187,8 @@ impl Guard {
             return Ok(account.user);
         }
         Err(unauthenticated(
-            "the service account of this token was deleted; create a new account and a token for it",
+            "the service account of this token was deleted; create a new account and a token for \
+             it",
         ))
     }
 
@@ -194,8 +197,8 @@ impl Guard {
         let token = auth.token(&TokenId(format!("user-{name}")));
         let Some(token) = token.filter(|token| equal_in_constant_time(&token.hash, hash)) else {
             return Err(unauthenticated(
-                "the user token is not known here: it was removed, replaced, or is another cluster's; ask an admin of \
-                 the cluster for a new one",
+                "the user token is not known here: it was removed, replaced, or is another \
+                 cluster's; ask an admin of the cluster for a new one",
             ));
         };
         if has_expired(token) {

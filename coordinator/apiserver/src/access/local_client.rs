@@ -29,7 +29,8 @@ const BROWSER_AND_PROXY_HEADERS: [&str; 9] = [
 /// Limit on the number of parent processes that are inspected.
 const MAX_ANCESTORS: usize = 64;
 
-/// Why a request without credentials is not trusted. Each message continues a sentence that begins with "this request".
+/// Why a request without credentials is not trusted. Each message continues a sentence that begins
+/// with "this request".
 #[derive(Debug, thiserror::Error)]
 pub enum UntrustedOrigin {
     #[error("has the header {0}, as requests of browsers and proxies do")]

@@ -1,7 +1,7 @@
 //! The user as which the programs in a notebook call the APIs: an editor of its namespace.
 //!
-//! The role follows from the name, which no token or certificate can have. Only members claim it, for
-//! connections that an agent has attributed to the notebook's replica.
+//! The role follows from the name, which no token or certificate can have. Only members claim it,
+//! for connections that an agent has attributed to the notebook's replica.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -199,7 +199,8 @@ impl Rbac {
                 (Some(role), _) => Permissions::Role(role),
                 (None, Some(rules)) => Permissions::Rules(rules.clone()),
                 (None, None) if role_namespace.is_empty() && role.starts_with("kubeflow-") => {
-                    // The bindings of Kubeflow's contributors refer to `kubeflow-edit` and the like.
+                    // The bindings of Kubeflow's contributors refer to `kubeflow-edit` and the
+                    // like.
                     let name =
                         role.strip_prefix("kubeflow-").filter(|name| *name != "cluster-admin");
                     match name.and_then(|name| built_in_role(name, namespace.is_none())) {

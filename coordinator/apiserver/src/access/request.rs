@@ -32,8 +32,8 @@ impl<'w> AccessRequest<'w> {
         self.resource.access() == Access::AdminOnly || self.subresource == "token"
     }
 
-    /// Returns the namespace in which the caller needs the role or rule. Limits need it in the whole cluster, because
-    /// the admin of a namespace can grant any role and rule there.
+    /// Returns the namespace in which the caller needs the role or rule. Limits need it in the
+    /// whole cluster, because the admin of a namespace can grant any role and rule there.
     fn scope(self) -> Option<&'w Namespace> {
         let is_cluster_matter =
             self.resource.access() == Access::Limiting || !self.resource.info().namespaced;
@@ -78,7 +78,8 @@ impl<'w> AccessRequest<'w> {
         !is_reserved && caller.is_allowed(action)
     }
 
-    /// Like [`Self::is_allowed`], for the operation that a request is about: the audit log names its object.
+    /// Like [`Self::is_allowed`], for the operation that a request is about: the audit log names
+    /// its object.
     pub(crate) fn authorize(self, caller: &Caller) -> bool {
         let is_allowed = self.is_allowed(caller);
         if !is_allowed || audit::is_change() {

@@ -26,7 +26,8 @@ impl StreamCaller {
         Self { guard: Arc::clone(guard), peer: peer.cloned(), bearer: bearer.map(Into::into) }
     }
 
-    /// Starts the audit record of a message that stands for a call of `method`, and authenticates its caller.
+    /// Starts the audit record of a message that stands for a call of `method`, and authenticates
+    /// its caller.
     pub fn admit(&self, method: &str) -> (Entry, Result<Caller, Status>) {
         let source = self.peer.as_ref().map(|peer| peer.address.ip());
         Entry::grpc(self.guard.audit_log(), method, source).extend(|| {

@@ -153,9 +153,11 @@ impl Drop for Entry {
     }
 }
 
-/// Changes the current entry. Returns `None` if there is none, as in a stream that outlives its request.
+/// Changes the current entry. Returns `None` if there is none, as in a stream that outlives its
+/// request.
 ///
-/// An entry with a result no longer changes: a handler may report a refusal and go on to validate the rest.
+/// An entry with a result no longer changes: a handler may report a refusal and go on to validate
+/// the rest.
 fn try_update<T>(change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
     let is_open = |entry: &&mut Entry| entry.line.result == Verdict::Unknown;
     CURRENT.try_with(|entry| entry.borrow_mut().as_mut().filter(is_open).map(change)).ok()?
@@ -186,7 +188,8 @@ pub(crate) fn impersonated(user: &Caller) {
     caller(user);
 }
 
-/// Records the object that the request is about. Call it before authorizing, so that a denial names the object.
+/// Records the object that the request is about. Call it before authorizing, so that a denial names
+/// the object.
 pub fn object(resource: &str, namespace: &str, name: &str) {
     update(|entry| {
         entry.attempted.clear();
@@ -203,7 +206,8 @@ pub(crate) fn namespace(namespace: &str) {
     });
 }
 
-/// Records what the action and object do not say, such as the program of an exec. It must not be secret.
+/// Records what the action and object do not say, such as the program of an exec. It must not be
+/// secret.
 pub fn detail(text: &str) {
     update(|entry| entry.line.detail = bounded(text));
 }

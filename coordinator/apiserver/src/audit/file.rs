@@ -1,7 +1,8 @@
 //! Writes the audit log to rotating files.
 //!
-//! Changes and refusals have a file, a queue and a thread each. A flood of refusals, which needs no credentials,
-//! therefore cannot displace the record of a change, and a slow disk delays no request.
+//! Changes and refusals have a file, a queue and a thread each. A flood of refusals, which needs no
+//! credentials, therefore cannot displace the record of a change, and a slow disk delays no
+//! request.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -49,7 +50,8 @@ struct QueuedLine {
     is_echoed: bool,
 }
 
-/// A file that is renamed to `NAME.1` when it is full, after `NAME.1` was renamed to `NAME.2`, and so on.
+/// A file that is renamed to `NAME.1` when it is full, after `NAME.1` was renamed to `NAME.2`, and
+/// so on.
 #[derive(Debug)]
 struct RotatingFile {
     path: PathBuf,
@@ -73,8 +75,8 @@ impl AuditLog {
         })
     }
 
-    /// Queues a line. Only a change that an authenticated caller has asked for can reach the file of changes and the
-    /// daemon's own log, so that strangers can fill neither.
+    /// Queues a line. Only a change that an authenticated caller has asked for can reach the file
+    /// of changes and the daemon's own log, so that strangers can fill neither.
     pub(super) fn append(&self, line: Line, is_known_change: bool) {
         let queue = match line.result {
             Verdict::Ok | Verdict::Unknown if is_known_change => &self.changes,
@@ -121,7 +123,8 @@ fn write_lines(file: &RotatingFile, queue: &Receiver<Box<QueuedLine>>, lost: &At
             lost.fetch_add(count, Ordering::Relaxed);
             if !is_failing {
                 let path = file.path.display();
-                tracing::error!(%path, %error, "the audit log cannot be written, and loses lines until it can");
+                tracing::error!(%path, %error, "the audit log cannot be written, and loses lines \
+                    until it can");
             }
         }
         is_failing = written.is_err();

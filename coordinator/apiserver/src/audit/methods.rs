@@ -52,7 +52,8 @@ const READ_ONLY: &[&str] = &[
     "Trust/WhoAmI",
 ];
 
-/// The traffic between members and agents, and the methods that carry requests which are recorded one by one.
+/// The traffic between members and agents, and the methods that carry requests which are recorded
+/// one by one.
 const TRANSPORT: &[&str] = &[
     "Agents/Exec",
     "Agents/Lighthouse",
@@ -74,7 +75,8 @@ const TRANSPORT: &[&str] = &[
     "Witness/Ask",
 ];
 
-/// Whether every call of a method such as `Muster/Apply` is recorded. That is the default for a new method.
+/// Whether every call of a method such as `Muster/Apply` is recorded. That is the default for a new
+/// method.
 pub(super) fn is_always_recorded(method: &str) -> bool {
     !READ_ONLY.contains(&method) && !TRANSPORT.contains(&method)
 }

@@ -62,7 +62,8 @@ fn completed_indexes(state: &State, job: JobId) -> Vec<Range<u32>> {
         let succeeded = state.replicas_of(job).filter(|(_, replica)| replica.phase.is_success());
         return ranges(succeeded.map(|(id, _)| id.rank.0).collect());
     }
-    // An array changes with each index, so this takes the gaps between the others instead of reading all that have succeeded.
+    // An array changes with each index, so this takes the gaps between the others instead of
+    // reading all that have succeeded.
     let groups = [IndexGroup::InProgress, IndexGroup::Pending, IndexGroup::Failed].into_iter();
     let others = groups.flat_map(|group| state.indexes_in(job, group)).map(|(id, _)| id.rank.0);
     let mut ends: Vec<u32> = others.chain([state.started_indexes(job)]).collect();
@@ -71,7 +72,8 @@ fn completed_indexes(state: &State, job: JobId) -> Vec<Range<u32>> {
     starts.zip(&ends).map(|(start, end)| start..*end).filter(|range| !range.is_empty()).collect()
 }
 
-/// Adds `failedIndexes` to an array with `backoffLimitPerIndex`, and the reason for which it has failed.
+/// Adds `failedIndexes` to an array with `backoffLimitPerIndex`, and the reason for which it has
+/// failed.
 fn add_failed_indexes(object: &mut Value, state: &State, id: JobId) {
     let Some((job, status)) = state.job(id).zip(state.status(id)) else { return };
     let Some(array) = job.gang.scheduling.array.filter(|array| array.backoff_limit.is_some())

@@ -7,7 +7,8 @@ use muster_state::State;
 
 /// Returns the jobs that may be, or have, an object of this name, in one namespace or in all.
 ///
-/// The name of a pod or an event starts with that of its job, and the name of a Workload has the job's kind before that.
+/// The name of a pod or an event starts with that of its job, and the name of a Workload has the
+/// job's kind before that.
 pub fn jobs_behind_name(state: &State, namespace: Option<&str>, name: &str) -> BTreeSet<JobId> {
     let namespaces = state.job_namespaces();
     let namespaces: Vec<&Namespace> = namespaces

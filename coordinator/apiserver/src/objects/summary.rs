@@ -135,7 +135,8 @@ fn deletion_detail(job: &Job) -> String {
     match names.join(", ") {
         names if names.is_empty() => "is being deleted".into(),
         names => format!(
-            "is being deleted: it is kept until its finalizers ({names}) are removed by the controllers that added them"
+            "is being deleted: it is kept until its finalizers ({names}) are removed by the \
+             controllers that added them"
         ),
     }
 }
@@ -149,13 +150,14 @@ fn unreachable_detail(state: &State, id: JobId) -> Option<String> {
     let consequence = match node.cut_off {
         None => "so they are waited for".to_owned(),
         Some(after) => format!(
-            "so the gang starts elsewhere by itself when they have surely stopped, {} s after the agent last heard of a leader",
+            "so the gang starts elsewhere by itself when they have surely stopped, {} s after the \
+             agent last heard of a leader",
             after.0.div_ceil(1000)
         ),
     };
     Some(format!(
-        "node {name} cannot be reached; ranks there may still run, {consequence}: start its agent, or, if it is permanently gone, say \
-         so with `muster nodes remove {name}`"
+        "node {name} cannot be reached; ranks there may still run, {consequence}: start its agent, \
+         or, if it is permanently gone, say so with `muster nodes remove {name}`"
     ))
 }
 

@@ -28,7 +28,8 @@ pub fn require(caller: &Caller, request: AccessRequest<'_>) -> Result<(), ApiSta
         format!("/{}", request.subresource)
     };
     let message = format!(
-        "{}{quoted_name} is forbidden: User {:?} cannot {} resource \"{}{subresource}\" in API group {:?} {scope}",
+        "{}{quoted_name} is forbidden: User {:?} cannot {} resource \"{}{subresource}\" in API \
+         group {:?} {scope}",
         resource.qualified(),
         user(caller),
         request.verb,

@@ -1,6 +1,7 @@
 //! Serves the objects of archived jobs, which are rendered on request instead of being cached.
 //!
-//! Lists include all archived jobs, but their pods, events and Workloads only if a selector names the job or the object.
+//! Lists include all archived jobs, but their pods, events and Workloads only if a selector names
+//! the job or the object.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,7 +81,8 @@ impl Archive {
         sources.contains(&resource.source()) && !self.0.tables().archive.is_empty()
     }
 
-    /// Returns the jobs that the selectors refer to by name or uid, or `None` if they refer to none.
+    /// Returns the jobs that the selectors refer to by name or uid, or `None` if they refer to
+    /// none.
     fn named_jobs(&self, query: Query<'_>) -> Option<BTreeSet<JobId>> {
         let Filter { labels, fields } = query.filter;
         let label = |suffixes: &[&str]| {

@@ -17,7 +17,8 @@ pub(super) const GUARD_PATH: &str = "/kubernetes/api";
 /// Identifies the caller by a client certificate or a bearer token, and applies impersonation.
 ///
 /// # Errors
-/// When the connection is not encrypted, the credentials are invalid, or the caller may not impersonate.
+/// When the connection is not encrypted, the credentials are invalid, or the caller may not
+/// impersonate.
 pub fn authenticate(
     context: &RestContext,
     peer: &Peer,
@@ -26,7 +27,8 @@ pub fn authenticate(
     if !peer.is_tls {
         return Err(ApiStatus::new(
             StatusReason::Forbidden,
-            "this address does not accept credentials without TLS: use https://, as in the configuration that `muster kubeconfig` prints",
+            "this address does not accept credentials without TLS: use https://, as in the \
+             configuration that `muster kubeconfig` prints",
         ));
     }
     let bearer = request.headers().get(header::AUTHORIZATION);
@@ -63,7 +65,8 @@ fn impersonate(
     let user = user.ok_or_else(|| ApiStatus::bad_request("Impersonate-User must name a user"))?;
     if caller.require(AccessRole::Admin, None, "act as another").is_err() {
         let message = format!(
-            "users {user:?} is forbidden: User {:?} cannot impersonate resource \"users\" in API group \"\" at the cluster scope",
+            "users {user:?} is forbidden: User {:?} cannot impersonate resource \"users\" in API \
+             group \"\" at the cluster scope",
             access::user(&caller)
         );
         return Err(ApiStatus::new(StatusReason::Forbidden, message));

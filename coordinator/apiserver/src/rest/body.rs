@@ -87,7 +87,8 @@ pub(super) fn yaml(bytes: &[u8]) -> Result<Value, ApiStatus> {
 /// Builds the error for an unsupported media type.
 pub(super) fn unsupported(found: &str, accepted: &[&str]) -> ApiStatus {
     let message = format!(
-        "the body of the request was in an unknown format ({found}) - accepted media types include: {}",
+        "the body of the request was in an unknown format ({found}) - accepted media types \
+         include: {}",
         accepted.join(", ")
     );
     ApiStatus::new(StatusReason::UnsupportedMediaType, message)

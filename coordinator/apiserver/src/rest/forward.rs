@@ -31,7 +31,8 @@ const FORWARDED_HEADERS: [HeaderName; 4] =
 /// value is not forwarded.
 const GROUPS_HEADER: &str = "muster-groups";
 
-/// The header with what the leader's audit log needs to know about the client, as JSON. Only members set it.
+/// The header with what the leader's audit log needs to know about the client, as JSON. Only
+/// members set it.
 const ORIGIN_HEADER: &str = "muster-origin";
 
 const FORWARD_TASK: TaskKind =

@@ -1,8 +1,8 @@
 //! The current objects and a bounded log of their recent changes.
 //!
 //! Each change has its own increasing version, so that a client can resume between two changes of
-//! the same Raft entry. A version is the entry's index times [`VERSIONS_PER_INDEX`], plus the position of
-//! the change in the entry.
+//! the same Raft entry. A version is the entry's index times [`VERSIONS_PER_INDEX`], plus the
+//! position of the change in the entry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -46,7 +46,8 @@ impl Entry {
 #[derive(Debug)]
 enum StoredEntry {
     Parsed(Entry),
-    /// An event, or an object that has ended. Those accumulate and are rarely read, and JSON takes a tenth of the memory.
+    /// An event, or an object that has ended. Those accumulate and are rarely read, and JSON takes
+    /// a tenth of the memory.
     Text {
         version: u64,
         json: Box<str>,

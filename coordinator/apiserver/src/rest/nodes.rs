@@ -57,7 +57,9 @@ pub(super) async fn patch(
                 ("metadata", "name" | "resourceVersion" | "uid") => {}
                 _ => causes.push(invalid(
                     &format!("{section}.{field}"),
-                    "only metadata.labels, spec.taints and spec.unschedulable of a node can be patched".into(),
+                    "only metadata.labels, spec.taints and spec.unschedulable of a node can be \
+                     patched"
+                        .into(),
                 )),
             }
         }

@@ -297,7 +297,8 @@ pub(super) async fn get(
 struct Page {
     objects: Vec<Arc<Value>>,
     next: Option<Key>,
-    /// The number of objects in all pages, ignoring selectors. It is not known if some are archived.
+    /// The number of objects in all pages, ignoring selectors. It is not known if some are
+    /// archived.
     total: Option<usize>,
     version: u64,
     /// The filter as it was applied.
@@ -305,8 +306,8 @@ struct Page {
     archive: Archive,
 }
 
-/// In a `continue` token, this takes the place of the namespace once the list has reached the archive, and the id of the
-/// next job takes that of the name. It sorts after every namespace.
+/// In a `continue` token, this takes the place of the namespace once the list has reached the
+/// archive, and the id of the next job takes that of the name. It sorts after every namespace.
 const IN_ARCHIVE: &str = "~";
 
 impl Page {

@@ -67,7 +67,8 @@ pub(super) fn target(group: &str, version: &str, segments: &[&str]) -> Result<Ta
         && resource.source() == Source::Jobs
         && info.subresource(subresource).is_none()
     {
-        let message = "the number of replicas of this kind of job cannot be changed: create a new job with the number that you want";
+        let message = "the number of replicas of this kind of job cannot be changed: create a new \
+            job with the number that you want";
         return Err(ApiStatus::new(StatusReason::MethodNotAllowed, message).about(info, name));
     }
     if !is_scope_valid || (!subresource.is_empty() && info.subresource(subresource).is_none()) {

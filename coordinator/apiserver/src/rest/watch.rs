@@ -76,7 +76,8 @@ pub(super) async fn watch(
         && (!bookmarks || query.get("resourceVersionMatch") != Some("NotOlderThan"))
     {
         return Err(ApiStatus::bad_request(
-            "sendInitialEvents needs resourceVersionMatch=NotOlderThan and allowWatchBookmarks=true",
+            "sendInitialEvents needs resourceVersionMatch=NotOlderThan and \
+             allowWatchBookmarks=true",
         ));
     }
     let since = requested_version(query)?;

@@ -73,7 +73,8 @@ fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Va
             same if same == expected => {}
             other => {
                 return Err(ApiStatus::bad_request(format!(
-                    "the {field} in the data ({other}) does not match the {field} of the path ({expected})"
+                    "the {field} in the data ({other}) does not match the {field} of the path \
+                     ({expected})"
                 )));
             }
         }
@@ -84,7 +85,8 @@ fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Va
         same if same == namespace => {}
         other => {
             return Err(ApiStatus::bad_request(format!(
-                "the namespace of the provided object ({other}) does not match the namespace of the request ({namespace})"
+                "the namespace of the provided object ({other}) does not match the namespace of \
+                 the request ({namespace})"
             )));
         }
     }

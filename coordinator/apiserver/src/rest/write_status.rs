@@ -30,7 +30,8 @@ fn refusal_status(info: &ResourceInfo, name: &str, refusal: &Refusal) -> ApiStat
             Rejection::Invalid { errors, .. } | Rejection::Immutable { errors, .. },
         ) => ApiStatus::invalid(info, name, errors.iter().map(cause).collect()),
         Refusal::UnknownFields(unknown) => ApiStatus::bad_request(format!(
-            "{kind} in version {version:?} cannot be handled as a {kind}: strict decoding error: {}",
+            "{kind} in version {version:?} cannot be handled as a {kind}: strict decoding error: \
+             {}",
             unknown.join(", "),
             kind = info.kind,
             version = info.version,
@@ -96,7 +97,8 @@ fn commit_error_status(info: &ResourceInfo, name: &str, error: &DriverError) -> 
         other => return driver_status(other),
     };
     let message = format!(
-        "{} {name:?} is forbidden: unable to create new content in namespace {namespace} because it is being terminated",
+        "{} {name:?} is forbidden: unable to create new content in namespace {namespace} because \
+         it is being terminated",
         info.qualified()
     );
     let mut status = ApiStatus::new(StatusReason::Forbidden, message).about(info, name);

@@ -43,8 +43,8 @@ impl Accepted {
                     spec_changed: old.manifest["spec"] != admission.manifest()["spec"],
                     reopens: resource.resumes(&old.manifest, admission.manifest()),
                     gang: match admission {
-                        // Keep the existing gang, because its sources, such as the runtime, may have
-                        // changed since.
+                        // Keep the existing gang, because its sources, such as the runtime, may
+                        // have changed since.
                         Admission::Job(new)
                             if resource.keeps_gang(&old.manifest, &new.manifest) =>
                         {

@@ -1,14 +1,15 @@
 //! Decides whether an update makes its author the owner of a job or an object.
 //!
-//! A job runs with its owner's rights, so whoever changes what it runs takes it over. Suspending, resuming, scaling and
-//! moving it leave the owner as it is.
+//! A job runs with its owner's rights, so whoever changes what it runs takes it over. Suspending,
+//! resuming, scaling and moving it leave the owner as it is.
 
 use std::collections::BTreeMap;
 
 use muster_model::{GangSpec, PodSpec, Resources, RoleSpec};
 use serde_json::Value;
 
-/// The fields of experiments, pipeline runs and recurring runs that control only when and how often they start jobs.
+/// The fields of experiments, pipeline runs and recurring runs that control only when and how often
+/// they start jobs.
 const CONTROL_FIELDS: [&str; 15] = [
     "archived",
     "cron",

@@ -119,7 +119,8 @@ impl Planner<'_> {
         };
         check_preconditions(&new, old)?;
         check_finalizers(&new, old)?;
-        // Applying a manifest again does not suspend the job. `muster suspend` sends the job as it was read, with its uid.
+        // Applying a manifest again does not suspend the job. `muster suspend` sends the job as it
+        // was read, with its uid.
         let is_applied_again = match change {
             Change::Apply { config, .. } => config["metadata"]["uid"].is_null(),
             _ => self.options.manager == CLIENT_SIDE_APPLY,
@@ -225,8 +226,8 @@ impl Planner<'_> {
 
     /// Warns if a job requests GPUs of another vendor, which agents count but do not assign.
     ///
-    /// Also warns if a training job requests no GPU although some are free, because a script that finds
-    /// none usually falls back to the CPU silently. An explicit 0, or `muster run --gpus 0`,
+    /// Also warns if a training job requests no GPU although some are free, because a script that
+    /// finds none usually falls back to the CPU silently. An explicit 0, or `muster run --gpus 0`,
     /// suppresses the warning.
     fn gpu_warning(&self, job: &Admitted, resource: Resource) -> Option<String> {
         let gpu = ResourceName::nvidia_gpu();
@@ -237,7 +238,8 @@ impl Planner<'_> {
         };
         if let Some(name) = names.find(is_other_gpu) {
             return Some(format!(
-                "only NVIDIA GPUs are supported: {name} is counted, but no device is assigned to a replica, and environments get the CPU build of torch"
+                "only NVIDIA GPUs are supported: {name} is counted, but no device is assigned to a \
+                 replica, and environments get the CPU build of torch"
             ));
         }
         let is_training_job = resource.info().group.ends_with("kubeflow.org");
@@ -249,7 +251,10 @@ impl Planner<'_> {
             && JobOptions::of(&job.manifest).run.is_none()
             && !job.manifest["spec"].to_string().contains(&gpu.to_string());
         is_idle.then(|| {
-            format!("no replica requests a GPU, and so none sees one; to train on GPUs, set resources.limits[\"{gpu}\"]")
+            format!(
+                "no replica requests a GPU, and so none sees one; to train on GPUs, set \
+                resources.limits[\"{gpu}\"]"
+            )
         })
     }
 

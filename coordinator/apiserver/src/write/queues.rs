@@ -1,4 +1,5 @@
-//! Checks planned writes against the queues and priority classes, including those of the same request.
+//! Checks planned writes against the queues and priority classes, including those of the same
+//! request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,7 +108,8 @@ fn job_warnings(
     if !config.has_classes() {
         for name in policy.workload_priority_class.iter().chain(&policy.priority_class) {
             warnings.push(format!(
-                "priority class {name:?} does not exist; this cluster has no classes, so the job has the default priority"
+                "priority class {name:?} does not exist; this cluster has no classes, so the job \
+                 has the default priority"
             ));
         }
     }
@@ -191,7 +193,8 @@ impl<'a> WaitingJobs<'a> {
             if count >= max as usize {
                 let scope = scope.map_or("this cluster".to_owned(), |name| format!("queue {name}"));
                 return Err(Refusal::OverLimit(format!(
-                    "user {user} has reached the limit of {max} waiting jobs in {scope}; submit it again when one has started, or submit many runs as one array"
+                    "user {user} has reached the limit of {max} waiting jobs in {scope}; submit it \
+                     again when one has started, or submit many runs as one array"
                 )));
             }
             self.counts.insert(key, count + 1);

@@ -38,7 +38,8 @@ pub enum Refusal {
     UidMismatch { expected: String, actual: Uid },
     /// The object has changed since the version that the request names.
     #[error(
-        "it was changed by someone else; get it again, or omit metadata.resourceVersion to overwrite that change"
+        "it was changed by someone else; get it again, or omit metadata.resourceVersion to \
+         overwrite that change"
     )]
     Modified,
     /// The `resourceVersion` precondition of a deletion failed.

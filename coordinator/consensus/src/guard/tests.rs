@@ -290,7 +290,8 @@ fn any_action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// A member that leads three in term 3, a follower, one that is alone, or one of a joint membership.
+/// A member that leads three in term 3, a follower, one that is alone, or one of a joint
+/// membership.
 fn any_node() -> impl Strategy<Value = fn() -> Node> {
     let leader = || {
         let mut node = node();

@@ -27,7 +27,8 @@ pub(super) enum StartError {
     #[error("ConfigMap {name} does not exist")]
     MissingConfigMap { name: String },
     #[error(
-        "ConfigMap {name} does not exist, or is not shared with other namespaces by the label {}={}",
+        "ConfigMap {name} does not exist, or is not shared with other namespaces by the label \
+         {}={}",
         SHARED_LABEL.0,
         SHARED_LABEL.1
     )]

@@ -1,4 +1,5 @@
-//! The parsed trials that an experiment has seen, cached so that a new trial costs the same among thousands.
+//! The parsed trials that an experiment has seen, cached so that a new trial costs the same among
+//! thousands.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +18,9 @@ struct ParsedTrials {
     trials: Vec<Trial>,
 }
 
-/// Parsed trials by the uid of the experiment that owns them. An experiment that learns from another one keeps its own
-/// copy of that one's trials, because the reader's objective determines their results.
+/// Parsed trials by the uid of the experiment that owns them. An experiment that learns from
+/// another one keeps its own copy of that one's trials, because the reader's objective determines
+/// their results.
 #[derive(Debug, Default)]
 pub(super) struct History(BTreeMap<Uid, ParsedTrials>);
 

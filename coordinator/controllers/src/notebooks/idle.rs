@@ -26,8 +26,8 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Reads the items that Jupyter lists at `api/kernels` and `api/terminals`. Its `api/status` is of no use, because an
-    /// untouched browser tab keeps that fresh.
+    /// Reads the items that Jupyter lists at `api/kernels` and `api/terminals`. Its `api/status` is
+    /// of no use, because an untouched browser tab keeps that fresh.
     pub fn of(items: &[Value]) -> Self {
         let time = |item: &Value| {
             let seconds = item["last_activity"].as_str()?.get(..19)?;
@@ -68,8 +68,8 @@ fn holds_gpus(job: &Job) -> bool {
         || job.gang.roles.iter().any(|role| role.gpu_share() > 0)
 }
 
-/// Asks the server of a ready notebook for its activity when that is due, and records the answer. Returns the timeout if
-/// the notebook has been idle for that long.
+/// Asks the server of a ready notebook for its activity when that is due, and records the answer.
+/// Returns the timeout if the notebook has been idle for that long.
 pub(super) fn check(
     view: &View<'_>,
     id: JobId,

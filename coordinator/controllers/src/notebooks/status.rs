@@ -181,6 +181,7 @@ fn missing_claim(view: &View<'_>, pod: &NotebookPod) -> Option<String> {
             && view.state.tables().objects.get(&key).is_none()
     })?;
     Some(format!(
-        "PersistentVolumeClaim {missing} does not exist; create it, or remove its volume from the notebook."
+        "PersistentVolumeClaim {missing} does not exist; create it, or remove its volume from the \
+         notebook."
     ))
 }

@@ -6,7 +6,8 @@ use muster_model::annotations::DEFAULT_GPUS;
 use muster_model::{AccessRole, Namespace, Quantity};
 use serde_json::{Value, json};
 
-/// The key of a profile's quota that becomes the size of its queue, so that further jobs wait instead of being refused.
+/// The key of a profile's quota that becomes the size of its queue, so that further jobs wait
+/// instead of being refused.
 pub const TEAM_GPUS: &str = "requests.nvidia.com/gpu";
 
 /// The RoleBinding of a profile's owner.

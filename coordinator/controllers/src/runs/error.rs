@@ -12,17 +12,20 @@ pub(super) enum StepError {
     #[error("its claim {name} no longer exists; start a new run")]
     MissingClaim { name: String },
     #[error(
-        "its annotation {WORLD_SIZE} is {value:?}, which is neither a number of ranks nor an input that holds one"
+        "its annotation {WORLD_SIZE} is {value:?}, which is neither a number of ranks nor an input \
+         that holds one"
     )]
     InvalidWorldSize { value: String },
     #[error(
-        "the pipeline root {root:?} must be an absolute path, or begin with s3://, minio:// or gs://"
+        "the pipeline root {root:?} must be an absolute path, or begin with s3://, minio:// or \
+         gs://"
     )]
     InvalidRoot { root: String },
     #[error("its input {uri} is an image; put the model in a folder or bucket")]
     ImageInput { uri: String },
     #[error(
-        "its input {name} has {} KiB, which is too much for a command line; pass it as an artifact, such as dsl.Dataset",
+        "its input {name} has {} KiB, which is too much for a command line; pass it as an \
+         artifact, such as dsl.Dataset",
         bytes >> 10
     )]
     InputTooLarge { name: String, bytes: usize },

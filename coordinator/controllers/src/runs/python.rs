@@ -11,9 +11,9 @@ const RUNNER_SCRIPT: &str = include_str!("../../../../python/scripts/run_functio
 /// The modules that the runner and the executor import before they call the function.
 const WARM_MODULES: &str = "kfp.dsl.executor_main, tempfile, shutil, locale";
 /// The second script, with single blanks.
-const EXECUTOR_SCRIPT: &str = "program_path=$(mktemp -d) printf \"%s\" \"$0\" > \"$program_path/ephemeral_component.py\" \
-    _KFP_RUNTIME=true python3 -m kfp.dsl.executor_main --component_module_path \
-    \"$program_path/ephemeral_component.py\" \"$@\"";
+const EXECUTOR_SCRIPT: &str = "program_path=$(mktemp -d) printf \"%s\" \"$0\" > \
+    \"$program_path/ephemeral_component.py\" _KFP_RUNTIME=true python3 -m kfp.dsl.executor_main \
+    --component_module_path \"$program_path/ephemeral_component.py\" \"$@\"";
 /// The lines that `use_venv=True` adds to the first script.
 const VENV_LINES: &str =
     "python3 -m venv \"$tmp/venv\" --system-site-packages\n. \"$tmp/venv/bin/activate\"\n";
@@ -164,10 +164,12 @@ mod tests {
     #[test]
     fn what_pip_would_install_is_found() {
         let mut program = program(
-            "\nif ! [ -x \"$(command -v pip)\" ]; then\n    python3 -m ensurepip || apt-get install python3-pip\nfi\n\n\
-            PIP_DISABLE_PIP_VERSION_CHECK=1 python3 -m pip install --quiet --no-warn-script-location 'kfp==2.14.3' '--no-deps' \
-            'typing-extensions>=3.7.4,<5; python_version<\"3.9\"'  &&  python3 -m pip install --quiet \
-            --no-warn-script-location 'pandas>=2,<3' 'scikit-learn' && \"$0\" \"$@\"\n",
+            "\nif ! [ -x \"$(command -v pip)\" ]; then\n    python3 -m ensurepip || apt-get \
+            install python3-pip\nfi\n\n\
+            PIP_DISABLE_PIP_VERSION_CHECK=1 python3 -m pip install --quiet \
+            --no-warn-script-location 'kfp==2.14.3' '--no-deps' 'typing-extensions>=3.7.4,<5; \
+            python_version<\"3.9\"'  &&  python3 -m pip install --quiet --no-warn-script-location \
+            'pandas>=2,<3' 'scikit-learn' && \"$0\" \"$@\"\n",
         );
         let annotations = adapt(&mut program);
         assert_eq!(annotations[PROCESS_PACKAGES], "kfp==2.14.3, pandas>=2,<3, scikit-learn");

@@ -14,7 +14,8 @@ use super::job::merge;
 pub(crate) const SECRET: &str = "pipeline-storage";
 /// The name of the workspace volume.
 pub(super) const WORKSPACE_VOLUME: &str = "workspace";
-/// The name of the claim, and of its volume, that holds a namespace's artifacts where users are isolated.
+/// The name of the claim, and of its volume, that holds a namespace's artifacts where users are
+/// isolated.
 pub(crate) const ARTIFACT_CLAIM: &str = "pipeline-artifacts";
 /// The pipeline root that stands for that claim.
 pub(crate) const CLAIM_ROOT: &str = "/pipeline-artifacts/";
@@ -143,7 +144,7 @@ pub(super) fn explain(status: &ExitStatus) -> Option<String> {
         return None;
     };
     volume.starts_with(INPUT_VOLUME_PREFIX).then(|| format!(
-        "its input artifact {path} is not on its node. Put it there and retry, or start a new run; on several nodes, the \
-         pipeline root has to be a bucket or a folder that all of them share"
+        "its input artifact {path} is not on its node. Put it there and retry, or start a new run; \
+         on several nodes, the pipeline root has to be a bucket or a folder that all of them share"
     ))
 }

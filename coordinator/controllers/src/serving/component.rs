@@ -52,7 +52,8 @@ pub(super) fn notice(severity: Severity, reason: &str, message: String) -> Notic
     Notice { severity, reason: reason.into(), message }
 }
 
-/// Returns who is responsible for a new revision: the service's owner, or whoever has changed its ServingRuntime since.
+/// Returns who is responsible for a new revision: the service's owner, or whoever has changed its
+/// ServingRuntime since.
 fn author(view: &View<'_>, template: Option<&Template>) -> Option<UserName> {
     let objects = &view.state.tables().objects;
     let editor = || {
@@ -69,7 +70,8 @@ fn author(view: &View<'_>, template: Option<&Template>) -> Option<UserName> {
 }
 
 impl<'v> Deployment<'v> {
-    /// Creates the revisions that the manifest describes, and decides how many replicas each should have.
+    /// Creates the revisions that the manifest describes, and decides how many replicas each should
+    /// have.
     pub(super) fn plan(
         view: &'v View<'v>,
         service: &Service<'_>,
@@ -203,8 +205,9 @@ impl<'v> Deployment<'v> {
         self.wanted.iter().filter_map(|(name, replicas)| set(name, *replicas)).collect()
     }
 
-    /// Takes its own sets from `sets`, and moves requests to the revisions that have loaded. A revision that this
-    /// retires keeps its replicas until the next reconcile, when no route leads to them any more.
+    /// Takes its own sets from `sets`, and moves requests to the revisions that have loaded. A
+    /// revision that this retires keeps its replicas until the next reconcile, when no route leads
+    /// to them any more.
     pub(super) fn observe(&mut self, sets: &mut BTreeMap<String, SetStatus>) {
         for name in self.rollout.active() {
             let set = sets.remove(&name).unwrap_or_default();
@@ -258,7 +261,8 @@ impl Deployment<'_> {
             Verdict::Loading(waiting)
         } else if !is_being_created && self.may_free_room(name) {
             Verdict::Pending(format!(
-                "{waiting} If the serving revision holds the room, set deploymentStrategy.type to Recreate."
+                "{waiting} If the serving revision holds the room, set deploymentStrategy.type to \
+                 Recreate."
             ))
         } else {
             Verdict::Pending(waiting)
@@ -281,7 +285,8 @@ impl Deployment<'_> {
         Verdict::worst(track.created.iter().map(|name| self.verdict_of(name)))
     }
 
-    /// Judges the revisions that the manifest describes, including a stable one that is being brought back.
+    /// Judges the revisions that the manifest describes, including a stable one that is being
+    /// brought back.
     pub(super) fn latest_verdict(&self) -> Verdict {
         let is_returning =
             |name: &&String| self.revision(Some(name)).is_some_and(|it| !it.has_loaded());
@@ -309,7 +314,8 @@ impl Deployment<'_> {
         Verdict::worst(serving.map(|share| self.verdict_of(&share.revision)))
     }
 
-    /// Says why a revision that gets requests has fewer replicas than it should, if it lacks room or quota.
+    /// Says why a revision that gets requests has fewer replicas than it should, if it lacks room
+    /// or quota.
     pub(super) fn shortage(&self) -> Option<String> {
         self.routed_shares().into_iter().filter(|share| share.percent > 0).find_map(|share| {
             let name = share.revision;
@@ -320,7 +326,8 @@ impl Deployment<'_> {
         })
     }
 
-    /// Returns where requests go. If no revision has a replica to serve them, they wait for the newest.
+    /// Returns where requests go. If no revision has a replica to serve them, they wait for the
+    /// newest.
     fn routed_shares(&self) -> Vec<Share> {
         let shares = self.rollout.shares(&self.goal);
         let is_available = |share: &Share| {
@@ -342,7 +349,8 @@ impl Deployment<'_> {
     pub(super) fn publish(&self, routing: &mut Routing) -> Route {
         for name in self.rollout.active() {
             let Some(revision) = self.revision(Some(&name)) else { continue };
-            // The log is left out: clients may not be entitled to it, and it changes with every restart.
+            // The log is left out: clients may not be entitled to it, and it changes with every
+            // restart.
             let failure = self
                 .verdict_of(&name)
                 .failure()

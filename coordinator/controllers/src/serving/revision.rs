@@ -22,11 +22,13 @@ const SECRETS_ANNOTATION: &str = "serving.muster.dev/secrets-version";
 pub(super) struct Revision {
     pub(super) template: Template,
     pub(super) digests: Digests,
-    /// The user as whom its replicas run. Whoever updates the service later does not take them over.
+    /// The user as whom its replicas run. Whoever updates the service later does not take them
+    /// over.
     pub(super) owner: Option<UserName>,
     /// The models with their places and Secrets, once they have been found.
     pub(super) mounts: Option<Vec<ModelMount>>,
-    /// The version of their Secrets. Replicas that fail are replaced when it changes, without waiting for their backoff.
+    /// The version of their Secrets. Replicas that fail are replaced when it changes, without
+    /// waiting for their backoff.
     #[serde(default)]
     pub(super) secrets_version: u64,
     /// The number of replicas to start with, so that it can take over the load of its predecessor.
@@ -36,8 +38,8 @@ pub(super) struct Revision {
     pub(super) is_failing: bool,
 }
 
-/// Identifies a template. Comparing stored templates would not do, because a number may change slightly when it is
-/// written as JSON and read again.
+/// Identifies a template. Comparing stored templates would not do, because a number may change
+/// slightly when it is written as JSON and read again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Digests {
     pub(super) replica: u64,
@@ -106,7 +108,8 @@ impl Revision {
         }
     }
 
-    /// Finds the models, unless the revision serves them. A corrected Secret so reaches a revision that fails.
+    /// Finds the models, unless the revision serves them. A corrected Secret so reaches a revision
+    /// that fails.
     pub(super) fn locate_models(&mut self, view: &View<'_>, name: &str) -> Result<(), ModelError> {
         // A job that is still training has a newer checkpoint every time.
         let is_pinned = |mounts: &[ModelMount]| mounts.iter().any(|mount| mount.source.is_copied);
@@ -189,8 +192,8 @@ fn secret_version(view: &View<'_>, mount: &ModelMount) -> Option<u64> {
     view.state.tables().objects.version(&key).map(|version| version.0)
 }
 
-/// Whether a set has all the ready replicas that it can get. The others fail, or wait for room that the previous
-/// revision may hold.
+/// Whether a set has all the ready replicas that it can get. The others fail, or wait for room that
+/// the previous revision may hold.
 pub(super) fn is_complete(set: &SetStatus, state: &State) -> bool {
     set.ready > 0 && set.jobs.len() == set.replicas as usize && !is_loading(set, state)
 }

@@ -89,7 +89,8 @@ impl Rollout {
         self.latest.names().chain(&self.stable).chain(canaries).cloned().collect()
     }
 
-    /// Creates the revisions that the manifest describes. `running` is the number of replicas that carry the load now.
+    /// Creates the revisions that the manifest describes. `running` is the number of replicas that
+    /// carry the load now.
     pub(super) fn advance_to(&mut self, goal: &Goal, running: u32) {
         let removed: Vec<String> = (self.canaries.iter())
             .filter(|(name, _)| goal.canaries.iter().all(|canary| canary.name != **name))
@@ -185,7 +186,8 @@ impl Rollout {
             }
         }
         if goal.template.is_none() || !self.latest.is_current() {
-            // The percentage is meant for a revision that is not there yet, so it never raises the share of another.
+            // The percentage is meant for a revision that is not there yet, so it never raises the
+            // share of another.
             self.share = self.share.min(goal.percent);
         } else {
             self.share = goal.percent;

@@ -52,7 +52,8 @@ impl Controller for InferenceServices {
         let stored = view.object.status.as_deref().map(serde_json::from_str::<Value>);
         let stored = stored.and_then(Result::ok).unwrap_or_default();
         let previous = ServiceStatus::deserialize(&stored).unwrap_or_default();
-        // A newer leader may have stored what this one cannot read. Starting anew would give a canary all requests.
+        // A newer leader may have stored what this one cannot read. Starting anew would give a
+        // canary all requests.
         let Ok(rollouts) = Option::<Rollouts>::deserialize(&stored[ROLLOUTS_FIELD]) else {
             return Outcome::finished();
         };
@@ -86,8 +87,9 @@ impl Controller for InferenceServices {
     }
 }
 
-/// A service stays ready during an update, but scripts wait for `Ready` to learn that the update has arrived. They
-/// compare generations, so `Ready` keeps its old one until then, and so does the status while there is hope.
+/// A service stays ready during an update, but scripts wait for `Ready` to learn that the update
+/// has arrived. They compare generations, so `Ready` keeps its old one until then, and so does the
+/// status while there is hope.
 fn set_generations(
     previous: &ServiceStatus,
     status: &mut ServiceStatus,
@@ -202,7 +204,8 @@ fn run_replicas(view: &View<'_>, deployments: &mut [Deployment<'_>], outcome: &m
     }
 }
 
-/// Returns the routes of the components, and the service's own, which leads to the transformer if there is one.
+/// Returns the routes of the components, and the service's own, which leads to the transformer if
+/// there is one.
 fn routing(view: &View<'_>, deployments: &[Deployment<'_>]) -> Routing {
     let mut routing = Routing::default();
     let mut entry = None;

@@ -17,7 +17,8 @@ pub(super) fn path(view: &View<'_>) -> Option<String> {
     trial_folder(&spec["algorithm"]).map(str::to_owned)
 }
 
-/// Gives the folder to every role that runs the primary container, so that all ranks can load the checkpoint.
+/// Gives the folder to every role that runs the primary container, so that all ranks can load the
+/// checkpoint.
 pub(super) fn attach(view: &View<'_>, spec: &TrialSpec, gang: &mut GangSpec) {
     let Some(path) = path(view) else { return };
     let manifest = view.manifest();

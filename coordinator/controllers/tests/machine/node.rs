@@ -50,7 +50,8 @@ impl Node {
         Self { id, ran: Vec::new() }
     }
 
-    /// Places the waiting gangs and advances each replica by one phase. Returns whether there was anything to do.
+    /// Places the waiting gangs and advances each replica by one phase. Returns whether there was
+    /// anything to do.
     pub(crate) fn advance(
         &mut self,
         member: &mut Member,

@@ -48,7 +48,8 @@ impl Cluster {
 
     fn advance(&mut self, minutes: u64) {
         self.member.clock_offset += minutes * MINUTE_MILLIS;
-        // A server never ends, so the node does not come to rest. A start or a stop takes fewer rounds than this.
+        // A server never ends, so the node does not come to rest. A start or a stop takes fewer
+        // rounds than this.
         for _ in 0..8 {
             self.member.settle();
             self.node.advance(&mut self.member, |_| Played::default());

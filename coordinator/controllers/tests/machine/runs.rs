@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use crate::member::{Member, key};
 use crate::node::{Node, Played};
 
-/// Returns the spec of a run in which `second` takes the output of `first`, which takes the parameter `word`.
+/// Returns the spec of a run in which `second` takes the output of `first`, which takes the
+/// parameter `word`.
 pub(crate) fn two_steps() -> Value {
     let task = |input: Value| {
         json!({

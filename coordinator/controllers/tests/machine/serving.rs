@@ -23,7 +23,8 @@ use serde_json::{Value, json};
 
 use crate::member::{Member, key};
 
-/// A cluster with one service, `iris`. A model is named by a word, such as `a`. The model `broken` never loads.
+/// A cluster with one service, `iris`. A model is named by a word, such as `a`. The model `broken`
+/// never loads.
 struct World {
     member: Member,
     node: NodeId,
@@ -150,7 +151,8 @@ impl World {
         panic!("the cluster does not come to rest");
     }
 
-    /// While a service is ready, each backend that gets requests has a ready replica or may start one.
+    /// While a service is ready, each backend that gets requests has a ready replica or may start
+    /// one.
     fn check_requests_are_answered(&self) {
         let state = &self.member.state;
         let Some(routing) = state.routing(&iris()) else { return };

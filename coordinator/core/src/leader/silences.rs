@@ -37,8 +37,9 @@ impl Silences {
         self.killed.remove(&node);
     }
 
-    /// Records a report that was made no earlier than `not_before`. It counts only if the leader did
-    /// not hear the node during the silence either, because that contact keeps the replica alive.
+    /// Records a report that was made no earlier than `not_before`. It counts only if the leader
+    /// did not hear the node during the silence either, because that contact keeps the replica
+    /// alive.
     pub(super) fn record_report(&mut self, silent: SilentReplica, not_before: Millis) -> bool {
         let last_contact = *self.last_contact.get(&silent.node).unwrap_or(&self.leading_since);
         let counts = last_contact.0 + SILENCE_TIMEOUT.0 <= not_before.0;

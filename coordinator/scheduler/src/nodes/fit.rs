@@ -171,7 +171,8 @@ impl Trial<'_> {
         Some(slots.concat())
     }
 
-    /// Places the gang into one domain of the level that all its roles share, if it has such a level.
+    /// Places the gang into one domain of the level that all its roles share, if it has such a
+    /// level.
     fn fit_into_domain(&mut self) -> Option<Vec<Slot>> {
         let nodes = self.nodes;
         let layout = self.shape.layout();
@@ -280,7 +281,8 @@ impl Trial<'_> {
         slots
     }
 
-    /// Places up to `count` replicas in as few domains as possible of the level at `depth`, and so on below.
+    /// Places up to `count` replicas in as few domains as possible of the level at `depth`, and so
+    /// on below.
     fn descend(
         &mut self,
         role: usize,

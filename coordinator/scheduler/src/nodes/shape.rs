@@ -147,7 +147,8 @@ impl Shape {
         self.0.alike_replicas[role]
     }
 
-    /// Whether the gang fits as soon as one domain of its outer bound has room for all its replicas.
+    /// Whether the gang fits as soon as one domain of its outer bound has room for all its
+    /// replicas.
     pub(super) fn is_decided_by_count(&self) -> bool {
         self.size() > 0
             && self.alike_replicas(0) == u64::from(self.size())

@@ -1,7 +1,7 @@
 //! Estimates starts by letting every job run to its time limit.
 //!
-//! Each queue is simulated by itself, with its jobs in order. A job that depends on one without a time
-//! limit gets no estimate.
+//! Each queue is simulated by itself, with its jobs in order. A job that depends on one without a
+//! time limit gets no estimate.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -37,9 +37,10 @@ impl Quotas {
         }
     }
 
-    /// The last check of a preemption, with all of its victims released. A requeued job preempts only
-    /// within its queue's nominal quota. Otherwise a small job could reclaim quota, a large one of
-    /// its queue could displace it and borrow, and two queues could do that to each other for ever.
+    /// The last check of a preemption, with all of its victims released. A requeued job preempts
+    /// only within its queue's nominal quota. Otherwise a small job could reclaim quota, a large
+    /// one of its queue could displace it and borrow, and two queues could do that to each other
+    /// for ever.
     pub fn may_have_victims(&self, preemptor: &QuotaClaim) -> bool {
         !(preemptor.terms.is_requeued && self.would_borrow(preemptor))
     }

@@ -203,7 +203,8 @@ impl Forest {
         room
     }
 
-    /// The usage of `member`, which is `queue` or one of its ancestors, if `queue` used `amount` more.
+    /// The usage of `member`, which is `queue` or one of its ancestors, if `queue` used `amount`
+    /// more.
     fn usage_with(&self, member: QueueId, queue: QueueId, pool: Pool, amount: Amount) -> Amount {
         let below =
             self.path(queue).take_while(|&id| id != member).map(|id| self.account(id, pool));
@@ -223,8 +224,8 @@ impl Forest {
         })
     }
 
-    /// The weighted share of `member`, in millionths, if `queue` used these amounts too: the largest
-    /// part of any resource of its cohort that it borrows, divided by its weight.
+    /// The weighted share of `member`, in millionths, if `queue` used these amounts too: the
+    /// largest part of any resource of its cohort that it borrows, divided by its weight.
     pub(super) fn share(&self, member: QueueId, queue: QueueId, amounts: &[(Pool, Amount)]) -> u64 {
         let node = &self.nodes[member.0];
         let borrowed = |(&pool, account): (&Pool, &Account)| {

@@ -24,8 +24,8 @@ fn class_name(priority: i32) -> String {
     format!("priority {priority}")
 }
 
-/// A job waits in its team's LocalQueue, or else in the ClusterQueue that the trace names, or else in
-/// one that has its team's name.
+/// A job waits in its team's LocalQueue, or else in the ClusterQueue that the trace names, or else
+/// in one that has its team's name.
 pub(super) fn namespace_and_policy(
     config: &SchedulerConfig,
     job: &TraceJob,

@@ -13,7 +13,8 @@ pub struct Report {
     /// The jobs that need more than one node.
     pub gangs: Waits,
     pub by_team: BTreeMap<String, Waits>,
-    /// The share of GPU time that was used between the first and the last submission, if they differ.
+    /// The share of GPU time that was used between the first and the last submission, if they
+    /// differ.
     pub utilization: Option<f64>,
     pub preemptions: u64,
     pub unscheduled: Vec<Unscheduled>,

@@ -34,8 +34,10 @@ fn traces_are_read_as_spreadsheets_save_them() {
         "\u{feff}submit,duration,gpus,team\r\n0,5400,0.5,a\r\n1200,60,16,zoë",
         "submit,duration,gpus,team\r0,5400,0.5,a\r1200,60,16,zoë\r",
         "sep=;\nSubmit;Duration;GPUs;Team\n0;5.400;0,5;a\n1 200;60,00;16;zoë\n",
-        "Jobs of March,,,\n,,,\nteam, gpus, submit, duration,\na, .5, 0, 1:30:00,\n\nzoë, 16, \"1,200\", 6E1,\n,,,\n",
-        "# An export\nsubmit\tduration\tgpus\tteam\n0\t5400\t0.5\t\"a\"\nsubmit\tduration\tgpus\tteam\n1200\t60\t16\t'zoë\n",
+        "Jobs of March,,,\n,,,\nteam, gpus, submit, duration,\na, .5, 0, 1:30:00,\n\nzoë, 16, \
+         \"1,200\", 6E1,\n,,,\n",
+        "# An \
+         export\nsubmit\tduration\tgpus\tteam\n0\t5400\t0.5\t\"a\"\nsubmit\tduration\tgpus\tteam\n1200\t60\t16\t'zoë\n",
     ] {
         assert_eq!(read(text), expected, "{text}");
     }
@@ -50,7 +52,8 @@ fn traces_are_read_as_spreadsheets_save_them() {
 fn a_record_of_the_ledger_arrives_when_its_attempt_was_queued() {
     let jobs = read(
         "job,user,namespace,queue,priority,gpus,submitted,queued,start,end\n\
-         train,alice,vision,lab,-5,8,1970-01-01T00:00:00Z,1970-01-01T01:00:00.250Z,1970-01-01 02:00:00,1970-01-01T06:00:00+01:00\n",
+         train,alice,vision,lab,-5,8,1970-01-01T00:00:00Z,1970-01-01T01:00:00.250Z,1970-01-01 \
+         02:00:00,1970-01-01T06:00:00+01:00\n",
     );
     let expected = TraceJob {
         submitted: Timestamp(HOUR + 250),
@@ -69,7 +72,8 @@ fn all_errors_of_a_trace_are_reported_with_their_lines() {
     assert_eq!(
         errors("submit,duration,gpus,team\n\n-1,soon,1,a\n"),
         [
-            "line 3: submit is \"-1\", but must be seconds from 0, or a time such as 2026-01-31T08:00:00Z",
+            "line 3: submit is \"-1\", but must be seconds from 0, or a time such as \
+             2026-01-31T08:00:00Z",
             "line 3: duration is \"soon\", but must be seconds from 0, or HOURS:MINUTES:SECONDS",
         ]
     );

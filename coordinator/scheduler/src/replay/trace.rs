@@ -159,7 +159,8 @@ impl Header {
         self.find(GPUS).and_then(cell) == Some(true)
     }
 
-    /// The mark that the first unambiguous number proves. Files with commas between cells use points.
+    /// The mark that the first unambiguous number proves. Files with commas between cells use
+    /// points.
     fn decimal_mark(&self, rows: &[Row]) -> Option<char> {
         let columns = [SUBMIT, DURATION, START, END, GPUS].map(|column| self.find(column));
         let cells = rows.iter().flat_map(|row| {
@@ -304,7 +305,8 @@ impl fmt::Display for TraceError {
             }
             Self::TooManyCells { line, cells, columns } => write!(
                 f,
-                "line {line}: {cells} cells for {columns} columns: put cells that contain the delimiter in quotation marks"
+                "line {line}: {cells} cells for {columns} columns: put cells that contain the \
+                 delimiter in quotation marks"
             ),
             Self::Cell { line, column, text, problem } => {
                 let text: String = text.chars().take(40).collect();

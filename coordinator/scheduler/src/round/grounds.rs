@@ -1,8 +1,8 @@
 //! Who may take whose resources.
 //!
 //! No rule lets a victim take its resources back from its preemptor, so preemptions form no cycles.
-//! Preemptible jobs do take turns, but a job claims a turn only when it is new, or when it has waited
-//! twice as long as its victim.
+//! Preemptible jobs do take turns, but a job claims a turn only when it is new, or when it has
+//! waited twice as long as its victim.
 
 use std::collections::BTreeMap;
 

@@ -21,7 +21,8 @@ use crate::policy::RESTART_COST;
 pub(super) const MAX_WORK: usize = 20_000;
 const OUT_OF_WORK_DELAY: Millis = Millis(10);
 
-/// A failed search that took more work than this is not repeated at once for the same class of jobs.
+/// A failed search that took more work than this is not repeated at once for the same class of
+/// jobs.
 const CHEAP_WORK: usize = 256;
 /// The first delay is one millisecond for this much work. It doubles with each further failure.
 const WORK_PER_DELAY: usize = 100;
@@ -85,7 +86,8 @@ impl<'c> Round<'c> {
             self.wake_at(self.now.plus(OUT_OF_WORK_DELAY));
             return false;
         }
-        // An array that has started in this round has another admission by the time of a nomination.
+        // An array that has started in this round has another admission by the time of a
+        // nomination.
         if self.served.contains_key(&candidate.id()) {
             return false;
         }
@@ -206,8 +208,8 @@ impl<'c> Round<'c> {
         }
     }
 
-    /// On a large cluster, a search first looks at the nodes that follow those of the previous search,
-    /// and at those of the latest holdings that give way most readily.
+    /// On a large cluster, a search first looks at the nodes that follow those of the previous
+    /// search, and at those of the latest holdings that give way most readily.
     fn sample(&mut self, search: Search<'_, 'c>) -> Option<BTreeSet<NodeId>> {
         let Search { candidate, targets, .. } = search;
         let is_preemptible = candidate.waiter.class().is_preemptible;

@@ -222,8 +222,8 @@ impl<'c> Round<'c> {
         self.reservations.push(Reservation { job, holder, due, amounts, is_binding: false });
     }
 
-    /// The rank is the time at which the holding is gone, and the loss is 1 if that is a guess. A service has no price:
-    /// resources that were kept idle until it ends might stay idle for ever.
+    /// The rank is the time at which the holding is gone, and the loss is 1 if that is a guess. A
+    /// service has no price: resources that were kept idle until it ends might stay idle for ever.
     fn price_of_wait(&self, candidate: Candidate<'_>, holding: &Holding) -> Option<Price> {
         let mut end = holding.end;
         if self.is_leaving(holding) {
@@ -280,7 +280,8 @@ impl<'c> Round<'c> {
         }
     }
 
-    /// Whether the slots depend on the end of a job without a time limit. Otherwise, these jobs stay.
+    /// Whether the slots depend on the end of a job without a time limit. Otherwise, these jobs
+    /// stay.
     fn needs_guesses(&mut self, shape: &Shape, slots: &[Slot], released: &[Offer]) -> bool {
         let mut guesses = released.iter().filter(|offer| offer.price.loss > 0).peekable();
         if guesses.peek().is_none() {
@@ -327,7 +328,8 @@ impl<'c> Round<'c> {
     }
 
     /// Returns a job ahead whose quota this one would still use when that job is due: the first of
-    /// its own queue, or, if it borrows, the first of a queue that waits for quota that it has lent.
+    /// its own queue, or, if it borrows, the first of a queue that waits for quota that it has
+    /// lent.
     pub(super) fn quota_holder(
         &mut self,
         candidate: Candidate<'c>,
@@ -395,7 +397,8 @@ impl<'c> Round<'c> {
         let released = &offers[..last.map_or(offers.len(), |last| last + 1)];
         released.iter().for_each(|offer| self.charge(offer.holding.id));
         self.work += offers.len();
-        // Without an answer, jobs that start in this round hold the quota, and the next round knows more.
+        // Without an answer, jobs that start in this round hold the quota, and the next round knows
+        // more.
         if let Some(last) = last {
             let price = offers[last].price;
             due = Due { time: Timestamp(price.rank), is_guess: price.loss > 0 };

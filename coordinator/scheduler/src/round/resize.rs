@@ -19,8 +19,8 @@ pub(super) struct Resized<'c> {
 }
 
 impl<'c> Round<'c> {
-    /// Replaces the slots that gangs have lost, ahead of all waiting jobs. These gangs were admitted
-    /// at that size, so the quotas are not asked again.
+    /// Replaces the slots that gangs have lost, ahead of all waiting jobs. These gangs were
+    /// admitted at that size, so the quotas are not asked again.
     pub(super) fn repair(&mut self) -> Vec<Resized<'c>> {
         let mut repaired = Vec::new();
         for (job, resize) in self.resizing() {
@@ -45,7 +45,8 @@ impl<'c> Round<'c> {
         repaired
     }
 
-    /// Returns what the gangs under repair will take from the quotas besides the slots that they keep.
+    /// Returns what the gangs under repair will take from the quotas besides the slots that they
+    /// keep.
     pub(super) fn claims_of_lost_slots(&self) -> Vec<QuotaClaim> {
         let mut claims = Vec::new();
         for (job, resize) in self.resizing() {

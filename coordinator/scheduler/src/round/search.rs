@@ -1,9 +1,9 @@
 //! Finds the holdings that a job has to wait for or preempt.
 //!
 //! Reservations and preemptions ask the same question with different prices: which holdings are the
-//! cheapest to release so that the job fits? A search ranks the nodes by the price of making room for
-//! one replica, and releases holdings of the best nodes until the job fits. It takes in more nodes
-//! only if that fails.
+//! cheapest to release so that the job fits? A search ranks the nodes by the price of making room
+//! for one replica, and releases holdings of the best nodes until the job fits. It takes in more
+//! nodes only if that fails.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;

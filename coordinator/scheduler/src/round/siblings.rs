@@ -9,8 +9,9 @@ use crate::job::{Job, gpu_millis};
 const MAX_SKIPPED_NODES: usize = 8;
 
 impl<'c> Round<'c> {
-    /// Returns other slots for a replica of a service if `slots` are on a node that has one of its set. A replica with
-    /// GPUs does not take an empty node for this, because gangs need whole nodes.
+    /// Returns other slots for a replica of a service if `slots` are on a node that has one of its
+    /// set. A replica with GPUs does not take an empty node for this, because gangs need whole
+    /// nodes.
     pub(super) fn avoid_siblings(
         &mut self,
         candidate: Candidate<'c>,

@@ -1,5 +1,5 @@
-//! Random clusters and jobs. The world checks capacity, quotas, gang sizes, racks and the minimum run
-//! time at every action.
+//! Random clusters and jobs. The world checks capacity, quotas, gang sizes, racks and the minimum
+//! run time at every action.
 
 use muster_model::queues::PreemptionPolicy;
 use muster_model::{JobId, Millis, NodeId, Timestamp};

@@ -63,7 +63,8 @@ impl Changes {
         let answer = async move {
             let change = change.ok_or_else(|| {
                 let text =
-                    "this member does not support this kind of change; install the same version on both";
+                    "this member does not support this kind of change; install the same version on \
+                     both";
                 Status::unimplemented(text)
             })?;
             let mut envelope = Request::new(());

@@ -41,7 +41,8 @@ pub(super) async fn delete(
         }
     };
     if resource.source() == Source::Nodes {
-        let message = "nodes are not deleted; use `muster nodes remove` for a machine that is permanently gone";
+        let message = "nodes are not deleted; use `muster nodes remove` for a machine that is \
+            permanently gone";
         return Err(with_code(Code::FailedPrecondition, ErrorCode::IMMUTABLE_FIELD, message));
     }
     if resource.source() == Source::Workloads {

@@ -1,5 +1,5 @@
-//! The `GetFiles` and `GetParentFolder` calls: stream files that ranks have written from their node to a client, or to
-//! the node of a trial that continues from them.
+//! The `GetFiles` and `GetParentFolder` calls: stream files that ranks have written from their node
+//! to a client, or to the node of a trial that continues from them.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -280,7 +280,8 @@ impl LogForwarder {
     }
 }
 
-/// Returns the logs of an array's indexes, or of those that have changed since `seen`. Each index has generations of its own.
+/// Returns the logs of an array's indexes, or of those that have changed since `seen`. Each index
+/// has generations of its own.
 fn index_logs(
     state: &State,
     seen: Option<&State>,

@@ -202,8 +202,8 @@ fn loses_majority(
     (!silent.is_empty() && responsive.len() <= silent.len()).then(|| {
         let silent: Vec<String> = silent.iter().map(|id| id.0.to_string()).collect();
         format!(
-            "without member {} too few would be left to decide anything, because member {} is not responding; remove that member \
-             first, or bring it back",
+            "without member {} too few would be left to decide anything, because member {} is not \
+             responding; remove that member first, or bring it back",
             id.0,
             silent.join(" and ")
         )

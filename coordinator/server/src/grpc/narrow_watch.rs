@@ -1,6 +1,7 @@
 //! Watches of one object, or of one job's events, that read the state instead of the feed.
 //!
-//! `muster run` opens such watches. Once started, the feed renders every change of every object and keeps the result.
+//! `muster run` opens such watches. Once started, the feed renders every change of every object and
+//! keeps the result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use tonic::Status;
 use super::api::ApiContext;
 use super::objects::to_wire;
 
-/// An experiment changes with each trial, and lists all of them. Rendering is therefore followed by a pause of this
-/// many times its duration, up to [`MAX_PAUSE`].
+/// An experiment changes with each trial, and lists all of them. Rendering is therefore followed by
+/// a pause of this many times its duration, up to [`MAX_PAUSE`].
 const PAUSE_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 

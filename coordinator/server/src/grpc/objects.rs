@@ -34,12 +34,12 @@ fn advice_for(state: &State, namespace: &str, name: &str) -> String {
     };
     if exists(EXPERIMENTS) {
         format!(
-            "it is an experiment, whose trials are jobs: `muster describe experiment {name}` names the best one, and \
-             `muster delete experiment {name}` ends all"
+            "it is an experiment, whose trials are jobs: `muster describe experiment {name}` names \
+             the best one, and `muster delete experiment {name}` ends all"
         )
     } else if exists(TRIALS) {
-        "it is a trial without a job: only the best trial and the first failed ones keep their jobs and logs, unless the \
-         experiment sets trialTemplate.retain"
+        "it is a trial without a job: only the best trial and the first failed ones keep their \
+         jobs and logs, unless the experiment sets trialTemplate.retain"
             .to_owned()
     } else {
         "`muster get -A` lists what there is".to_owned()
@@ -69,8 +69,8 @@ impl ObjectType {
             .map(|resource| format!("; did you mean {}?", resource.info().plural))
             .unwrap_or_else(|| format!("; for a job, write `job {text}`."));
         let message = format!(
-            "there is no resource {text:?}{suggestion} `kubectl api-resources` lists all, with the configuration that \
-             `muster kubeconfig` prints"
+            "there is no resource {text:?}{suggestion} `kubectl api-resources` lists all, with the \
+             configuration that `muster kubeconfig` prints"
         );
         Err(with_code(Code::InvalidArgument, ErrorCode::UNKNOWN_KIND, message))
     }
@@ -319,7 +319,8 @@ impl ApiContext {
                 }
                 events
             }
-            // There may be tens of thousands of these, such as trials, so they are rendered one at a time.
+            // There may be tens of thousands of these, such as trials, so they are rendered one at
+            // a time.
             Source::Stored if resource.info().namespaced && !Overview::has_status(resource) => {
                 let qualified = resource.info().qualified();
                 let stored: Vec<_> = match request.namespace.as_str() {
@@ -354,7 +355,8 @@ impl ApiContext {
         let kinds = object_type.job_kinds();
         if kinds.is_empty() {
             let message = format!(
-                "this operation applies only to jobs; `muster describe {kind}/{name}` shows the object's status and events"
+                "this operation applies only to jobs; `muster describe {kind}/{name}` shows the \
+                 object's status and events"
             );
             return Err(Status::invalid_argument(message));
         }

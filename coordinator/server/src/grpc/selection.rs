@@ -89,7 +89,8 @@ impl<'r> Selection<'r> {
         SelectedJobs { ids, omitted: omitted as u64 }
     }
 
-    /// Returns the jobs whose pods, events and Workloads are listed. An archived job is one of them only if the request names it.
+    /// Returns the jobs whose pods, events and Workloads are listed. An archived job is one of them
+    /// only if the request names it.
     pub(super) fn parents(&self, state: &State) -> BTreeSet<JobId> {
         let wire::ListRequest { namespace, job, .. } = self.request;
         let mut jobs = if job.is_empty() {

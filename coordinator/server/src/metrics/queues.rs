@@ -1,6 +1,7 @@
 //! The metrics of allocation, waiting and preemption, by queue.
 //!
-//! `/metrics` needs no token, so the only label is the name of a ClusterQueue, which an admin has chosen.
+//! `/metrics` needs no token, so the only label is the name of a ClusterQueue, which an admin has
+//! chosen.
 
 use std::sync::atomic::AtomicU64;
 
@@ -39,7 +40,8 @@ pub(crate) struct QueueMetrics {
     longest_wait: Family<QueueLabel, Gauge<f64, AtomicU64>>,
     waits: Family<QueueLabel, Histogram, fn() -> Histogram>,
     preemptions: Family<QueueLabel, Counter>,
-    /// Entries from before this time are not counted, because a member applies its log again when it starts.
+    /// Entries from before this time are not counted, because a member applies its log again when
+    /// it starts.
     created: Timestamp,
 }
 

@@ -5,12 +5,13 @@
 //!               \--> a snapshot: a stream of its own, from the file
 //! ```
 //!
-//! Raft tolerates lost messages, so senders never block: a full queue drops new messages, and Raft is notified that
-//! the peer is unreachable.
+//! Raft tolerates lost messages, so senders never block: a full queue drops new messages, and Raft
+//! is notified that the peer is unreachable.
 //!
-//! When a peer's process dies, its connections close and its machine refuses new ones. Raft is notified of the death only
-//! if a connection is refused and no stream from that peer is open. This distinguishes a death from a network failure, a
-//! listener that restarts, and a listener at its connection limit.
+//! When a peer's process dies, its connections close and its machine refuses new ones. Raft is
+//! notified of the death only if a connection is refused and no stream from that peer is open. This
+//! distinguishes a death from a network failure, a listener that restarts, and a listener at its
+//! connection limit.
 
 mod disk_status;
 mod inbound;

@@ -45,7 +45,8 @@ impl PeerService {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "this is a member of cluster {}, and the caller belongs to {cluster}: check the addresses",
+            "this is a member of cluster {}, and the caller belongs to {cluster}: check the \
+             addresses",
             self.context.cluster
         )))
     }

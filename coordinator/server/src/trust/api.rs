@@ -48,8 +48,8 @@ impl TrustApi {
             with_code(
                 Code::FailedPrecondition,
                 ErrorCode::TLS_UNAVAILABLE,
-                "this coordinator listens on loopback without TLS, so other machines cannot join; start it with \
-                 --tls, or with a --listen address that others can reach",
+                "this coordinator listens on loopback without TLS, so other machines cannot join; \
+                 start it with --tls, or with a --listen address that others can reach",
             )
         })
     }
@@ -145,7 +145,8 @@ impl wire::trust_server::Trust for TrustApi {
             Caller::User { name, .. } if !has_certificate => Subject::User { name },
             _ => {
                 return Err(invalid(
-                    "agents renew their certificates here, and users get one for their token: `muster login --certificate`",
+                    "agents renew their certificates here, and users get one for their token: \
+                     `muster login --certificate`",
                 ));
             }
         };
@@ -268,11 +269,13 @@ impl wire::trust_server::Trust for TrustApi {
             subject = format!("agent/{node}/{}", self.agent_of(node.clone()).await?);
         }
         let cluster = "any";
-        let parsed = Subject::parse(&format!("muster://{cluster}/{subject}"), cluster).map_err(|_| {
-            invalid(format!(
-                "subject: {subject:?} is invalid; write it as agent/NODE, agent/NODE/AGENT, member/ID or user/NAME"
-            ))
-        })?;
+        let parsed =
+            Subject::parse(&format!("muster://{cluster}/{subject}"), cluster).map_err(|_| {
+                invalid(format!(
+                    "subject: {subject:?} is invalid; write it as agent/NODE, agent/NODE/AGENT, \
+                 member/ID or user/NAME"
+                ))
+            })?;
         audit::object("certificates", "", &subject);
         self.submit(Body::Revoke(Revoke { subject: subject.clone() })).await?;
         let known = self.driver.read_linearizable(move |state| is_known(state, &parsed)).await;
@@ -325,7 +328,8 @@ fn csr_fingerprint(csr: &[u8]) -> [u8; 32] {
 fn grants(user: &wire::UserPurpose) -> Result<Vec<Grant>, Status> {
     if !muster_model::is_dns1035_label(&user.name) || user.name == OPERATOR_USER {
         return Err(invalid(format!(
-            "name: {:?} is not a valid user name; use at most 63 of a-z, 0-9 and -, beginning with a letter, and not {OPERATOR_USER}",
+            "name: {:?} is not a valid user name; use at most 63 of a-z, 0-9 and -, beginning with \
+             a letter, and not {OPERATOR_USER}",
             user.name
         )));
     }

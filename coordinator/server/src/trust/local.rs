@@ -40,8 +40,8 @@ pub enum Error {
     File(#[from] FileError),
     /// The cluster has other members, but this one lacks the authority's key.
     #[error(
-        "this member has no {0}, and the cluster has others: remove this one with `muster members remove`, and join again \
-         with --join-token-file"
+        "this member has no {0}, and the cluster has others: remove this one with `muster members \
+         remove`, and join again with --join-token-file"
     )]
     NoKey(String),
 }

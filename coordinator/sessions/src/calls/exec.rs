@@ -1,6 +1,7 @@
 //! Programs that a client runs in a replica.
 //!
-//! Their messages pass through unread. If this member stops, the client resumes through another one (`muster/v1/exec.proto`).
+//! Their messages pass through unread. If this member stops, the client resumes through another one
+//! (`muster/v1/exec.proto`).
 
 use std::future::ready;
 use std::sync::Arc;

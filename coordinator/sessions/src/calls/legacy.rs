@@ -1,4 +1,5 @@
-//! Calls over the streams of versions 0.1 and 0.2. [`muster_proto::legacy`] translates the messages.
+//! Calls over the streams of versions 0.1 and 0.2. [`muster_proto::legacy`] translates the
+//! messages.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -64,7 +65,8 @@ impl AgentCalls {
         Ok(inputs.map(legacy::encode_exec_input).map(Ok).boxed())
     }
 
-    /// Connects to a port for another member. Members forward ports to the leader through `Peers.Exec`, as 0.2 does.
+    /// Connects to a port for another member. Members forward ports to the leader through
+    /// `Peers.Exec`, as 0.2 does.
     pub async fn port_for_member(
         self: &Arc<Self>,
         replica: ReplicaLocation,

@@ -24,7 +24,8 @@ impl AgentCalls {
         self.ask_each(questions.collect(), timeout).await
     }
 
-    /// Asks each of some agents its own question. Those that do not answer in time are missing from the result.
+    /// Asks each of some agents its own question. Those that do not answer in time are missing from
+    /// the result.
     pub async fn ask_each(
         self: &Arc<Self>,
         questions: BTreeMap<NodeId, question::About>,

@@ -15,7 +15,8 @@ use crate::record::{Gang, Job, JobStatus, RoleTally};
 use crate::state::State;
 
 impl State {
-    /// Returns the position of the first of `jobs` that would be refused if they were created together, and the reason.
+    /// Returns the position of the first of `jobs` that would be refused if they were created
+    /// together, and the reason.
     pub fn first_refused(&self, jobs: &[CreateJob]) -> Option<(usize, Reason)> {
         let policy = Policy::default();
         let mut draft = Draft::new(self, &policy, self.meta().now);

@@ -30,8 +30,8 @@ pub(super) fn check_unchanged(
         None => Ok(()),
         Some(since) => Err(Reason::StalePlan {
             reason: format!(
-                "{resource} was changed concurrently (version {version}, expected {since}); read it again \
-                 before you delete it"
+                "{resource} was changed concurrently (version {version}, expected {since}); read \
+                 it again before you delete it"
             ),
         }),
     }

@@ -1,5 +1,5 @@
-//! Evicts a gang from a node that is being drained. The gang leaves all its other nodes too, unless it
-//! is an array or its checkpoints are on them.
+//! Evicts a gang from a node that is being drained. The gang leaves all its other nodes too, unless
+//! it is an array or its checkpoints are on them.
 //!
 //! The node must be cordoned, or the gang could return immediately. A gang without a live replica
 //! on the node is left alone, so that a repeated command does not evict it from its next placement.

@@ -91,8 +91,8 @@ pub(super) fn check_version(
         return Ok(());
     }
     let reason = format!(
-        "{key} was changed concurrently (version {version}, expected {based_on}); read it again and repeat \
-         the change"
+        "{key} was changed concurrently (version {version}, expected {based_on}); read it again \
+         and repeat the change"
     );
     Err(Reason::StalePlan { reason })
 }

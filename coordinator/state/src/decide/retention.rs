@@ -8,7 +8,8 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::owners::Owned;
 
-/// The rest of the jobs is left for another command once this many records have changed, so that the changes fit into an entry.
+/// The rest of the jobs is left for another command once this many records have changed, so that
+/// the changes fit into an entry.
 const MAX_RECORDS: usize = 10_000;
 
 pub(super) fn archive(draft: &mut Draft<'_>, jobs: &[JobId]) -> Result<Accepted, Reason> {

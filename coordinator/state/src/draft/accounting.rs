@@ -1,5 +1,5 @@
-//! Derives the changes of the usage ledger from those of the replicas, so that no path that takes or releases resources can
-//! miss it.
+//! Derives the changes of the usage ledger from those of the replicas, so that no path that takes
+//! or releases resources can miss it.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,8 @@ use crate::usage::{Allocation, EndReason, Period, SummaryKey, UsageId, UsageReco
 /// The node label that names the type of its GPUs.
 const GPU_TYPE_LABEL: &str = "nvidia.com/gpu.product";
 
-/// How many rows one decision summarizes because of their age. It bounds the work after a long idle time.
+/// How many rows one decision summarizes because of their age. It bounds the work after a long idle
+/// time.
 const MAX_AGED_ROWS: usize = 16;
 
 /// What a replica holds.
@@ -83,7 +84,8 @@ pub(super) fn changes(draft: &Draft<'_>) -> Vec<Change> {
     changes
 }
 
-/// Returns the changed holdings in the order of replicas. When an upgrade turns the ledger on, all holdings are new.
+/// Returns the changed holdings in the order of replicas. When an upgrade turns the ledger on, all
+/// holdings are new.
 fn moves(draft: &Draft<'_>) -> Vec<Move> {
     let was_on = draft.base.meta().level.supports(Feature::Usage);
     let move_of = |id: &ReplicaId| {
@@ -253,7 +255,8 @@ impl<'d> Ledger<'d, '_> {
     fn add_recent_usage(&mut self, record: &UsageRecord) {
         let known = self.recent.get(record.user.clone()).copied();
         if known.is_none() {
-            // Only a new user makes the table grow, so this is the time to drop those whose usage has decayed.
+            // Only a new user makes the table grow, so this is the time to drop those whose usage
+            // has decayed.
             let users = self.recent.base.iter();
             for (user, _) in users.filter(|(_, usage)| usage.at(record.end) == 0) {
                 self.recent.changed.entry(user.clone()).or_insert(None);
@@ -272,8 +275,9 @@ impl<'d> Ledger<'d, '_> {
 }
 
 impl Ledger<'_, '_> {
-    /// Moves the oldest records into days and the oldest days into months, and drops the months beyond the limit. Rows that
-    /// this decision has added to the summaries count against their limit in the next one.
+    /// Moves the oldest records into days and the oldest days into months, and drops the months
+    /// beyond the limit. Rows that this decision has added to the summaries count against their
+    /// limit in the next one.
     fn summarize_old_rows(&mut self) {
         let now = self.draft.now;
         let limits = self.draft.policy.usage;

@@ -1,4 +1,5 @@
-//! An index of an array holds a slot exactly while it lives, and the array's timer is due in time for each index.
+//! An index of an array holds a slot exactly while it lives, and the array's timer is due in time
+//! for each index.
 
 use muster_model::GangPhase;
 

@@ -1,7 +1,7 @@
 //! Arrays: indexes start, stop and fail one by one, and each frees its slot when it exits.
 //!
-//! The gang of an array runs from its first index on, even while all others wait. Its fence stays the same, and the
-//! fence of an index counts up with each run of that index.
+//! The gang of an array runs from its first index on, even while all others wait. Its fence stays
+//! the same, and the fence of an index counts up with each run of that index.
 
 use muster_model::{
     Exit, ExitStatus, Fence, GangPhase, JobId, JobPhase, Millis, Rank, ReplicaId, RoleIndex,
@@ -129,8 +129,8 @@ pub(crate) fn evict(draft: &mut Draft<'_>, ids: &[ReplicaId], reason: &str, grac
     report_interruption(draft, &stopped, "Evicted", reason);
 }
 
-/// Tells the active indexes among `ids` to stop, and returns them. For others that are stopping, this can only shorten
-/// the grace period.
+/// Tells the active indexes among `ids` to stop, and returns them. For others that are stopping,
+/// this can only shorten the grace period.
 fn stop_indexes(
     draft: &mut Draft<'_>,
     ids: &[ReplicaId],

@@ -1,6 +1,6 @@
 //! Eviction: a whole gang leaves its nodes and is queued again. This does not count as a failure,
-//! and neither do the exits of its ranks while they stop. A gang whose checkpoints are on its nodes'
-//! own disks leaves only the nodes that it must, and is repaired.
+//! and neither do the exits of its ranks while they stop. A gang whose checkpoints are on its
+//! nodes' own disks leaves only the nodes that it must, and is repaired.
 //!
 //! A gang is evicted when an operator drains one of its nodes, or by the timer for a `NoExecute`
 //! taint, which fires immediately or after `tolerationSeconds`. The timer is derived from the

@@ -11,8 +11,8 @@ const MAX_HISTORY_ENTRIES: usize = 16;
 /// Limit for the part of a program's message that events and conditions quote.
 const MAX_HEADLINE_CHARS: usize = 300;
 
-/// Returns the start of a failed program's termination message, as one line. The message of a service's replica may be
-/// the end of its log, of which the last line says most.
+/// Returns the start of a failed program's termination message, as one line. The message of a
+/// service's replica may be the end of its log, of which the last line says most.
 pub(super) fn headline(exit: &Exit, is_service: bool) -> Option<String> {
     let message = exit.message.as_deref()?;
     if exit.status.cause() != Cause::Program {

@@ -61,7 +61,8 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     training::on_generation_preparing(draft, job);
 }
 
-/// Notes whether a job with a sent folder has left a node, whose copy of the folder clients can then no longer read.
+/// Notes whether a job with a sent folder has left a node, whose copy of the folder clients can
+/// then no longer read.
 fn track_nodes(draft: &mut Draft<'_>, job: JobId) {
     let mut roles = draft.expect_job(job).gang.roles.iter();
     if !roles.any(|role| role.pod.options().folder().is_some())

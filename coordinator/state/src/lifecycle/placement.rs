@@ -11,8 +11,9 @@ use crate::level::Feature;
 use crate::messages;
 use crate::record::{Job, Replica, RoleTally, replica_id};
 
-/// Whether a replica may restart on its current node: it still has its slot, and the node exists, is reachable, and is neither
-/// cordoned nor tainted against it. As in Kubernetes, labels only matter for a new placement.
+/// Whether a replica may restart on its current node: it still has its slot, and the node exists,
+/// is reachable, and is neither cordoned nor tainted against it. As in Kubernetes, labels only
+/// matter for a new placement.
 pub(super) fn may_stay(draft: &Draft<'_>, id: ReplicaId) -> bool {
     draft.replica(id).is_some_and(|replica| {
         let role = draft.expect_job(id.job).gang.role(replica.role);
@@ -111,8 +112,8 @@ pub(super) fn free_exited(draft: &mut Draft<'_>, job: JobId) {
     }
 }
 
-/// Deletes the replica records of a gang whose ranks have all stopped. An array keeps them, because they
-/// record how far it has come.
+/// Deletes the replica records of a gang whose ranks have all stopped. An array keeps them, because
+/// they record how far it has come.
 pub(super) fn delete_replicas(draft: &mut Draft<'_>, job: JobId) {
     if array::is_array(draft, job) {
         return;

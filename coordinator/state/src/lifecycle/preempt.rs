@@ -1,5 +1,5 @@
-//! Preemption: a gang gives up all its slots, or an elastic gang some of them, for another job. Like
-//! an eviction, this saves a checkpoint first and does not count as a failure.
+//! Preemption: a gang gives up all its slots, or an elastic gang some of them, for another job.
+//! Like an eviction, this saves a checkpoint first and does not count as a failure.
 
 use muster_model::{
     AfterStop, ConditionType, GangPhase, JobId, JobPhase, Rank, Victim, seeded_bug,

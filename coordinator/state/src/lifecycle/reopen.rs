@@ -1,5 +1,5 @@
-//! Lets a job that has ended run again. It keeps its uid, and with that its checkpoints, its logs and the copies of its
-//! folder on the nodes.
+//! Lets a job that has ended run again. It keeps its uid, and with that its checkpoints, its logs
+//! and the copies of its folder on the nodes.
 
 use muster_model::{GangPhase, JobId, JobPhase, Reason};
 
@@ -8,7 +8,8 @@ use crate::dependencies;
 use crate::draft::Draft;
 use crate::record::TimerKind;
 
-/// Turns a job that has ended into a suspended one, with a new time limit and a new number of restarts.
+/// Turns a job that has ended into a suspended one, with a new time limit and a new number of
+/// restarts.
 pub(crate) fn reopen(draft: &mut Draft<'_>, job: JobId) -> Result<(), Reason> {
     let record = draft.expect_job(job);
     if record.deleting.is_some() {

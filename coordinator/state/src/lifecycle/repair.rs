@@ -24,8 +24,8 @@ pub(super) fn begin(draft: &mut Draft<'_>, job: JobId) {
 }
 
 /// Returns one element for each rank that a stopped gang wants for its next generation: the slot
-/// that it keeps, if any. Returns `None` if a survivor has to leave, so that the gang must be queued
-/// again.
+/// that it keeps, if any. Returns `None` if a survivor has to leave, so that the gang must be
+/// queued again.
 pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slot>>> {
     let spec = &draft.expect_job(job).gang;
     let gang = draft.expect_gang(job);

@@ -55,8 +55,8 @@ pub(crate) fn set_replica_phase(draft: &mut Draft<'_>, id: ReplicaId, phase: Rep
     settle(draft, id.job);
 }
 
-/// Whether a replica of a gang that has exited keeps its slot for a restart. A finished pod of a `Job` does not, because
-/// the others may run for much longer.
+/// Whether a replica of a gang that has exited keeps its slot for a restart. A finished pod of a
+/// `Job` does not, because the others may run for much longer.
 fn keeps_slot(draft: &Draft<'_>, job: JobId, phase: &ReplicaPhase) -> bool {
     match draft.expect_gang(job).phase {
         GangPhase::Draining { .. }

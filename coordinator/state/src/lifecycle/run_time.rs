@@ -1,7 +1,8 @@
 //! Counts a job's running time, and keeps the timer of its time limit.
 //!
-//! Version 0.2 has no running time and counts from the job's start time. A job without a [`RunTime`] keeps doing so until
-//! every member is upgraded and the job waits, or enters or leaves the queue.
+//! Version 0.2 has no running time and counts from the job's start time. A job without a
+//! [`RunTime`] keeps doing so until every member is upgraded and the job waits, or enters or leaves
+//! the queue.
 
 use muster_model::{JobId, JobPhase, Millis, Timestamp};
 
@@ -11,8 +12,8 @@ use crate::level::Feature;
 use crate::record::{JobStatus, TimerKind};
 use crate::run_time::{RunTime, deadline};
 
-/// Records the start time of a job that is created or resumed, from which `activeDeadlineSeconds` counts anew. As in
-/// Kubernetes, a bare pod starts only when it is placed.
+/// Records the start time of a job that is created or resumed, from which `activeDeadlineSeconds`
+/// counts anew. As in Kubernetes, a bare pod starts only when it is placed.
 pub(crate) fn activate(draft: &mut Draft<'_>, job: JobId) {
     let mut status = draft.expect_status(job).clone();
     if !draft.expect_job(job).gang.is_own_replica() {
@@ -35,7 +36,8 @@ fn is_running(draft: &Draft<'_>, job: JobId) -> bool {
     gang.phase.is_placed() && !(array::is_array(draft, job) && gang.all_exited())
 }
 
-/// Starts or stops counting, depending on whether the job holds resources, and sets its timer. Idempotent.
+/// Starts or stops counting, depending on whether the job holds resources, and sets its timer.
+/// Idempotent.
 pub(crate) fn update(draft: &mut Draft<'_>, job: JobId) {
     let is_running = is_running(draft, job);
     let old = draft.expect_status(job);
@@ -69,7 +71,8 @@ pub(crate) fn skip_since(draft: &mut Draft<'_>, job: JobId, from: Timestamp) {
     }
 }
 
-/// Gives a job of version 0.2 a running time, before its gang enters or leaves the queue. `was_running` tells which.
+/// Gives a job of version 0.2 a running time, before its gang enters or leaves the queue.
+/// `was_running` tells which.
 pub(super) fn adopt(draft: &mut Draft<'_>, job: JobId, was_running: bool) {
     let status = draft.expect_status(job);
     if status.run_time.is_none() && draft.supports(Feature::RunTime) {
@@ -81,7 +84,8 @@ pub(super) fn adopt(draft: &mut Draft<'_>, job: JobId, was_running: bool) {
     }
 }
 
-/// Fails a job that has reached its time limit, unless the timer is one that version 0.2 set for a job that still waits.
+/// Fails a job that has reached its time limit, unless the timer is one that version 0.2 set for a
+/// job that still waits.
 pub(crate) fn timer_fired(draft: &mut Draft<'_>, job: JobId) {
     if is_running(draft, job) || !draft.supports(Feature::RunTime) {
         finish::deadline_passed(draft, job);

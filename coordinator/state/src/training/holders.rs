@@ -32,8 +32,9 @@ impl Edit<'_, '_> {
 }
 
 impl State {
-    /// Returns the rules for placing a role. They admit only the nodes with the job's checkpoints, as long as the whole
-    /// gang can run there. The gang then waits for these nodes, because it could not resume on others.
+    /// Returns the rules for placing a role. They admit only the nodes with the job's checkpoints,
+    /// as long as the whole gang can run there. The gang then waits for these nodes, because it
+    /// could not resume on others.
     pub(crate) fn placement_rules(&self, job: JobId, role: &RoleSpec) -> NodeRules {
         let mut rules = role.pod.node_rules();
         if self.job(job).is_some_and(|job| self.requires_isolation(&job.key.namespace)) {
@@ -48,7 +49,8 @@ impl State {
         }
     }
 
-    /// Returns how many replicas a waiting gang needs to find all its shards: only the next node has a copy of each.
+    /// Returns how many replicas a waiting gang needs to find all its shards: only the next node
+    /// has a copy of each.
     pub(crate) fn required_holders(&self, job: JobId) -> u32 {
         let holders = self.tables().trainings.get(&job).and_then(|found| found.holders.as_ref());
         let required = |(holders, names): (&Holders, Vec<String>)| {

@@ -14,7 +14,8 @@ const ASSUMED_PAUSE: Millis = Millis(1000);
 
 /// Returns the program's interval, or Young's optimum for the observed failures if that is shorter.
 ///
-/// Exceptions do not count: saving more often would only push out the checkpoints from before a bug.
+/// Exceptions do not count: saving more often would only push out the checkpoints from before a
+/// bug.
 pub(super) fn effective(requested: Millis, spans: &[Span], now: Timestamp) -> Millis {
     let mut failures = 0;
     let mut training = 0;

@@ -40,7 +40,8 @@ impl Training {
 }
 
 impl Edit<'_, '_> {
-    /// Applies the new requests of a report. One for an uncommitted checkpoint waits for its commit.
+    /// Applies the new requests of a report. One for an uncommitted checkpoint waits for its
+    /// commit.
     pub(super) fn on_pins_requested(&mut self, requests: &[PinRequest]) {
         for request in requests {
             if Some(request.id) <= self.training.last_pin {

@@ -122,7 +122,8 @@ impl Edit<'_, '_> {
         self.complete_request(Err(reason));
     }
 
-    /// Schedules the next request: a periodic one, or the one that accompanies the signal before the deadline.
+    /// Schedules the next request: a periodic one, or the one that accompanies the signal before
+    /// the deadline.
     pub(super) fn schedule(&mut self) {
         let now = self.draft.now;
         let interval = self.training.settings.interval;

@@ -29,11 +29,13 @@ pub struct UsageRecord {
     pub replicas: u32,
     /// When the job was created.
     pub submitted: Timestamp,
-    /// When the attempt began to wait in line. One that follows a repair or a change of size has not waited.
+    /// When the attempt began to wait in line. One that follows a repair or a change of size has
+    /// not waited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queued: Option<Timestamp>,
     pub start: Timestamp,
-    /// When the last replica released its resources, or the time up to which a running attempt is counted.
+    /// When the last replica released its resources, or the time up to which a running attempt is
+    /// counted.
     pub end: Timestamp,
     /// By the type of GPU.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -107,8 +109,8 @@ impl UsageRecord {
         UsageRate { milli_gpus: mean(self.gpu_millis()), milli_cpus: mean(self.cpu_millis) }
     }
 
-    /// One summary for each type of GPU, or a single one without a type. The first also carries the amounts that do not
-    /// depend on the type.
+    /// One summary for each type of GPU, or a single one without a type. The first also carries the
+    /// amounts that do not depend on the type.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = (SummaryKey, UsageSummary)> + '_ {
         let types = self.gpus.iter().map(|(name, used)| (name.as_str(), used.gpu_millis));
         let types = types.chain(self.gpus.is_empty().then_some(("", 0)));
@@ -181,7 +183,8 @@ impl Allocation {
         }
     }
 
-    /// Removes a replica. If its node was relabelled meanwhile, its GPUs are taken from the other types.
+    /// Removes a replica. If its node was relabelled meanwhile, its GPUs are taken from the other
+    /// types.
     pub(crate) fn release(&mut self, gpu_type: &str, rate: UsageRate) {
         self.replicas = self.replicas.saturating_sub(1);
         self.milli_cpus = self.milli_cpus.saturating_sub(rate.milli_cpus);

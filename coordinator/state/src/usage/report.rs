@@ -41,8 +41,8 @@ impl UsageQuery<'_> {
 }
 
 impl State {
-    /// The attempts that overlap the query's time and are not summarized yet: first those that have ended, in that
-    /// order, and then the running ones.
+    /// The attempts that overlap the query's time and are not summarized yet: first those that have
+    /// ended, in that order, and then the running ones.
     pub fn usage_records<'s>(
         &'s self,
         query: UsageQuery<'s>,

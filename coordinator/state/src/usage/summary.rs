@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::period::Period;
 use crate::codec::{CodecError, KeyCodec};
 
-/// Whose usage a summary holds. A field is empty if it does not apply, or if a report does not group by it.
+/// Whose usage a summary holds. A field is empty if it does not apply, or if a report does not
+/// group by it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct SummaryKey {
     /// The start of the period.
@@ -43,8 +44,8 @@ impl UsageSummary {
         };
     }
 
-    /// The part from `since` up to `until`. GPU and CPU time are spread evenly, and attempts count at the start. Adjacent
-    /// parts add up to the whole exactly.
+    /// The part from `since` up to `until`. GPU and CPU time are spread evenly, and attempts count
+    /// at the start. Adjacent parts add up to the whole exactly.
     pub(crate) fn part(self, since: Timestamp, until: Timestamp) -> Option<Self> {
         let start = self.start.max(since);
         let end = self.end.min(until);

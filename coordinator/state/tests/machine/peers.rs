@@ -8,7 +8,8 @@ use muster_state::{Apply, Body, Order};
 
 use crate::world::{Shape, World};
 
-/// Two workers, a master that is listed without its port, and the rule that the first worker decides.
+/// Two workers, a master that is listed without its port, and the rule that the first worker
+/// decides.
 fn submit(world: &mut World) -> muster_model::JobId {
     let mut body = world.create("tf", &Shape::ddp(2));
     let Body::Apply(list) = &mut body else { panic!("a creation is an apply") };

@@ -1,6 +1,6 @@
-//! Random histories: any order of submissions, failures, losses, suspensions, deletions and work on nodes keeps all
-//! invariants, and every job finishes once the faults stop. Each history runs at the level of one version, which
-//! must be able to read everything that is written.
+//! Random histories: any order of submissions, failures, losses, suspensions, deletions and work on
+//! nodes keeps all invariants, and every job finishes once the faults stop. Each history runs at
+//! the level of one version, which must be able to read everything that is written.
 
 use muster_model::{
     Ack, ArrayPolicy, CheckpointId, CleanPodPolicy, ExitStatus, JobPhase, Metric, Millis, NodeId,

@@ -1,4 +1,5 @@
-//! Checks that a version of Muster can read a record without losing anything, using `stored_schema.txt`.
+//! Checks that a version of Muster can read a record without losing anything, using
+//! `stored_schema.txt`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

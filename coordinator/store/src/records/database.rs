@@ -6,8 +6,8 @@ use std::time::Duration;
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Closing a database waits for its flush thread, and never returns if that thread has panicked on a
-/// corrupt page. So another thread closes it.
+/// Closing a database waits for its flush thread, and never returns if that thread has panicked on
+/// a corrupt page. So another thread closes it.
 #[derive(Debug)]
 pub(super) struct Database(Option<sled::Db>);
 

@@ -6,8 +6,9 @@
 //!   end     length u32 = 0  crc32 u32  total u64  crc32 of all data u32
 //! ```
 //!
-//! The head's CRC covers the head without the CRC, and the meta; a chunk's covers its number and data; the
-//! end's covers its last two fields. Magic and version stay in these places in every future format.
+//! The head's CRC covers the head without the CRC, and the meta; a chunk's covers its number and
+//! data; the end's covers its last two fields. Magic and version stay in these places in every
+//! future format.
 
 use std::path::Path;
 

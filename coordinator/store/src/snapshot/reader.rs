@@ -12,7 +12,8 @@ use crate::types::ClusterId;
 use super::SnapshotMeta;
 use super::format::{self, HEAD_BYTES, MAX_CHUNK_BYTES};
 
-/// Reads the state of a snapshot in chunks, and checks each one. The file may be deleted in the meantime.
+/// Reads the state of a snapshot in chunks, and checks each one. The file may be deleted in the
+/// meantime.
 #[derive(Debug)]
 pub struct SnapshotReader {
     path: PathBuf,
@@ -56,7 +57,8 @@ impl SnapshotReader {
         &self.meta
     }
 
-    /// The next part of the state, at most 256 KiB; `None` after the last one, if the whole file is intact.
+    /// The next part of the state, at most 256 KiB; `None` after the last one, if the whole file is
+    /// intact.
     ///
     /// # Errors
     /// [`Error::DamagedSnapshot`] or an I/O error.

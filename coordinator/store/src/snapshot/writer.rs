@@ -11,7 +11,8 @@ use crate::types::Position;
 use super::format::{self, MAX_CHUNK_BYTES, MAX_META_BYTES};
 use super::{SnapshotMeta, Snapshots};
 
-/// Writes a snapshot in parts. Call [`SnapshotWriter::finish`] to complete it; otherwise the file is removed.
+/// Writes a snapshot in parts. Call [`SnapshotWriter::finish`] to complete it; otherwise the file
+/// is removed.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     snapshots: Snapshots,
@@ -74,7 +75,8 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Syncs the snapshot and gives it its final name. The log may then be compacted up to it, or reset to it.
+    /// Syncs the snapshot and gives it its final name. The log may then be compacted up to it, or
+    /// reset to it.
     ///
     /// # Errors
     /// [`Error::DiskFull`], [`Error::SyncFailed`] or another I/O error. There is no snapshot then.

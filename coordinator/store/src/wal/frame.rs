@@ -1,4 +1,5 @@
-//! A frame: one batch on disk, with checksum, position, and the information whether it was acknowledged.
+//! A frame: one batch on disk, with checksum, position, and the information whether it was
+//! acknowledged.
 //!
 //! ```text
 //!   0        4        8        12       16              24              32
@@ -9,10 +10,10 @@
 //!   +--------+--------+--------+--------+---------------+---------------+----------+------+
 //! ```
 //!
-//! Little endian. The CRC covers the segment's salt, the frame without its CRC, and the padding, so that
-//! neither old disk blocks nor a payload that looks like a frame are mistaken for one. *Durable up to* is
-//! the newest batch that an fsync had covered when this one was written: if a file is damaged, it shows
-//! whether the damaged part was acknowledged.
+//! Little endian. The CRC covers the segment's salt, the frame without its CRC, and the padding, so
+//! that neither old disk blocks nor a payload that looks like a frame are mistaken for one.
+//! *Durable up to* is the newest batch that an fsync had covered when this one was written: if a
+//! file is damaged, it shows whether the damaged part was acknowledged.
 
 /// Length of a frame's head in bytes.
 pub(crate) const HEAD_BYTES: usize = 32;

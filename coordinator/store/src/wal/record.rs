@@ -61,8 +61,8 @@ pub(crate) fn put_checkpoint(buffer: &mut Vec<u8>, base: Position, state: HardSt
     put_state(buffer, state);
 }
 
-/// Reads all records of a batch. `None` if they do not fill it exactly. Since the CRC matches, that means a
-/// bug or a newer version, not corruption.
+/// Reads all records of a batch. `None` if they do not fill it exactly. Since the CRC matches, that
+/// means a bug or a newer version, not corruption.
 pub(crate) fn read_all(payload: &[u8]) -> Option<Vec<Record>> {
     // One allocation per batch; data and contexts are slices of it.
     let payload = Bytes::copy_from_slice(payload);

@@ -1,13 +1,13 @@
 //! Reads the log at start, and distinguishes torn writes from corruption.
 //!
-//! After a crash, any subset of the blocks that were written since the last completed fsync may be on disk.
-//! So there can be intact frames after the first broken one. Each frame records how far the log was durable
-//! when it was written. If a later frame says that the broken one was durable, acknowledged data is corrupt,
-//! and the log must not be truncated. Otherwise the broken batch was never acknowledged, and the log is
-//! truncated there.
+//! After a crash, any subset of the blocks that were written since the last completed fsync may be
+//! on disk. So there can be intact frames after the first broken one. Each frame records how far
+//! the log was durable when it was written. If a later frame says that the broken one was durable,
+//! acknowledged data is corrupt, and the log must not be truncated. Otherwise the broken batch was
+//! never acknowledged, and the log is truncated there.
 //!
-//! There is one limitation: corruption of the very last acknowledged batch looks like a torn write, because
-//! nothing was written after it.
+//! There is one limitation: corruption of the very last acknowledged batch looks like a torn write,
+//! because nothing was written after it.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};

@@ -8,8 +8,8 @@
 //!   +------------+---------+--------+------------+---------+------+----------+--------------+
 //! ```
 //!
-//! Version and magic stay in these places in every future format, so that old versions of Muster can
-//! recognise new files and refuse them.
+//! Version and magic stay in these places in every future format, so that old versions of Muster
+//! can recognise new files and refuse them.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
@@ -110,7 +110,8 @@ pub(crate) fn number(path: &Path) -> Option<u64> {
         .then(|| stem.parse().ok())?
 }
 
-/// A random number. The standard library seeds its hash maps with one, so no other dependency is needed.
+/// A random number. The standard library seeds its hash maps with one, so no other dependency is
+/// needed.
 pub(crate) fn salt() -> u64 {
     RandomState::new().hash_one(0)
 }

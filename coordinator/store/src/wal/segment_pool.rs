@@ -1,8 +1,9 @@
 //! A pool of preallocated segments, filled by a background thread.
 //!
-//! Writing 16 MiB of zeros takes tens of milliseconds, too long for an append. The pool has two spare
-//! segments. An append with entries may only take one if another remains; the last one is reserved for
-//! terms, votes and compaction marks, so that they can still be written when the disk is full.
+//! Writing 16 MiB of zeros takes tens of milliseconds, too long for an append. The pool has two
+//! spare segments. An append with entries may only take one if another remains; the last one is
+//! reserved for terms, votes and compaction marks, so that they can still be written when the disk
+//! is full.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -50,7 +51,8 @@ struct Pool {
     ready: VecDeque<SpareSegment>,
     /// The last number in a file name. Numbers only make names unique.
     last_number: u64,
-    /// Why the last segment could not be created. The thread retries when the next segment is taken.
+    /// Why the last segment could not be created. The thread retries when the next segment is
+    /// taken.
     failed: Option<io::Error>,
     stopping: bool,
 }
@@ -192,8 +194,8 @@ impl Shared {
     }
 }
 
-/// Opens a spare segment of an earlier process, if it has the right size and nothing but zeros. Only a
-/// head is allowed, written just before a crash, and overwritten with zeros.
+/// Opens a spare segment of an earlier process, if it has the right size and nothing but zeros.
+/// Only a head is allowed, written just before a crash, and overwritten with zeros.
 fn reuse(path: &Path, segment_bytes: u64) -> Option<File> {
     let mut file = File::options().read(true).write(true).open(path).ok()?;
     if file.metadata().ok()?.len() != segment_bytes {

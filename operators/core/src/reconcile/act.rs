@@ -1,4 +1,5 @@
-//! The actions that each phase calls for. They are the same whenever the job is in that phase, so a crash loses none.
+//! The actions that each phase calls for. They are the same whenever the job is in that phase, so a
+//! crash loses none.
 
 use muster_model::{Millis, Rank, Verdict};
 
@@ -161,8 +162,9 @@ impl<'a> Reconciler<'a> {
         })?;
         let node = pod.node.as_deref()?;
         let message = format!(
-            "Pod {} may still run on node {node}, which is not ready, so the gang does not start again yet. If the \
-             node is off, delete it or run `kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute`.",
+            "Pod {} may still run on node {node}, which is not ready, so the gang does not start \
+             again yet. If the node is off, delete it or run `kubectl taint node {node} \
+             {OUT_OF_SERVICE}=nodeshutdown:NoExecute`.",
             pod.name
         );
         self.outcome.warn("NodeUnreachable", message.clone());

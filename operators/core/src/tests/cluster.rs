@@ -1,4 +1,5 @@
-//! A model of an API server, a scheduler and kubelets. It checks the safety rules whenever a process starts.
+//! A model of an API server, a scheduler and kubelets. It checks the safety rules whenever a
+//! process starts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -47,7 +47,8 @@ fn a_failed_rank_restarts_the_gang_and_the_cause_is_blamed_before_its_victim() {
     operator.settle(&mut cluster);
     assert_eq!(
         message(&cluster),
-        "Pod j-worker-1 (rank 2) ended with exit code 1; the whole gang restarts as generation 2.\nIts last lines:\n\
+        "Pod j-worker-1 (rank 2) ended with exit code 1; the whole gang restarts as generation \
+         2.\nIts last lines:\n\
          step 7\nValueError: bad batch"
     );
     assert_eq!(*grace(&cluster, "j-master-0"), 3);

@@ -50,7 +50,8 @@ impl Operator {
         self.round.is_some()
     }
 
-    /// If the next action creates a pod: whether it would succeed although a later generation has pods.
+    /// If the next action creates a pod: whether it would succeed although a later generation has
+    /// pods.
     pub(super) fn would_create_late(&self, cluster: &Cluster) -> Option<bool> {
         let round = self.round.as_ref()?;
         let Action::CreatePod(rank) = round.actions.front()? else { return None };

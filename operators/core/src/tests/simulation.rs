@@ -1,6 +1,6 @@
-//! Random histories: two operators with stale caches that crash between any two actions, failing ranks, deleted pods, lost
-//! nodes, a tight quota, and edits. [`Cluster`] checks that no rank and no two generations ever run twice at a time. Once
-//! the faults end, every job must succeed.
+//! Random histories: two operators with stale caches that crash between any two actions, failing
+//! ranks, deleted pods, lost nodes, a tight quota, and edits. [`Cluster`] checks that no rank and
+//! no two generations ever run twice at a time. Once the faults end, every job must succeed.
 
 use muster_model::annotations::OPERATOR_STATE;
 use serde_json::json;
@@ -68,7 +68,8 @@ impl Simulation {
 
     fn operate(&mut self) {
         let Self { random, cluster, operators, pause } = self;
-        // The worst moment to freeze is before a creation, and the worst to go on is within a later generation.
+        // The worst moment to freeze is before a creation, and the worst to go on is within a later
+        // generation.
         match operators[1].would_create_late(cluster) {
             Some(true) => {
                 *pause = 0;

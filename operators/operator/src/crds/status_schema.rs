@@ -1,5 +1,5 @@
-//! The schema of a job's status. It is as strict as that of upstream's CRDs, and merges lists by the
-//! same keys, so that the operator's writes have the same outcome with either.
+//! The schema of a job's status. It is as strict as that of upstream's CRDs, and merges lists by
+//! the same keys, so that the operator's writes have the same outcome with either.
 
 use muster_kinds::Resource;
 use serde_json::{Value, json};

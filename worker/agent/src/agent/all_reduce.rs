@@ -132,7 +132,8 @@ impl AllReduces {
             let uses_gpus = !selection.uuids.is_empty();
             let (process, mut channel, setup) = self.start(selection, &settings, tasks)?;
             match channel.ask(json!(setup), NCCL_TIMEOUT).await {
-                // A library that does not suit the machine may crash, which is no fault of the node.
+                // A library that does not suit the machine may crash, which is no fault of the
+                // node.
                 Err(Error::Crashed) if uses_gpus => {
                     let note = format!("its GPUs are not checked: {}", Error::Crashed);
                     selection = Selection { note: Some(note), ..Selection::default() };

@@ -1,4 +1,5 @@
-//! Blob transfer between agents. The nodes of a gang need the same image and folder at the same time, so they pass them on.
+//! Blob transfer between agents. The nodes of a gang need the same image and folder at the same
+//! time, so they pass them on.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -62,7 +63,8 @@ impl Source for OtherAgent {
     }
 }
 
-/// The image store at `root`, as a source for other agents. Starts a task that deletes downloads once they have expired.
+/// The image store at `root`, as a source for other agents. Starts a task that deletes downloads
+/// once they have expired.
 pub(super) fn local_images(root: &Path, tasks: &Tasks) -> Arc<dyn Source> {
     let folder = root.to_owned();
     tasks.spawn(EXPIRE_DOWNLOADS, async move { Err::<(), _>(expire_downloads(&folder).await) });

@@ -27,8 +27,8 @@ pub struct NodeCaches {
     pub data: PathBuf,
     /// The directory of the environments. Images are stored next to it.
     pub environments: PathBuf,
-    /// The limit for all caches together, in bytes. By default, each cache adds its percentage to the budget of the file
-    /// system that it is on.
+    /// The limit for all caches together, in bytes. By default, each cache adds its percentage to
+    /// the budget of the file system that it is on.
     pub budget: Option<u64>,
 }
 
@@ -52,7 +52,8 @@ impl CacheKind {
         }
     }
 
-    /// The default share, in percent of the file system. An explicit budget is divided in the same proportions.
+    /// The default share, in percent of the file system. An explicit budget is divided in the same
+    /// proportions.
     fn percent(self) -> u64 {
         match self {
             Self::Environments | Self::Images => 25,
@@ -78,7 +79,8 @@ impl NodeCaches {
         }
     }
 
-    /// Saves the settings for [`NodeCaches::load`]. A failure is only logged, so that an agent starts on a full disk.
+    /// Saves the settings for [`NodeCaches::load`]. A failure is only logged, so that an agent
+    /// starts on a full disk.
     pub(super) fn save(&self) {
         let save = || {
             let absolute =

@@ -1,4 +1,5 @@
-//! Calls from the coordinator: logs, files, programs and ports. Each is served by a task and a stream of its own.
+//! Calls from the coordinator: logs, files, programs and ports. Each is served by a task and a
+//! stream of its own.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -161,7 +161,8 @@ impl Config {
     }
 
     fn local_address_for(&self, authority: &str) -> Result<String, Error> {
-        // Connecting a datagram socket sends nothing: it only asks the kernel which address it would use.
+        // Connecting a datagram socket sends nothing: it only asks the kernel which address it
+        // would use.
         let probe = |local: &str| -> std::io::Result<IpAddr> {
             let socket = UdpSocket::bind(local)?;
             socket.connect(authority)?;

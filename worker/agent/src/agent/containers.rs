@@ -84,8 +84,9 @@ impl Containers {
             RuntimeChoice::Process if is_needed => {
                 return Err(ImageError {
                     reason: format!(
-                        "image {} is not available: no rule of the image map matches it, and only processes run here; add a rule, \
-                         or let containers run (--runtime auto, or the annotation {RUNTIME})",
+                        "image {} is not available: no rule of the image map matches it, and only \
+                         processes run here; add a rule, or let containers run (--runtime auto, or \
+                         the annotation {RUNTIME})",
                         request.image
                     ),
                     permanent: true,
@@ -132,9 +133,9 @@ impl Containers {
                 self.sockets.iter().map(|socket| socket.display().to_string()).collect();
             return Err(ImageError {
                 reason: format!(
-                    "image {} is to run in a container, and no engine listens on this node; install Podman and start it \
-                     with systemctl enable --now podman.socket, or name the socket of an engine with --engine (looked \
-                     at {})",
+                    "image {} is to run in a container, and no engine listens on this node; \
+                     install Podman and start it with systemctl enable --now podman.socket, or \
+                     name the socket of an engine with --engine (looked at {})",
                     request.image,
                     tried.join(", ")
                 ),
@@ -177,8 +178,8 @@ impl Containers {
         }))
     }
 
-    /// Like [`Self::fetch`], but always into the node's own store. An image that the engine has is copied from there,
-    /// because it may have been built on this node.
+    /// Like [`Self::fetch`], but always into the node's own store. An image that the engine has is
+    /// copied from there, because it may have been built on this node.
     fn fetch_for_service(
         &self,
         request: &ImageRequest<'_>,
@@ -188,8 +189,9 @@ impl Containers {
     ) -> Result<Option<ExecutionEnvironment>, ImageError> {
         let puller = self.puller.as_ref().ok_or_else(|| ImageError {
             reason: format!(
-                "image {} cannot be served on this node: an engine would leave its ports open to everybody, and the \
-                 agent may not mount images itself; run the agent as root, or allow it user namespaces",
+                "image {} cannot be served on this node: an engine would leave its ports open to \
+                 everybody, and the agent may not mount images itself; run the agent as root, or \
+                 allow it user namespaces",
                 request.image
             ),
             permanent: true,

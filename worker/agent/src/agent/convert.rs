@@ -135,10 +135,11 @@ pub(super) fn order(wire: wire::Order) -> Option<(ReplicaId, Fence, Order)> {
             match serde_json::from_slice::<LaunchSpec>(&prepare.launch_spec) {
                 Ok(spec) => Order::Prepare(Box::new(spec)),
                 Err(error) => {
-                    warn!(%error, "a launch specification cannot be read; is the agent older than the coordinator?");
+                    warn!(%error, "a launch specification cannot be read; is the agent older than \
+                        the coordinator?");
                     Order::Unreadable(format!(
-                        "the agent (version {}) cannot read what the coordinator wants started: {error}; update the \
-                         agent",
+                        "the agent (version {}) cannot read what the coordinator wants started: \
+                         {error}; update the agent",
                         env!("CARGO_PKG_VERSION")
                     ))
                 }

@@ -525,7 +525,8 @@ impl Agent {
         self.lease_tracker.lock()
     }
 
-    /// A long lease does not slow down heartbeats, because their answers keep watched replicas alive.
+    /// A long lease does not slow down heartbeats, because their answers keep watched replicas
+    /// alive.
     fn heartbeat_interval(&self) -> Duration {
         self.lease.min(INITIAL_LEASE) / HEARTBEATS_PER_LEASE
     }
@@ -549,7 +550,8 @@ impl Agent {
             self.lease_tracker().next_heartbeat(since_boot());
         let is_full = machine::is_disk_full(&self.data, self.disk_full);
         if is_full == Some(true) && !self.disk_full {
-            warn!(data = %self.data.display(), "the disk is almost full; this node takes no new jobs until there is room");
+            warn!(data = %self.data.display(), "the disk is almost full; this node takes no new \
+                jobs until there is room");
         }
         self.disk_full = is_full.unwrap_or(self.disk_full);
         let silent = self.silent_replicas();
@@ -705,8 +707,9 @@ impl Agent {
         reports
     }
 
-    /// Sends reports, but none before the full state, which answers the `Welcome`. Otherwise an exit
-    /// could overtake metrics or outputs that the coordinator has missed, and it would ignore them.
+    /// Sends reports, but none before the full state, which answers the `Welcome`. Otherwise an
+    /// exit could overtake metrics or outputs that the coordinator has missed, and it would ignore
+    /// them.
     async fn report(&mut self, reports: Vec<wire::Report>) {
         if self.is_welcomed && !reports.is_empty() {
             self.send(ToCoordinator::Reports(wire::Reports { reports })).await;

@@ -52,7 +52,8 @@ pub fn gpu_target(machine: &Machine) -> Gpu {
             Gpu::Cuda { driver, is_before_turing }
         }
         None => {
-            warn!(driver = ?machine.driver, "cannot parse the NVIDIA driver's version; environments are built without CUDA");
+            warn!(driver = ?machine.driver, "cannot parse the NVIDIA driver's version; \
+                environments are built without CUDA");
             Gpu::None
         }
     }
@@ -221,8 +222,8 @@ impl MappedImages {
                         variables.push(("VIRTUAL_ENV".into(), active.to_owned()));
                     } else {
                         warning = Some(format!(
-                            "the environment {active}, which was active where the job was submitted, is not on this node; the \
-                             node's own programs are used"
+                            "the environment {active}, which was active where the job was \
+                             submitted, is not on this node; the node's own programs are used"
                         ));
                     }
                 }

@@ -48,7 +48,8 @@ pub(super) async fn send(
     archiving.await?
 }
 
-/// Archives the wanted files of a folder. `sent` lists the files that were sent to the node with the job. Blocks.
+/// Archives the wanted files of a folder. `sent` lists the files that were sent to the node with
+/// the job. Blocks.
 fn write_archive(
     folder: &WorkingFolder,
     sent: Option<&List>,
@@ -61,7 +62,8 @@ fn write_archive(
         .any(|component| !matches!(component, Component::Normal(_) | Component::CurDir))
     {
         return Err(io::Error::other(format!(
-            "{} must be a path in the folder that the job runs in; for other files run `muster exec JOB -- tar -cf - PATH`",
+            "{} must be a path in the folder that the job runs in; for other files run `muster \
+             exec JOB -- tar -cf - PATH`",
             wanted.path
         )));
     }

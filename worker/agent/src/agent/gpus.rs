@@ -106,7 +106,8 @@ async fn check_periodically(
         // A broken driver may block for a long time.
         (broken, xids) = spawn_blocking(check).await?;
         if !broken.is_empty() {
-            warn!(gpus = ?broken, "GPUs are not offered any more; stop the agent, reset their cards with `nvidia-smi -r`, and start the agent");
+            warn!(gpus = ?broken, "GPUs are not offered any more; stop the agent, reset their \
+                cards with `nvidia-smi -r`, and start the agent");
             sender.send_modify(|known| known.extend(broken));
         }
     }

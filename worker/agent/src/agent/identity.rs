@@ -56,8 +56,8 @@ pub(super) struct Identity {
     stored: IdentityFile,
 }
 
-/// Makes the agent of a data directory the one that has registered its node, unless it has already joined a cluster under
-/// another id. Returns whether the agent has that id now.
+/// Makes the agent of a data directory the one that has registered its node, unless it has already
+/// joined a cluster under another id. Returns whether the agent has that id now.
 ///
 /// # Errors
 /// When the identity cannot be read or written.

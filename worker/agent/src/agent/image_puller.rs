@@ -132,7 +132,8 @@ impl ImagePuller {
         let mut backoff = RATE_LIMIT_BACKOFF;
         let found = loop {
             let found = self.find_or_pull(request, logins, retry_fully, progress);
-            // A replica waits for the limit to pass, as on Kubernetes, and does not use up restarts.
+            // A replica waits for the limit to pass, as on Kubernetes, and does not use up
+            // restarts.
             match &found {
                 Err(error)
                     if error.class() == ErrorClass::RateLimited && request.cancel.is_some() =>
@@ -165,7 +166,8 @@ impl ImagePuller {
         );
         let found = found.map_err(|error| ImageError {
             reason: format!(
-                "image {} cannot be pulled: {error}. To run the command with the node's own programs, {advice}",
+                "image {} cannot be pulled: {error}. To run the command with the node's own \
+                 programs, {advice}",
                 request.image
             ),
             permanent: error.is_permanent(),
@@ -244,7 +246,8 @@ impl ImagePuller {
         }
     }
 
-    /// Finds the image that an engine calls `id`, or else adds the archive that `export` writes. Blocks.
+    /// Finds the image that an engine calls `id`, or else adds the archive that `export` writes.
+    /// Blocks.
     pub(super) fn import(
         &self,
         request: &ImageRequest<'_>,
@@ -290,7 +293,8 @@ fn open_archive(path: &Path, rights: &Confinement) -> Result<File, Error> {
     opened.flatten().map_err(|error| Error::Archive {
         path: path.to_owned(),
         problem: format!(
-            "{} cannot open it ({error}); a node that isolates users needs a tar file that the job's account may read",
+            "{} cannot open it ({error}); a node that isolates users needs a tar file that the \
+             job's account may read",
             rights.account.name
         ),
     })

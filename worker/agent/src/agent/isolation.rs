@@ -17,15 +17,16 @@ use crate::runtime::ACCOUNTS_DIR;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "{count} replicas still run as the user that owns {}; start the agent as before, run `muster nodes drain`, and try \
-         again when they have ended",
+        "{count} replicas still run as the user that owns {}; start the agent as before, run \
+         `muster nodes drain`, and try again when they have ended",
         path.display()
     )]
     ReplicasRunning { path: PathBuf, count: usize },
     #[error("{} is in use by another agent; stop it first", .0.display())]
     InUse(PathBuf),
     #[error(
-        "{} belongs to another user than root, and is not just an agent's; give the agent a data directory of its own",
+        "{} belongs to another user than root, and is not just an agent's; give the agent a data \
+         directory of its own",
         .0.display()
     )]
     Foreign(PathBuf),

@@ -232,7 +232,8 @@ impl Link {
                 }
             };
             if !logged_failures.contains(&failure) {
-                warn!(reason = %failure, "no session with the coordinator; running jobs continue; reconnecting");
+                warn!(reason = %failure, "no session with the coordinator; running jobs continue; \
+                    reconnecting");
                 logged_failures.insert(failure);
             }
             backoff.wait().await;

@@ -48,7 +48,8 @@ pub(super) fn query(job_uid: String, replica: &str, generation: u32) -> LogQuery
 /// Builds the placeholder for lines that log rotation deleted before they were read.
 fn gap(bytes: u64, next: Option<&Entry>) -> wire::LogLine {
     let text = format!(
-        "muster: about {} MB of this log are missing here: it outgrew the node's limit (--log-limit)",
+        "muster: about {} MB of this log are missing here: it outgrew the node's limit \
+         (--log-limit)",
         bytes.div_ceil(1_000_000)
     );
     wire::LogLine {

@@ -1,5 +1,6 @@
 //! Fetches the folders that were sent with jobs. It tries the upstream agent of the gang first,
-//! then the members, and then the other agents of the gang. Also fetches the folders that trials start from.
+//! then the members, and then the other agents of the gang. Also fetches the folders that trials
+//! start from.
 
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
@@ -18,7 +19,8 @@ use super::blobs::other_agent;
 use super::caches::{CacheKind, NodeCaches};
 use super::link::{Link, explain};
 
-/// How long a parent's folder may be unavailable, as it is while a leader is elected or an agent restarts.
+/// How long a parent's folder may be unavailable, as it is while a leader is elected or an agent
+/// restarts.
 const PARENT_TIMEOUT: Duration = Duration::from_secs(30);
 const PARENT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +74,8 @@ impl SentFolders {
         Ok(Arc::new(FolderSource::new(self.store()?, self.arrivals.clone())))
     }
 
-    /// Writes the folder of a replica's job to `target`, which already holds the folder `previous` if that is given. Blocks.
+    /// Writes the folder of a replica's job to `target`, which already holds the folder `previous`
+    /// if that is given. Blocks.
     pub(super) fn materialize(
         &self,
         spec: &LaunchSpec,

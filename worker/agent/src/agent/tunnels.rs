@@ -1,4 +1,5 @@
-//! Connects the gateways of all members with this node's replicas of services. See `muster/v1/tunnel.proto`.
+//! Connects the gateways of all members with this node's replicas of services. See
+//! `muster/v1/tunnel.proto`.
 
 mod endpoints;
 
@@ -31,8 +32,8 @@ const TUNNEL_TASK: TaskKind =
 
 const RECONNECT_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
-/// The part of a grace period that is left for the program after its connections have been drained, unless that is more
-/// than half.
+/// The part of a grace period that is left for the program after its connections have been drained,
+/// unless that is more than half.
 const MIN_TERMINATION_TIME: Millis = Millis(5_000);
 const BUFFER_BYTES: usize = 32 << 10;
 
@@ -120,7 +121,8 @@ impl Tunnels {
         }
     }
 
-    /// Stops a replica within `grace`. A replica of a service first finishes the requests that it has.
+    /// Stops a replica within `grace`. A replica of a service first finishes the requests that it
+    /// has.
     pub(super) fn drain_and_stop(&self, id: ReplicaId, fence: Fence, grace: Millis) {
         let tunnels = self.0.replicas.lock().get_mut(&(id, fence)).map(|replica| {
             replica.is_draining = true;

@@ -100,7 +100,8 @@ impl PeerListener {
             }
             (listener, _) => {
                 let error = listener.err();
-                warn!(%ip, ?error, "no listener for other agents; they will not ask this one for a leader");
+                warn!(%ip, ?error, "no listener for other agents; they will not ask this one for a \
+                    leader");
                 Ok(None)
             }
         }

@@ -52,8 +52,8 @@ impl Check {
     }
 }
 
-/// Checks the machine as an agent would find it if it had this process's user, limits and variables.
-/// `environments` is the directory of the Python environments, which may contain NCCL.
+/// Checks the machine as an agent would find it if it had this process's user, limits and
+/// variables. `environments` is the directory of the Python environments, which may contain NCCL.
 pub fn diagnose(environments: &Path) -> Vec<Finding> {
     let sysfs = std::env::var_os("MUSTER_SYSFS").unwrap_or_else(|| "/sys".into());
     let sysfs = Path::new(&sysfs);

@@ -78,7 +78,8 @@ pub(super) fn detect() -> DetectedGpus {
         Ok(found) => found,
         Err(NvmlError::LibloadingError(_)) => return DetectedGpus::default(),
         Err(error) => {
-            warn!(%error, "the NVIDIA driver is installed but does not work; no GPU is offered until it does");
+            warn!(%error, "the NVIDIA driver is installed but does not work; no GPU is offered \
+                until it does");
             return DetectedGpus::default();
         }
     };
@@ -128,7 +129,8 @@ pub(super) fn cards(gpus: &[Gpu]) -> BTreeMap<u32, Card> {
         Ok((gpu.index, Card { index: gpu.card, minor }))
     };
     gpus.iter().map(card).collect::<Result<_, NvmlError>>().unwrap_or_else(|error| {
-        warn!(%error, "the driver does not name the device files of GPUs; they are not isolated, and confined jobs cannot open any");
+        warn!(%error, "the driver does not name the device files of GPUs; they are not isolated, \
+            and confined jobs cannot open any");
         BTreeMap::new()
     })
 }

@@ -59,9 +59,9 @@ pub(crate) fn network_variables(address: &str, topology: &Topology) -> Vec<(&'st
 
 /// Returns the variables that name the interface of the node's address.
 ///
-/// Without them, gloo resolves the host name, which yields 127.0.1.1 on Debian. NCCL takes the first
-/// interface that it finds, which may be a bridge, a tunnel or the link to a BMC. NCCL is left to
-/// choose only if its data goes over sockets and another network might be faster.
+/// Without them, gloo resolves the host name, which yields 127.0.1.1 on Debian. NCCL takes the
+/// first interface that it finds, which may be a bridge, a tunnel or the link to a BMC. NCCL is
+/// left to choose only if its data goes over sockets and another network might be faster.
 fn socket_variables(
     address: &str,
     assignments: &[Assignment],
@@ -89,10 +89,13 @@ fn interface_of<'a>(address: &str, assignments: &'a [Assignment]) -> Option<&'a 
         return Some(interface);
     }
     if !first.is_routable() {
-        warn!(%address, %interface, first = %first.address, "the node's address is not the first of its interface, so the interface is not given to ranks; set GLOO_SOCKET_IFNAME and NCCL_SOCKET_IFNAME for the agent");
+        warn!(%address, %interface, first = %first.address, "the node's address is not the first \
+            of its interface, so the interface is not given to ranks; set GLOO_SOCKET_IFNAME and \
+            NCCL_SOCKET_IFNAME for the agent");
         return None;
     }
-    warn!(%address, %interface, first = %first.address, "ranks announce the first address of the node's interface; other nodes must be able to reach it");
+    warn!(%address, %interface, first = %first.address, "ranks announce the first address of the \
+        node's interface; other nodes must be able to reach it");
     Some(interface)
 }
 
@@ -100,7 +103,8 @@ fn interface_of<'a>(address: &str, assignments: &'a [Assignment]) -> Option<&'a 
 mod tests {
     use super::*;
 
-    /// Returns the interfaces for gloo and NCCL of the node 10.1.0.5, given pairs of `NAME=ADDRESS`.
+    /// Returns the interfaces for gloo and NCCL of the node 10.1.0.5, given pairs of
+    /// `NAME=ADDRESS`.
     fn selected(interfaces: &str, has_rdma: bool) -> String {
         let assignment = |pair: &str| {
             let (name, address) = pair.split_once('=').unwrap();

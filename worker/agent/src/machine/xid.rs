@@ -11,9 +11,9 @@ use tracing::{info, warn};
 use super::gpu::Gpu;
 use super::gpu_health::GpuMonitor;
 
-/// The XIDs after which NVIDIA's catalog prescribes a reset of the card or the node. 109 is left out
-/// because programs cause it too. Whether 144 to 150 and 154 need a reset depends on their details,
-/// and shows in the card's recovery action.
+/// The XIDs after which NVIDIA's catalog prescribes a reset of the card or the node. 109 is left
+/// out because programs cause it too. Whether 144 to 150 and 154 need a reset depends on their
+/// details, and shows in the card's recovery action.
 const DEFAULT_FATAL_XIDS: [u64; 16] =
     [46, 48, 62, 64, 74, 79, 95, 110, 119, 120, 136, 140, 143, 155, 156, 158];
 /// The maximum number of events read from a card in one poll.
@@ -22,7 +22,8 @@ const MAX_EVENTS_PER_POLL: usize = 1000;
 /// The value of `MUSTER_FATAL_XIDS` is malformed.
 #[derive(Debug, Error)]
 #[error(
-    "MUSTER_FATAL_XIDS={0} is not a list of XIDs to add or, with a minus, to remove, such as 109,-74"
+    "MUSTER_FATAL_XIDS={0} is not a list of XIDs to add or, with a minus, to remove, such as \
+     109,-74"
 )]
 pub struct InvalidXids(String);
 

@@ -93,8 +93,8 @@ pub struct ImageRequest<'a> {
     pub rights: Option<&'a Confinement>,
     /// Whether a container engine may run the image. Its containers are not confined.
     pub allows_engine: bool,
-    /// Whether the pod is a replica of a service. It may get its image from an engine, but does not run in one, because
-    /// the shim cannot make the ports of an engine's containers private.
+    /// Whether the pod is a replica of a service. It may get its image from an engine, but does not
+    /// run in one, because the shim cannot make the ports of an engine's containers private.
     pub is_service: bool,
 }
 

@@ -40,8 +40,8 @@ async fn a_container_is_its_image_and_what_the_manifest_says() {
     assert_eq!(node.run(&spec).await, ExitStatus::Code(0));
     assert_eq!(node.output(&spec).await, "from the image with arguments\n");
 
-    let text = "cat made; pwd; echo $PATH $OWN $HOME; grep ' /cache ' /proc/mounts | cut -d' ' -f3; \
-                echo to the other side >&2; exit 3";
+    let text = "cat made; pwd; echo $PATH $OWN $HOME; grep ' /cache ' /proc/mounts | cut -d' ' \
+                -f3; echo to the other side >&2; exit 3";
     let mut main = script("main", text);
     main.working_dir = Some("/data".into());
     main.env = vec![env("OWN", "variable")];
@@ -73,8 +73,8 @@ async fn a_container_has_its_secrets_as_files_and_variables_and_shares_its_claim
     let Some(lab) = Lab::with_containers() else { return };
     let mut node = lab.open().await;
     let source = SourceRef { kind: SourceKind::Secret, name: "key".into() };
-    let text = "cat /keys/token /one; echo $TOKEN; (echo x > /keys/new) 2>/dev/null || echo refused; \
-                echo kept > /data/file";
+    let text = "cat /keys/token /one; echo $TOKEN; (echo x > /keys/new) 2>/dev/null || echo \
+                refused; echo kept > /data/file";
     let mut main = script("main", text);
     let single_file = VolumeMount { sub_path: "token".into(), ..mount("keys", "/one") };
     main.mounts = vec![mount("keys", "/keys"), single_file, mount("data", "/data")];

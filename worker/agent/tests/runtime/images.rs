@@ -21,7 +21,8 @@ async fn what_the_image_says_counts_unless_the_manifest_says_otherwise() {
     let Some(lab) = Lab::with_images(image()) else { return };
     let mut node = lab.open().await;
     let bare = || ContainerSpec { command: Vec::new(), args: Vec::new(), ..script("main", "") };
-    let inspect = "id -un; id -gn; pwd; echo $COLOUR $HOME; ls /; echo 1 > /dev/stdout; test -w /srv || echo read-only";
+    let inspect = "id -un; id -gn; pwd; echo $COLOUR $HOME; ls /; echo 1 > /dev/stdout; test -w \
+        /srv || echo read-only";
     for (rank, container, expected) in [
         (1, bare(), "from the image by itself\n"),
         (
@@ -54,7 +55,8 @@ async fn what_the_image_says_counts_unless_the_manifest_says_otherwise() {
 async fn containers_write_for_themselves_and_share_volumes() {
     let Some(lab) = Lab::with_images(json!({"Env": ["PATH=/bin"]})) else { return };
     let mut node = lab.open().await;
-    let text = "echo mine > /own; echo ours > /deep/in/it/shared; cat /etc/hosts > /dev/null; cat /own /deep/in/it/shared";
+    let text = "echo mine > /own; echo ours > /deep/in/it/shared; cat /etc/hosts > /dev/null; cat \
+        /own /deep/in/it/shared";
     let mut spec = replica(&lab.job, script("main", text));
     spec.role
         .pod

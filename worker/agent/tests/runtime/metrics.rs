@@ -24,7 +24,8 @@ while Handler.asked < 2:
     server.handle_request()
 ";
 
-/// Writes two scalars as `tf.summary` does: records of `Event { wall_time, summary { value { tag, simple_value } } }`.
+/// Writes two scalars as `tf.summary` does: records of `Event { wall_time, summary { value { tag,
+/// simple_value } } }`.
 const TF_EVENTS_WRITER: &str = r"
 import os, struct
 os.makedirs('/metrics/run', exist_ok=True)

@@ -143,7 +143,8 @@ async fn memory_is_limited_private_and_shared_within_the_replica() {
     let marker = format!("muster-test-{}", lab.job);
     let gate = lab.path("gate");
     let write = format!(
-        "echo > /dev/shm/{marker}; head -c 3000000 /dev/zero > /dev/shm/big || echo full; echo > {}; sleep 1000",
+        "echo > /dev/shm/{marker}; head -c 3000000 /dev/zero > /dev/shm/big || echo full; echo > \
+         {}; sleep 1000",
         gate.display()
     );
     let side = mounted(script("side", &write), vec![mount_at("shm", "/dev/shm")]);
@@ -176,8 +177,8 @@ async fn paths_of_the_machine_are_checked_made_and_mounted() {
     fs::create_dir_all(folder.join("data/sub")).unwrap();
     fs::write(folder.join("data/file"), "data").unwrap();
     fs::write(folder.join("config"), "config").unwrap();
-    let text = "cat /data/file /config.txt; echo w > /data/written; (echo ro > /ro/x) 2>/dev/null || echo refused; \
-                echo sub > /sub/s; ls -d /made";
+    let text = "cat /data/file /config.txt; echo w > /data/written; (echo ro > /ro/x) 2>/dev/null \
+                || echo refused; echo sub > /sub/s; ls -d /made";
     let read_only = VolumeMount { read_only: true, ..mount_at("data", "/ro") };
     let sub = VolumeMount { sub_path: "sub/new".into(), ..mount_at("data", "/sub") };
     let main = mounted(
@@ -342,8 +343,8 @@ async fn each_replica_has_a_tmp_of_its_own_with_what_it_names_there() {
     let name = format!("muster-{}", std::process::id());
     let data = folder.display();
     let text = format!(
-        "ls -A /tmp | grep -c {name}; echo x > /tmp/{name}; echo x > /dev/shm/{name}; cat /tmp/{name}; \
-         echo y > {data}/y; stat -c %a /tmp"
+        "ls -A /tmp | grep -c {name}; echo x > /tmp/{name}; echo x > /dev/shm/{name}; cat \
+         /tmp/{name}; echo y > {data}/y; stat -c %a /tmp"
     );
     for rank in 1..3 {
         let mut spec = at_rank(replica(&lab.job, script("main", &text)), rank);

@@ -92,7 +92,8 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
     fs::create_dir_all(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
     let text = "echo made > /no-such-root/v/file; cat /no-such-root/v/file; df /dev/shm | tail -1; \
-                echo > /no-such-root/host/x; ls /etc/passwd; (echo > /no-such-root/y) 2>/dev/null || echo refused";
+                echo > /no-such-root/host/x; ls /etc/passwd; (echo > /no-such-root/y) 2>/dev/null \
+                || echo refused";
     let mut main = script("main", text);
     main.mounts = vec![
         mount("v", "/no-such-root/v"),

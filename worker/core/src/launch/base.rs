@@ -4,15 +4,16 @@
 //!
 //! * **portable**, passed to every container: who and where (`HOME USER LOGNAME SHELL LANG LANGUAGE
 //!   LC_* TZ TMPDIR TERM`), how to reach the network (`*_PROXY` in both cases, `SSL_CERT_FILE
-//!   SSL_CERT_DIR REQUESTS_CA_BUNDLE CURL_CA_BUNDLE PIP_CERT NODE_EXTRA_CA_CERTS GIT_SSL_CAINFO`), how
-//!   ranks reach each other (`NCCL_* FI_* UCX_* GLOO_SOCKET_IFNAME TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all
-//!   run in the machine's own network), and where programs keep their files and models (`XDG_* TORCH_HOME HF_HOME
-//!   HF_HUB_CACHE TRANSFORMERS_CACHE`);
-//! * **host**, passed only to a container whose image is mapped to no environment and which therefore
-//!   runs in that of the machine: search paths (`LD_LIBRARY_PATH LIBRARY_PATH CPATH PYTHONPATH
-//!   PYTHONHOME VIRTUAL_ENV CONDA_* PYENV_* MODULE*`), accelerator and collective libraries
-//!   (`CUDA_HOME CUDA_PATH ROCM_* GLOO_*`), thread counts (`OMP_* MKL_* KMP_*`) and
-//!   settings of Hugging Face's hub (`HF_HUB_*`).
+//!   SSL_CERT_DIR REQUESTS_CA_BUNDLE CURL_CA_BUNDLE PIP_CERT NODE_EXTRA_CA_CERTS
+//!   GIT_SSL_CAINFO`), how ranks reach each other (`NCCL_* FI_* UCX_* GLOO_SOCKET_IFNAME
+//!   TP_SOCKET_IFNAME HYDRA_IFACE I_MPI_HYDRA_IFACE`: all run in the machine's own network), and
+//!   where programs keep their files and models (`XDG_* TORCH_HOME HF_HOME HF_HUB_CACHE
+//!   TRANSFORMERS_CACHE`);
+//! * **host**, passed only to a container whose image is mapped to no environment and which
+//!   therefore runs in that of the machine: search paths (`LD_LIBRARY_PATH LIBRARY_PATH CPATH
+//!   PYTHONPATH PYTHONHOME VIRTUAL_ENV CONDA_* PYENV_*
+//!   MODULE*`), accelerator and collective libraries (`CUDA_HOME CUDA_PATH ROCM_*
+//!   GLOO_*`), thread counts (`OMP_* MKL_* KMP_*`) and settings of Hugging Face's hub (`HF_HUB_*`).
 //!
 //! `PATH` is treated by [`path_of`].
 

@@ -6,7 +6,8 @@ use super::environment::value_of;
 use super::error::Error;
 use super::expand::expand;
 
-/// The argument list: `command` and then `args`, each with its `$(NAME)` replaced from `environment`.
+/// The argument list: `command` and then `args`, each with its `$(NAME)` replaced from
+/// `environment`.
 ///
 /// # Errors
 /// When `command` is empty, or an argument holds a NUL byte.

@@ -3,12 +3,12 @@
 //! Layers, each of which overrides the ones before it:
 //!
 //! 1. the marker of the replica ([`super::MARKER_VARIABLE`]);
-//! 2. `PATH` with the image's environment in front, and the portable variables of the agent; in a container of
-//!    its own image only the network variables ([`super::network_variables`]);
+//! 2. `PATH` with the image's environment in front, and the portable variables of the agent; in a
+//!    container of its own image only the network variables ([`super::network_variables`]);
 //! 3. the host variables of the agent, when the image is mapped to no environment;
 //! 4. the variables of the image's environment;
-//! 5. what the manifest sets: the entries of `envFrom`, then `env` in its order, where `$(NAME)` expands to a
-//!    variable that is defined before it, in any layer;
+//! 5. what the manifest sets: the entries of `envFrom`, then `env` in its order, where `$(NAME)`
+//!    expands to a variable that is defined before it, in any layer;
 //! 6. what the job kind injects, except where it yields to the manifest (`user_wins`);
 //! 7. `MUSTER_*`, which tell a program where it runs;
 //! 8. the visible GPUs: their indices, or nothing on a node that has GPUs for other replicas.

@@ -7,11 +7,11 @@ use super::environment::NodeFacts;
 /// The index of a pod among those of its Job (`k8s.io/api/batch/v1`).
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
-/// The value of a field path, `None` for a path that is not known. A label or annotation that is not
-/// set has the empty value, as in Kubernetes.
+/// The value of a field path, `None` for a path that is not known. A label or annotation that is
+/// not set has the empty value, as in Kubernetes.
 ///
-/// The labels are those that the coordinator sends: of the template, and of the job's kind. The index of a pod among
-/// those of its Job is an annotation, too.
+/// The labels are those that the coordinator sends: of the template, and of the job's kind. The
+/// index of a pod among those of its Job is an annotation, too.
 pub fn field_value(path: &str, spec: &LaunchSpec, node: &NodeFacts) -> Option<String> {
     Some(match path {
         "metadata.name" => spec.name.clone(),

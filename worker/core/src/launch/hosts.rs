@@ -113,8 +113,8 @@ mod tests {
         );
         assert_eq!(
             lines[3],
-            "fd00::2 mnist-worker-0.mnist mnist-worker-0.mnist.default mnist-worker-0.mnist.default.svc \
-             mnist-worker-0.mnist.default.svc.cluster.local"
+            "fd00::2 mnist-worker-0.mnist mnist-worker-0.mnist.default \
+             mnist-worker-0.mnist.default.svc mnist-worker-0.mnist.default.svc.cluster.local"
         );
         assert!(lines[4].starts_with("10.0.0.3 mnist-worker-1 "));
     }

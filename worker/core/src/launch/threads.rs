@@ -5,8 +5,8 @@ use muster_model::{LaunchSpec, ResourceName};
 /// The replica's share of cores, divided by its processes; at least 1.
 ///
 /// The share is the main container's cpu request, else its limit, else an equal part of the node's
-/// cores (`node_millicores`) among the replicas of the gang on that node. Fractions are rounded down: one
-/// thread too many costs more than one too few.
+/// cores (`node_millicores`) among the replicas of the gang on that node. Fractions are rounded
+/// down: one thread too many costs more than one too few.
 pub fn threads(spec: &LaunchSpec, node_millicores: u64) -> u64 {
     let main = spec.role.pod.main_container();
     let share = [&main.requests, &main.limits]

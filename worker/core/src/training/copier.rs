@@ -73,7 +73,8 @@ impl Trainers {
     pub fn is_uploading(&self) -> bool {
         self.order.as_ref().is_some_and(|order| {
             let needs_cleanup = |copier: &CopierReport| copier.tidied < order.copies.uploaded;
-            // Without a storage, the copy takes the place of the upload. One that fails must not hold up the job.
+            // Without a storage, the copy takes the place of the upload. One that fails must not
+            // hold up the job.
             let has_failed = |id| {
                 let copied = self.report.copies.copied.as_ref();
                 copied.is_some_and(|ack| ack.checkpoint == id && ack.shards.is_err())

@@ -82,19 +82,21 @@ impl Trainers {
         let order = self.order.as_ref()?;
         let error = |why| Some(Reply::Error { why });
         if order.recovery.is_some() && !seeded_bug("step_before_adoption") {
-            let why = "not all ranks have joined this generation in time; every process has to call muster.init()";
+            let why = "not all ranks have joined this generation in time; every process has to \
+                call muster.init()";
             return error(why.to_owned()).filter(|_| is_overdue);
         }
         if let Restore::Impossible(why) = &order.restore {
             if self.report.settings.replicate {
                 return error(format!(
-                    "no checkpoint of this job is whole on its present nodes ({why}); the nodes that wrote the files \
-                     still have them, and `muster resume` returns the job there once they are ready and not cordoned"
+                    "no checkpoint of this job is whole on its present nodes ({why}); the nodes \
+                     that wrote the files still have them, and `muster resume` returns the job \
+                     there once they are ready and not cordoned"
                 ));
             }
             return error(format!(
-                "no checkpoint of this job is whole ({why}); all nodes have to see the folder, and `muster checkpoints \
-                 rm --all` lets the job start from the beginning"
+                "no checkpoint of this job is whole ({why}); all nodes have to see the folder, and \
+                 `muster checkpoints rm --all` lets the job start from the beginning"
             ));
         }
         let resume = |checkpoint| Some(Reply::Resume { checkpoint, kept: order.kept.clone() });
@@ -114,7 +116,8 @@ impl Trainers {
                 error(format!("checkpoint {} is damaged: {why}", latest.id))
             }
             _ if is_overdue => error(format!(
-                "not all ranks have verified checkpoint {} in time; every process has to call muster.init()",
+                "not all ranks have verified checkpoint {} in time; every process has to call \
+                 muster.init()",
                 latest.id
             )),
             _ => None,
@@ -207,7 +210,8 @@ impl Trainers {
         }
         if is_overdue && round.acked.is_none() {
             let why = format!(
-                "only {} of its {} processes acknowledged it within {}; every process has to call muster.checkpoint()",
+                "only {} of its {} processes acknowledged it within {}; every process has to call \
+                 muster.checkpoint()",
                 round.shards.len(),
                 self.local_size,
                 self.report.settings.timeout

@@ -34,7 +34,8 @@ pub enum Error {
     Packages(Vec<requirement::Error>),
     /// No rule has the name.
     #[error(
-        "annotation {ENVIRONMENT}: there is no environment {name:?}{}; use host, none, or the name of a rule of the image map",
+        "annotation {ENVIRONMENT}: there is no environment {name:?}{}; use host, none, or the name \
+         of a rule of the image map",
         .nearest.as_ref().map(|n| format!(" (did you mean {n:?}?)")).unwrap_or_default()
     )]
     UnknownEnvironment {
@@ -47,12 +48,14 @@ pub enum Error {
     Invalid(#[from] InvalidAnnotation),
     /// Packages were requested for an image that no rule maps to an environment.
     #[error(
-        "packages cannot be added to image {image}, which no rule maps to an environment; use an image that has them"
+        "packages cannot be added to image {image}, which no rule maps to an environment; use an \
+         image that has them"
     )]
     PackagesForImage { image: String },
     /// Packages were requested together with the environment `host` or `none`.
     #[error(
-        "annotation {PACKAGES} adds packages to an environment, but {ENVIRONMENT}: {environment} asks for none; remove one of the two"
+        "annotation {PACKAGES} adds packages to an environment, but {ENVIRONMENT}: {environment} \
+         asks for none; remove one of the two"
     )]
     PackagesWithoutEnvironment {
         /// `host` or `none`.

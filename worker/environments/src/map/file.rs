@@ -150,8 +150,8 @@ impl Reader {
             Outcome::Host
         } else {
             if !["packages", "gpuPackages", "python"].iter().any(|k| fields.contains_key(k)) {
-                let problem = "the rule does not say what the image becomes: write packages: (a list, \
-                               [] for plain Python), python: or host: true";
+                let problem = "the rule does not say what the image becomes: write packages: (a \
+                               list, [] for plain Python), python: or host: true";
                 self.report(position, path, problem);
             }
             Outcome::Environment(self.template(&fields, path, &patterns))

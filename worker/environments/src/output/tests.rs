@@ -99,7 +99,8 @@ fn causes_of_failure_are_told_apart() {
     ));
     assert!(matches!(
         cause(
-            "WARNING: Retrying (Retry(total=0)) after connection broken by 'NewConnectionError(...)'\n\
+            "WARNING: Retrying (Retry(total=0)) after connection broken by \
+             'NewConnectionError(...)'\n\
              ERROR: No matching distribution found for iniconfig"
         ),
         Error::NoNetwork { .. }

@@ -27,8 +27,10 @@ fn for_uv(machine: &Machine) -> BTreeMap<String, String> {
 fn a_mirror_in_pip_conf_reaches_uv() {
     let (_home, machine) = machine(
         "[global]\nindex-url = https://u:p@mirror.example.org/simple\nextra_index_url =\n    \
-         https://a.example.org/simple\n    https://b.example.org/simple\ntrusted-host: mirror.example.org\n\
-         timeout = 60\n[install]\nfind-links = /tmp https://c.example.org/\n    /nonexistent/wheels\n\
+         https://a.example.org/simple\n    https://b.example.org/simple\ntrusted-host: \
+         mirror.example.org\n\
+         timeout = 60\n[install]\nfind-links = /tmp https://c.example.org/\n    \
+         /nonexistent/wheels\n\
          pre = yes\n[list]\nindex-url = https://wrong.example.org\n",
         &[],
     );

@@ -51,7 +51,8 @@ fn uv_builds_an_environment_once_and_finds_it_again() {
 fn the_bytecode_of_all_packages_is_there_before_the_first_start() {
     let Some(fixture) = TestStore::new() else { return };
     let built = fixture.ensure("six").expect("an environment");
-    let cached = "import importlib.util as u, os; print(os.path.exists(u.cache_from_source(u.find_spec('six').origin)))";
+    let cached = "import importlib.util as u, os; \
+        print(os.path.exists(u.cache_from_source(u.find_spec('six').origin)))";
     assert_eq!(python(&built.path, cached), "True");
 }
 
@@ -118,9 +119,12 @@ fn pips_own_configuration_reaches_uv() {
          z = zipfile.ZipFile('{}/muster_mirrored-1.0-py3-none-any.whl', 'w')\n\
          d = 'muster_mirrored-1.0.dist-info/'\n\
          z.writestr('muster_mirrored.py', 'answer = 42')\n\
-         z.writestr(d + 'METADATA', 'Metadata-Version: 2.1\\nName: muster-mirrored\\nVersion: 1.0\\n')\n\
-         z.writestr(d + 'WHEEL', 'Wheel-Version: 1.0\\nGenerator: x\\nRoot-Is-Purelib: true\\nTag: py3-none-any\\n')\n\
-         z.writestr(d + 'RECORD', 'muster_mirrored.py,,\\n' + d + 'METADATA,,\\n' + d + 'WHEEL,,\\n' + d + 'RECORD,,\\n')\n\
+         z.writestr(d + 'METADATA', 'Metadata-Version: 2.1\\nName: muster-mirrored\\nVersion: \
+         1.0\\n')\n\
+         z.writestr(d + 'WHEEL', 'Wheel-Version: 1.0\\nGenerator: x\\nRoot-Is-Purelib: true\\nTag: \
+         py3-none-any\\n')\n\
+         z.writestr(d + 'RECORD', 'muster_mirrored.py,,\\n' + d + 'METADATA,,\\n' + d + \
+         'WHEEL,,\\n' + d + 'RECORD,,\\n')\n\
          z.close()\n",
         wheels.path().display()
     );

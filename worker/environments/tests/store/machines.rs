@@ -21,7 +21,8 @@ fn program(folder: &Path, name: &str, script: &str) {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("a mode");
 }
 
-/// A Python that runs, but lacks the modules that make environments, as Debian's without python3-venv.
+/// A Python that runs, but lacks the modules that make environments, as Debian's without
+/// python3-venv.
 const WITHOUT_VENV: &str = "#!/bin/sh\necho 'MUSTER {\"program\": \"/usr/bin/python3\", \
     \"implementation\": \"cpython\", \"version\": \"3.11.2\", \"platform\": \"linux-x86_64\", \
     \"has_venv\": false}'\n";
@@ -35,8 +36,9 @@ fn a_machine_without_python_says_what_to_install() {
     assert!(matches!(error, Error::NoPython { .. }), "{error}");
     assert_eq!(
         error.to_string(),
-        "no Python 3.9 or newer was found (PATH is empty); install one (Debian, Ubuntu: apt install \
-         python3 python3-venv; Fedora: dnf install python3) or put it in the PATH of the agent"
+        "no Python 3.9 or newer was found (PATH is empty); install one (Debian, Ubuntu: apt \
+         install python3 python3-venv; Fedora: dnf install python3) or put it in the PATH of the \
+         agent"
     );
     assert!(error.is_permanent());
 }
@@ -105,7 +107,8 @@ fn a_root_that_cannot_be_made_is_named() {
     assert!(error.to_string().contains("/proc/nonexistent/x"), "{error}");
 }
 
-/// Writes a list of builds for uv with one archive, whose Python is this machine's, and prints its version.
+/// Writes a list of builds for uv with one archive, whose Python is this machine's, and prints its
+/// version.
 const MIRROR: &str = r#"
 import json, pathlib, platform, shutil, sys
 major, minor, patch = sys.version_info[:3]

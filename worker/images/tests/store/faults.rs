@@ -133,7 +133,8 @@ async fn tokens_are_fetched_where_the_registry_says() {
     let name = server.put("1", &large());
     server.file("/token", br#"{"access_token": "short"}"#);
     let challenge = format!(
-        "401 Who\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"a b\",scope=\"repository:a:pull\"",
+        "401 Who\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"a \
+         b\",scope=\"repository:a:pull\"",
         server.address
     );
     let challenge: &'static str = challenge.leak();

@@ -1,4 +1,5 @@
-//! The store with images that the tests make, from Debian's docker-registry and from a server that fails on purpose.
+//! The store with images that the tests make, from Debian's docker-registry and from a server that
+//! fails on purpose.
 
 mod archives;
 mod concurrency;

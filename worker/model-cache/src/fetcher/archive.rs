@@ -16,7 +16,8 @@ const MAX_RATIO: u64 = 100;
 /// Limit for the headers before an entry's data, which the tar library holds in memory.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 
-/// Whether a file's name is that of an archive. The content cannot tell: a `.pt` is a zip file, too.
+/// Whether a file's name is that of an archive. The content cannot tell: a `.pt` is a zip file,
+/// too.
 pub(crate) fn is_archive(path: &Path) -> bool {
     let name = path.to_string_lossy().to_lowercase();
     [".zip", ".tar", ".tgz", ".tar.gz"].iter().any(|ending| name.ends_with(ending))

@@ -1,4 +1,5 @@
-//! Numbers as text, the way upstream's server reads and writes them (`std::stoll` and `std::to_string`).
+//! Numbers as text, the way upstream's server reads and writes them (`std::stoll` and
+//! `std::to_string`).
 
 use std::io::Write;
 

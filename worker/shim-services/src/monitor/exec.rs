@@ -1,5 +1,5 @@
-//! A program that a user runs in a container. This process represents it for the shim: it copies input, output, terminal
-//! size and signals, and exits with the program's exit code.
+//! A program that a user runs in a container. This process represents it for the shim: it copies
+//! input, output, terminal size and signals, and exits with the program's exit code.
 
 use std::io::{self, Read as _};
 use std::process::ExitCode;
@@ -38,7 +38,8 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
     let has_stdin = task.stdin || task.tty;
     let started = async {
         let engine = Engine::connect(&task.engine).await?;
-        // The engine may still be starting the container. If it never runs, the shim ends this process with the replica.
+        // The engine may still be starting the container. If it never runs, the shim ends this
+        // process with the replica.
         while engine.status(&task.container).await?.is_none() {
             sleep(POLL_INTERVAL).await;
         }

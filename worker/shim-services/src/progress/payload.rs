@@ -66,7 +66,8 @@ fn metric(index: usize, metric: &Value, errors: &mut Vec<String>) -> Value {
         let text = metric.get(field).and_then(Value::as_str).unwrap_or_default();
         if text.is_empty() || text.chars().count() > MAX_TEXT_CHARS {
             errors.push(format!(
-                "trainerStatus.metrics[{index}].{field}: must be a string of 1 to {MAX_TEXT_CHARS} characters"
+                "trainerStatus.metrics[{index}].{field}: must be a string of 1 to {MAX_TEXT_CHARS} \
+                 characters"
             ));
         }
         text.to_owned()

@@ -3,13 +3,13 @@
 //! Three layouts are in use, and all of them are supported:
 //!
 //! * **unified** (cgroup v2): one tree with all controllers;
-//! * **hybrid**: each controller in a v1 tree of its own, and beside them a v2 tree without controllers,
-//!   which still can kill a whole group at once (`cgroup.kill`, Linux 5.14);
+//! * **hybrid**: each controller in a v1 tree of its own, and beside them a v2 tree without
+//!   controllers, which still can kill a whole group at once (`cgroup.kill`, Linux 5.14);
 //! * **legacy** (v1 only): the freezer stops a group while its members are killed.
 //!
-//! Where no group can be created, replicas run without limits, and the agent reports it. In every tree the groups are at
-//! `<parent>/muster/<agent>/<replica>/<container>`, so that several agents can share a machine. See
-//! `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/` of Linux.
+//! Where no group can be created, replicas run without limits, and the agent reports it. In every
+//! tree the groups are at `<parent>/muster/<agent>/<replica>/<container>`, so that several agents
+//! can share a machine. See `Documentation/admin-guide/cgroup-v2.rst` and `cgroup-v1/` of Linux.
 
 mod accounts;
 mod groups;
@@ -28,8 +28,8 @@ pub use groups::{CPU_PERIOD_MICROS, Groups, Join, Limits, oom_kills};
 pub struct Options {
     /// Do not create control groups.
     pub disabled: bool,
-    /// The parent group, as a path from the root of each tree. `None`: the root if it is writable, else the agent's own
-    /// group.
+    /// The parent group, as a path from the root of each tree. `None`: the root if it is writable,
+    /// else the agent's own group.
     pub parent: Option<PathBuf>,
 }
 
@@ -120,8 +120,8 @@ impl Cgroups {
             (false, false) => "cpu and memory limits are",
         };
         Some(format!(
-            "{subject} not enforced on this node: its agent cannot write control groups; run it as root, or under \
-             systemd with Delegate=yes"
+            "{subject} not enforced on this node: its agent cannot write control groups; run it as \
+             root, or under systemd with Delegate=yes"
         ))
     }
 
@@ -219,7 +219,8 @@ fn create_agent_dir(mount: &mounts::Mount, options: &Options, agent: &str) -> Op
     None
 }
 
-/// Whether processes may be moved there. `create_dir_all` also succeeds on a directory of another user.
+/// Whether processes may be moved there. `create_dir_all` also succeeds on a directory of another
+/// user.
 fn may_join(dir: &Path) -> bool {
     let procs = dir.join("cgroup.procs");
     fs::OpenOptions::new().write(true).open(procs).is_ok()

@@ -1,6 +1,7 @@
 //! Processes of this machine as `/proc` shows them.
 //!
-//! Pids are reused. So a process is identified by its pid and start time, or by a pidfd while it is examined and killed.
+//! Pids are reused. So a process is identified by its pid and start time, or by a pidfd while it is
+//! examined and killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -87,8 +88,9 @@ pub fn descendants(ancestor: i32) -> Vec<Process> {
     found
 }
 
-/// Whether a process is a worker of a PyTorch `DataLoader`, which names itself. Its death makes the training fail, so
-/// a signal that asks the training to save must not reach it. It exits with its parent.
+/// Whether a process is a worker of a PyTorch `DataLoader`, which names itself. Its death makes the
+/// training fail, so a signal that asks the training to save must not reach it. It exits with its
+/// parent.
 pub fn is_data_loader_worker(process: &Process) -> bool {
     let name = fs::read(format!("/proc/{}/comm", process.pid.as_raw_pid()));
     name.is_ok_and(|name| name == b"pt_data_worker\n")

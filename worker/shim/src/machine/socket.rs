@@ -1,5 +1,5 @@
-//! Unix sockets with paths of any length. The address of a socket is limited to about 100 bytes, so it goes through a
-//! descriptor of the directory.
+//! Unix sockets with paths of any length. The address of a socket is limited to about 100 bytes, so
+//! it goes through a descriptor of the directory.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -40,7 +40,8 @@ pub fn connect_untrusted(
     UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd()))
 }
 
-/// Like [`connect_untrusted`], but returns a descriptor through whose path in `/proc` the caller connects.
+/// Like [`connect_untrusted`], but returns a descriptor through whose path in `/proc` the caller
+/// connects.
 ///
 /// # Errors
 /// As for open(2).

@@ -1,6 +1,7 @@
 //! Scalars in the event files of TensorFlow, which torch's `SummaryWriter` writes, too.
 //!
-//! A file is a list of records: the length of the data (8 bytes, little-endian), its checksum (4), the data, its checksum (4).
+//! A file is a list of records: the length of the data (8 bytes, little-endian), its checksum (4),
+//! the data, its checksum (4).
 
 use muster_model::Timestamp;
 use prost::Message;

@@ -166,7 +166,8 @@ fn json_has_numbers_and_texts() {
 #[test]
 fn prometheus_text_is_read_with_and_without_labels() {
     let mut metrics = metrics(&["loss", "steps_total"], &[]);
-    let response = "# HELP loss The loss\n# TYPE loss gauge\nloss 0.5\nsteps_total{a=\"} 7\"} 12 1395066363000\n";
+    let response = "# HELP loss The loss\n# TYPE loss gauge\nloss 0.5\nsteps_total{a=\"} 7\"} 12 \
+        1395066363000\n";
     metrics.prometheus(NOW, response);
     let values: Vec<_> = metrics.all().into_iter().map(|metric| metric.latest.value).collect();
     assert_eq!(values, ["0.5", "12"]);

@@ -1,4 +1,5 @@
-//! PersistentVolumeClaims: directories below one root on each node, which may be a shared file system.
+//! PersistentVolumeClaims: directories below one root on each node, which may be a shared file
+//! system.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -38,8 +39,8 @@ pub(super) fn directory(
     // A missing root suggests an unmounted file system. Creating the directory would hide that.
     if !root.is_dir() {
         return Err(Failure::transient(format!(
-            "PersistentVolumeClaim {claim} would be a directory in {}, which does not exist on node {node}; mount it, or \
-             start the agent with another --claims-dir",
+            "PersistentVolumeClaim {claim} would be a directory in {}, which does not exist on \
+             node {node}; mount it, or start the agent with another --claims-dir",
             root.display()
         )));
     }
@@ -52,14 +53,16 @@ pub(super) fn directory(
     }
     created.map_err(|error| {
         Failure::transient(format!(
-            "cannot create the directory {} of PersistentVolumeClaim {claim} on node {node}: {error}",
+            "cannot create the directory {} of PersistentVolumeClaim {claim} on node {node}: \
+             {error}",
             path.display()
         ))
     })?;
     let notice = (!launch.spec.only_node && !is_shared(&path)).then(|| {
         format!(
-            "PersistentVolumeClaim {claim} is {} on node {node}, on a file system that is not known to be shared: on other \
-             nodes it holds other files; start the agents with --claims-dir on one that all of them mount",
+            "PersistentVolumeClaim {claim} is {} on node {node}, on a file system that is not \
+             known to be shared: on other nodes it holds other files; start the agents with \
+             --claims-dir on one that all of them mount",
             path.display()
         )
     });

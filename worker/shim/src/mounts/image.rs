@@ -161,6 +161,10 @@ pub(crate) fn overlay(
         attempt()
     });
     retried.map_err(|_| {
-        failed("the kernel cannot mount the image with overlayfs; name a container engine with --engine", &first)
+        failed(
+            "the kernel cannot mount the image with overlayfs; name a container engine with \
+            --engine",
+            &first,
+        )
     })
 }

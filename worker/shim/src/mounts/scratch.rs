@@ -63,7 +63,8 @@ impl Scratch {
         }
     }
 
-    /// Mounts the directories in this thread's namespace. `folder` holds their contents and new mount points.
+    /// Mounts the directories in this thread's namespace. `folder` holds their contents and new
+    /// mount points.
     pub(super) fn mount(&self, folder: &Path) -> Result<(), Failure> {
         let mut table = MountTable::new(folder)?;
         // The empty mount point is created on the host, because no terminal could be opened in a

@@ -68,7 +68,8 @@ impl MountTable {
         })
     }
 
-    /// Replaces the root of this thread's namespace by the mount at `root`, in which all mount points may be created.
+    /// Replaces the root of this thread's namespace by the mount at `root`, in which all mount
+    /// points may be created.
     pub(super) fn in_new_root(root: &Path, backing: &Path) -> io::Result<Self> {
         let mut table = Self::new(backing).map_err(|failure| io::Error::other(failure.reason))?;
         let old = open_path(Path::new("/"))?;
@@ -110,7 +111,8 @@ impl MountTable {
             };
             covered.map_err(|error| {
                 Failure::transient(format!(
-                    "{} does not exist on this node, and cannot be created for this replica only: {error}; create it",
+                    "{} does not exist on this node, and cannot be created for this replica only: \
+                     {error}; create it",
                     missing.path().display()
                 ))
             })?;
@@ -157,8 +159,9 @@ impl MountTable {
 
     /// Covers a directory with one that has the same entries and room for mount points.
     ///
-    /// The entries are bind mounts, so writes to them reach the machine. New files directly in the directory would be lost:
-    /// it becomes read-only, except for directories like `/tmp`, whose files are temporary.
+    /// The entries are bind mounts, so writes to them reach the machine. New files directly in the
+    /// directory would be lost: it becomes read-only, except for directories like `/tmp`, whose
+    /// files are temporary.
     fn cover(&mut self, directory: &Path, missing: &Missing) -> nix::Result<()> {
         let original = open_path(directory)?;
         let names = names(directory)?;
@@ -182,15 +185,16 @@ impl MountTable {
             "the replica cannot create files directly in it"
         };
         self.notices.push(format!(
-            "{} does not exist on this node and was created for this replica only, which therefore has its own view of \
-             {shown}: {effect}; create {} on the node to avoid this",
+            "{} does not exist on this node and was created for this replica only, which therefore \
+             has its own view of {shown}: {effect}; create {} on the node to avoid this",
             wanted.display(),
             wanted.display()
         ));
         Ok(())
     }
 
-    /// Replaces the root of the namespace by one that has the same entries and room for mount points.
+    /// Replaces the root of the namespace by one that has the same entries and room for mount
+    /// points.
     fn cover_root(&mut self) -> nix::Result<()> {
         let root = open_path(Path::new("/"))?;
         let fresh = self.new_cover(borrow(&root))?;

@@ -202,7 +202,8 @@ impl Volumes {
         };
         let may_create = match self.root(mount)? {
             Root::Disk(_) | Root::Memory { .. } => true,
-            // A missing file is a mistake in the manifest, unless the whole object is optional and missing.
+            // A missing file is a mistake in the manifest, unless the whole object is optional and
+            // missing.
             Root::Files(path) => {
                 fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
             }

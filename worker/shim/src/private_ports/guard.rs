@@ -22,10 +22,12 @@ const FLAG_PREFIX: u8 = 1;
 
 #[derive(Default)]
 pub(super) enum Guard {
-    /// A filter drops packets unless they come from the listener's own port, which is reserved for the shim's user.
+    /// A filter drops packets unless they come from the listener's own port, which is reserved for
+    /// the shim's user.
     #[default]
     SourcePort,
-    /// Each packet is signed with this key (RFC 2385). That takes a few milliseconds for each megabyte.
+    /// Each packet is signed with this key (RFC 2385). That takes a few milliseconds for each
+    /// megabyte.
     Signature(String),
 }
 
@@ -41,7 +43,8 @@ struct SignatureOption {
 }
 
 impl Guard {
-    /// Chooses the filter if possible. Recent kernels allow it on TCP sockets only with `CAP_NET_ADMIN`.
+    /// Chooses the filter if possible. Recent kernels allow it on TCP sockets only with
+    /// `CAP_NET_ADMIN`.
     pub(super) fn choose() -> io::Result<Self> {
         match accept_only_source_port(tcp_socket(AddressFamily::INET, true)?.as_fd(), 0) {
             Ok(()) => Ok(Self::SourcePort),

@@ -1,7 +1,7 @@
 //! Hands sockets of private ports to the agent, which then moves the bytes itself.
 //!
-//! The agent connects to the replica's `ports.sock` and sends a [`Request`]. The reply is an error number in four
-//! bytes, which is 0 if a socket comes with it.
+//! The agent connects to the replica's `ports.sock` and sends a [`Request`]. The reply is an error
+//! number in four bytes, which is 0 if a socket comes with it.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut, Read as _};

@@ -1,6 +1,7 @@
 //! Intercepts bind(2) and connect(2) with seccomp's user notifications; see seccomp_unotify(2).
 //!
-//! This protects a server from others, not others from the server: a program that wants to can evade it.
+//! This protects a server from others, not others from the server: a program that wants to can
+//! evade it.
 #![allow(unsafe_code, reason = "system calls that have no safe wrapper, see the SAFETY comments")]
 
 use std::fs;
@@ -164,7 +165,8 @@ fn read_address(thread: u32, pointer: u64, length: usize) -> io::Result<Option<S
     let length = length.min(bytes.len());
     let local = libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: length };
     let remote = libc::iovec { iov_base: pointer as *mut libc::c_void, iov_len: length };
-    // SAFETY: at most `length` bytes are written to `bytes`. The other pointer is not used in this process.
+    // SAFETY: at most `length` bytes are written to `bytes`. The other pointer is not used in this
+    // process.
     let read = unsafe {
         libc::process_vm_readv(thread.cast_signed(), &raw const local, 1, &raw const remote, 1, 0)
     };
@@ -256,7 +258,8 @@ impl Drop for Reply {
         let error = -self.errno.unwrap_or(0);
         let mut response =
             libc::seccomp_notif_resp { id: self.id, val: 0, error, flags: flags as u32 };
-        // SAFETY: the request reads one `seccomp_notif_resp`. It fails only if the caller no longer waits.
+        // SAFETY: the request reads one `seccomp_notif_resp`. It fails only if the caller no longer
+        // waits.
         unsafe {
             libc::ioctl(
                 self.listener.as_raw_fd(),

@@ -42,8 +42,8 @@ impl PidNamespace {
         setns(&host, CloneFlags::CLONE_NEWPID)?;
         let (mut error_read, error_write) = io::pipe()?;
         unshare(CloneFlags::CLONE_NEWPID)?;
-        // SAFETY: in the child, `run_init` makes system calls on memory and descriptors that were prepared before and never
-        // returns.
+        // SAFETY: in the child, `run_init` makes system calls on memory and descriptors that were
+        // prepared before and never returns.
         let forked = unsafe {
             match fork_into(None) {
                 Ok(0) => run_init(&mounts, error_write.as_raw_fd()),

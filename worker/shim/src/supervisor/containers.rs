@@ -1,4 +1,5 @@
-//! Containers that an engine runs. Each has a monitor among the shim's children, see [`crate::monitor`].
+//! Containers that an engine runs. Each has a monitor among the shim's children, see
+//! [`crate::monitor`].
 
 use std::fs;
 use std::io;
@@ -221,8 +222,8 @@ impl Supervisor {
         started.map_err(|(_, error)| error)
     }
 
-    /// Replaces the exit status of a monitor by that of its container. A container whose monitor was killed may still run:
-    /// it is removed.
+    /// Replaces the exit status of a monitor by that of its container. A container whose monitor
+    /// was killed may still run: it is removed.
     pub(super) fn container_outcome(&mut self, mut ended: ExitedChild) -> ExitedChild {
         let Some(monitor) = self.monitors.remove(&ended.pid.as_raw_pid()) else { return ended };
         let file = monitor.file;

@@ -26,8 +26,8 @@ impl Supervisor {
         if has_engine && self.metrics.as_ref().is_some_and(Collector::reads_files) {
             self.metrics = None;
             self.control.notice(
-                "metrics are not read: files in a container of an engine cannot be seen; let the program print them, or \
-                 run the agent without --engine"
+                "metrics are not read: files in a container of an engine cannot be seen; let the \
+                 program print them, or run the agent without --engine"
                     .into(),
             );
         }

@@ -264,7 +264,8 @@ impl Supervisor {
         }
     }
 
-    /// Terminates an unhealthy container. If it is the main container or one of a service, the replica fails.
+    /// Terminates an unhealthy container. If it is the main container or one of a service, the
+    /// replica fails.
     fn kill_unhealthy(&mut self, container: usize, kind: ProbeKind, reason: String) {
         let pod = &self.launch.spec.role.pod;
         let is_vital = container == pod.init_containers.len() + pod.main || pod.is_service();

@@ -28,7 +28,8 @@ impl Supervisor {
         self.directory.join(ENDPOINT_DIR)
     }
 
-    /// Creates the folder for the server's Unix socket if it has one, and returns its mount for images.
+    /// Creates the folder for the server's Unix socket if it has one, and returns its mount for
+    /// images.
     pub(super) fn prepare_endpoint(&mut self) -> Result<Option<Bind>, Failure> {
         if self.service().and_then(ServiceSpec::socket).is_none() {
             return Ok(None);
@@ -54,15 +55,17 @@ impl Supervisor {
         Ok(Some(Bind { source, target: MOUNT_DIR.into(), read_only: false }))
     }
 
-    /// Makes the ports of the processes and probes that start from now on private, if the replica needs that.
+    /// Makes the ports of the processes and probes that start from now on private, if the replica
+    /// needs that.
     pub(super) fn make_ports_private(&mut self) -> Result<(), Failure> {
         let (Some(requests), Some(service)) = (self.port_requests.take(), self.service()) else {
             return Ok(());
         };
         private_ports::enable(service, requests).map_err(|error| {
             Failure::permanent(format!(
-                "node {} cannot keep the server's ports private: {error}; that takes Linux 5.9 or later with \
-                 seccomp's user notifications, which a sandbox around the agent may forbid",
+                "node {} cannot keep the server's ports private: {error}; that takes Linux 5.9 or \
+                 later with seccomp's user notifications, which a sandbox around the agent may \
+                 forbid",
                 self.launch.node.name
             ))
         })

@@ -211,7 +211,8 @@ impl Supervisor {
         }
     }
 
-    /// Checks that every container can be started, as far as that is known before the generation is open.
+    /// Checks that every container can be started, as far as that is known before the generation is
+    /// open.
     fn check_programs(&mut self) -> Result<(), Failure> {
         let first = self.launch.spec.role.pod.init_containers.len();
         let count = self.launch.spec.role.pod.containers.len();
@@ -329,7 +330,11 @@ impl Supervisor {
         if !closed.map_err(|error| {
             Failure::transient(format!("cannot close other jobs' GPUs: {error}"))
         })? {
-            self.control.notice("only CUDA_VISIBLE_DEVICES hides other jobs' GPUs from this replica: the agent may not create mount namespaces".into());
+            self.control.notice(
+                "only CUDA_VISIBLE_DEVICES hides other jobs' GPUs from this \
+                replica: the agent may not create mount namespaces"
+                    .into(),
+            );
         }
         Ok(())
     }
@@ -421,7 +426,8 @@ pub(super) fn not_started(
     let file = program.file.display();
     match step {
         SpawnStage::Fork => Failure::transient(format!(
-            "cannot start a process for container {name}: {error}; the node is short of processes or memory"
+            "cannot start a process for container {name}: {error}; the node is short of processes \
+             or memory"
         )),
         SpawnStage::Join => {
             Failure::transient(format!("container {name} cannot join its control group: {error}"))

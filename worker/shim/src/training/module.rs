@@ -81,8 +81,8 @@ impl ModuleCopy {
         Ok(Self(folder))
     }
 
-    /// Links the module into the directory of a replica that will run as `owner`. If that fails, for
-    /// example on a file system without hard links, the replica's shim writes the files.
+    /// Links the module into the directory of a replica that will run as `owner`. If that fails,
+    /// for example on a file system without hard links, the replica's shim writes the files.
     pub fn link_into(&self, directory: &Path, owner: Option<&Account>) {
         let folder = directory.join(TRAINING_DIR);
         let package = folder.join(MODULE_PACKAGE);

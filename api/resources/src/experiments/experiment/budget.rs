@@ -59,7 +59,8 @@ pub(super) fn check_change(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings:
         return;
     }
     for name in fields.iter().filter(|name| !EDITABLE.contains(&&***name)) {
-        let advice = "only spec.parallelTrialCount, spec.maxTrialCount and spec.maxFailedTrialCount are editable";
+        let advice = "only spec.parallelTrialCount, spec.maxTrialCount and \
+            spec.maxFailedTrialCount are editable";
         findings.forbidden(after.field(name).path(), advice);
     }
     let holds = |kind: &str| {
@@ -76,8 +77,9 @@ pub(super) fn check_change(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings:
     let policy = after.field("resumePolicy");
     let can_resume = is_used_up && policy.nonempty().is_some_and(|policy| policy != "Never");
     if (succeeded.is_some() || holds("Failed").is_some()) && !can_resume {
-        let advice = "Experiment can be restarted if it is in succeeded state by reaching max trials and spec.resumePolicy = \
-                      LongRunning or spec.resumePolicy = FromVolume, when experiment is completed";
+        let advice = "Experiment can be restarted if it is in succeeded state by reaching max \
+                      trials and spec.resumePolicy = LongRunning or spec.resumePolicy = \
+                      FromVolume, when experiment is completed";
         findings.invalid(policy.path(), policy.value().cloned().unwrap_or(Value::Null), advice);
     }
     let max_trials = after.field("maxTrialCount");

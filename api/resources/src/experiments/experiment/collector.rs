@@ -57,7 +57,12 @@ pub(super) fn check(spec: &JsonCursor<'_>, context: &AdmitContext, findings: &mu
                 );
             }
             if !path.text().is_some_and(|path| path.starts_with('/')) {
-                findings.invalid(path.path(), path.text(), "path is invalid for metrics collector kind: PrometheusMetric; it begins with /");
+                findings.invalid(
+                    path.path(),
+                    path.text(),
+                    "path is invalid for metrics collector \
+                    kind: PrometheusMetric; it begins with /",
+                );
             }
         }
         "Custom" => {
@@ -88,7 +93,8 @@ pub(super) fn check(spec: &JsonCursor<'_>, context: &AdmitContext, findings: &mu
                 );
             }
             Ok(groups) if groups < 2 => {
-                let advice = "two top subexpressions are required: one for the metric's name, one for its value";
+                let advice = "two top subexpressions are required: one for the metric's name, one \
+                    for its value";
                 findings.invalid(format.path(), text, advice);
             }
             Ok(_) => {}
@@ -147,7 +153,8 @@ fn groups(text: &str) -> Result<usize, Box<regex_syntax::Error>> {
     Ok(regex_syntax::parse(&filter(text))?.properties().explicit_captures_len())
 }
 
-/// What is wrong with a regular expression. The error's own message repeats the expression over several lines.
+/// What is wrong with a regular expression. The error's own message repeats the expression over
+/// several lines.
 fn describe(error: &regex_syntax::Error) -> String {
     match error {
         regex_syntax::Error::Parse(error) => error.kind().to_string(),

@@ -129,7 +129,8 @@ fn check_range(kind: &str, space: &JsonCursor<'_>, findings: &mut Findings) {
         let bound = space.field(name);
         if bound.text().is_none_or(str::is_empty) && bound.value().is_none_or(Value::is_string) {
             let advice = format!(
-                "feasibleSpace.max and feasibleSpace.min must be specified for parameterType: {kind}"
+                "feasibleSpace.max and feasibleSpace.min must be specified for parameterType: \
+                 {kind}"
             );
             findings.required(bound.path(), advice);
         }

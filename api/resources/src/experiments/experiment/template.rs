@@ -45,7 +45,8 @@ pub(super) fn check(experiment: &JsonCursor<'_>, context: &AdmitContext, finding
             findings.required(job.path(), advice);
         }
         (Some(_), true) => {
-            let advice = "only one of spec.trialTemplate.trialSpec or spec.trialTemplate.configMap can be specified";
+            let advice = "only one of spec.trialTemplate.trialSpec or spec.trialTemplate.configMap \
+                can be specified";
             findings.forbidden(config_map.path(), advice);
         }
         (None, true) => {
@@ -76,10 +77,11 @@ fn missing_template_advice(spec: &JsonCursor<'_>) -> String {
     let list = names.iter().map(|name| format!("    - {{name: {name}, reference: {name}}}\n"));
     let options = names.iter().map(|name| format!(", \"--{name}=${{trialParameters.{name}}}\""));
     format!(
-        "must be specified: it says what a trial runs. For example:\n  trialTemplate:\n    primaryContainerName: main\n    \
-         trialParameters:\n{}    trialSpec:\n      apiVersion: batch/v1\n      kind: Job\n      spec:\n        template:\n          \
-         spec:\n            restartPolicy: Never\n            containers:\n            - name: main\n              image: python\n              \
-         command: [python, train.py{}]",
+        "must be specified: it says what a trial runs. For example:\n  trialTemplate:\n    \
+         primaryContainerName: main\n    trialParameters:\n{}    trialSpec:\n      apiVersion: \
+         batch/v1\n      kind: Job\n      spec:\n        template:\n          spec:\n            \
+         restartPolicy: Never\n            containers:\n            - name: main\n              \
+         image: python\n              command: [python, train.py{}]",
         list.collect::<String>(),
         options.collect::<String>()
     )
@@ -131,7 +133,8 @@ fn trial_parameters(
         }
         if used.as_ref().is_some_and(|used| !used.contains(name_text)) {
             let advice = format!(
-                "spec.trialTemplate does not use it; write ${{trialParameters.{name_text}}} where its value belongs"
+                "spec.trialTemplate does not use it; write ${{trialParameters.{name_text}}} where \
+                 its value belongs"
             );
             findings.invalid(name.path(), name_text, advice);
         }
@@ -147,7 +150,8 @@ fn trial_parameters(
     for parameter in spec.field("parameters").items().filter(|_| entries.is_set()) {
         let name = parameter.field("name");
         if let Some(text) = name.nonempty().filter(|text| !references.contains(text)) {
-            let advice = "no entry of spec.trialTemplate.trialParameters refers to it, so that no trial would see its value";
+            let advice = "no entry of spec.trialTemplate.trialParameters refers to it, so that no \
+                trial would see its value";
             findings.invalid(name.path(), text, advice);
         }
     }

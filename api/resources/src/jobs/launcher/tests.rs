@@ -94,7 +94,10 @@ fn launchers_are_seen_inside_of_scripts() {
 fn a_script_in_a_here_document_hides_nothing_behind_it() {
     let script = |entrypoint: &str| {
         format!(
-            "program_path=$(mktemp -d)\nread -r -d '' SCRIPT << EOM\n\ndef train():\n    # it's \"mine\n    print('torchrun x')\n\ntrain()\n\nEOM\nprintf \"%s\" \"$SCRIPT\" > \"$program_path/ephemeral_script.py\"\n{entrypoint} \"$program_path/ephemeral_script.py\""
+            "program_path=$(mktemp -d)\nread -r -d '' SCRIPT << EOM\n\ndef train():\n    # it's \
+             \"mine\n    print('torchrun x')\n\ntrain()\n\nEOM\nprintf \"%s\" \"$SCRIPT\" > \
+             \"$program_path/ephemeral_script.py\"\n{entrypoint} \
+             \"$program_path/ephemeral_script.py\""
         )
     };
     assert_eq!(in_shell(&script("torchrun")), Some(Launcher::Torchrun));

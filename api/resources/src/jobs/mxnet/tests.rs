@@ -105,5 +105,6 @@ fn defaults_are_those_of_the_operator() {
         let port = &role.pod.main_container().ports[0];
         assert_eq!((port.name.as_str(), port.port), ("mxjob-port", 9091));
     }
-    insta::assert_snapshot!(warnings(&train()).join("\n"), @"kind: the training operator has no MXJob since v1.9, and MXNet is no longer developed");
+    insta::assert_snapshot!(warnings(&train()).join("\n"), @"kind: the training operator has no \
+        MXJob since v1.9, and MXNet is no longer developed");
 }

@@ -1,8 +1,8 @@
 //! Job (`batch/v1`): a number of completions of one pod template.
 //!
 //! The contract is that of `k8s.io/api/batch/v1` and its validation; `docs/divergences.md` explains
-//! the differences. A Job with more completions than `parallelism`, or with the policy `basic`, is an
-//! array, whose pods start and fail one by one. Any other Job is a gang.
+//! the differences. A Job with more completions than `parallelism`, or with the policy `basic`, is
+//! an array, whose pods start and fail one by one. Any other Job is a gang.
 
 mod columns;
 #[cfg(test)]
@@ -56,7 +56,8 @@ static KIND_INFO: KindInfo = KindInfo {
     selector_in_status: false,
 };
 
-const ARRAY_ADVICE: &str = "it applies to an array: a Job with more completions than parallelism, or with the scheduling policy basic";
+const ARRAY_ADVICE: &str = "it applies to an array: a Job with more completions than parallelism, \
+    or with the scheduling policy basic";
 
 pub(crate) static SPEC: Object = Object {
     name: "JobSpec",
@@ -198,7 +199,13 @@ fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Opti
     let mut is_array = is_independent && gang.size() > 1;
     if is_array && scheduling::needs_joint_placement(gang) {
         let size = gang.places(0);
-        findings.note(spec.path(), format!("because of its topology or preflight check, the job waits until {size} pods fit at once"));
+        findings.note(
+            spec.path(),
+            format!(
+                "because of its topology or preflight check, the job \
+            waits until {size} pods fit at once"
+            ),
+        );
         is_array = false;
     }
     let mut limit = |parent: &JsonCursor<'_>, name: &'static str, min: u64| {

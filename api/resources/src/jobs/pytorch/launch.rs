@@ -143,7 +143,8 @@ pub(super) fn decide(
     {
         findings.note(
             job.spec.path(),
-            "deepspeed listens on port 29500 unless it is told another one, so only one such job can run on a node; add --master_port=$(MASTER_PORT)",
+            "deepspeed listens on port 29500 unless it is told another one, so only one such job \
+             can run on a node; add --master_port=$(MASTER_PORT)",
         );
     }
     let launcher = started.and_then(|found| found.launcher);
@@ -165,7 +166,8 @@ pub(super) fn decide(
                 node.path(),
                 "agent",
                 format!(
-                    "the command starts {}, which starts the ranks itself; leave out one of the two",
+                    "the command starts {}, which starts the ranks itself; leave out one of the \
+                     two",
                     launcher.as_str()
                 ),
             );
@@ -180,7 +182,8 @@ pub(super) fn decide(
                     node.path(),
                     "agent",
                     format!(
-                        "the roles would have {first} and {other} processes per replica; ask for the same resources in all roles, or set nprocPerNode to a number"
+                        "the roles would have {first} and {other} processes per replica; ask for \
+                         the same resources in all roles, or set nprocPerNode to a number"
                     ),
                 );
             }
@@ -218,8 +221,8 @@ fn requested_launcher<'m>(
     found
 }
 
-/// How many processes a replica has when the agent starts them: the number given; for `auto`, `gpu` and `xpu`
-/// the GPUs that the main container asks for; for `cpu` its whole cores; at least one.
+/// How many processes a replica has when the agent starts them: the number given; for `auto`, `gpu`
+/// and `xpu` the GPUs that the main container asks for; for `cpu` its whole cores; at least one.
 fn processes(nproc: &Nproc, replica_spec: &ReplicaSpec<'_>) -> u32 {
     let amount = match nproc.count {
         Count::Number(number) => return number,
@@ -260,7 +263,8 @@ pub(super) fn warn_about_missing_processes(
         findings.note(
             job.spec.field("nprocPerNode").path(),
             format!(
-                "the command is not a launcher such as torchrun, so each of the {total} replicas runs one process, while WORLD_SIZE is {world}; {advice} {} processes per replica",
+                "the command is not a launcher such as torchrun, so each of the {total} replicas \
+                 runs one process, while WORLD_SIZE is {world}; {advice} {} processes per replica",
                 nproc.text
             ),
         );

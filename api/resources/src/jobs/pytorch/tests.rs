@@ -269,7 +269,8 @@ fn an_elastic_job_adds_its_range_and_meets_in_the_store() {
     + PET_MAX_RESTARTS=3
     + TORCH_DISABLE_SHARE_RDZV_TCP_STORE?=1
     ");
-    insta::assert_snapshot!(warnings(&full).join("\n"), @"spec.elasticPolicy.rdzvConf: is_host is false for all: Muster hosts the rendezvous");
+    insta::assert_snapshot!(warnings(&full).join("\n"), @"spec.elasticPolicy.rdzvConf: is_host is \
+        false for all: Muster hosts the rendezvous");
     // Minimum and maximum default to each other, and both to the number of workers.
     for (policy, nodes) in [
         (json!({}), "2:2"),

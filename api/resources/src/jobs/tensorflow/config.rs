@@ -57,7 +57,8 @@ impl Cluster {
         }
     }
 
-    /// A worker sees itself and all parameter servers, a parameter server sees itself, and the others see nobody.
+    /// A worker sees itself and all parameter servers, a parameter server sees itself, and the
+    /// others see nobody.
     fn sparse(&self, role: &str, parts: &mut Vec<Part>) {
         parts.push(text("\"worker\":{"));
         if role == WORKER {

@@ -84,9 +84,8 @@ fn a_job_without_chief_and_workers_ends_with_what_it_has() {
     assert_eq!(success_of(&servers), SuccessRule::All(RoleIndex(0)));
     assert_eq!(
         warnings(&servers),
-        [
-            "spec.tfReplicaSpecs.PS: without a Chief and without Workers, the job has succeeded when all PS replicas have"
-        ]
+        ["spec.tfReplicaSpecs.PS: without a Chief and without Workers, the job has succeeded \
+             when all PS replicas have"]
     );
 }
 
@@ -154,9 +153,8 @@ fn a_job_that_sets_the_cluster_itself_is_warned() {
     let warned = warnings(&with(whole(), &[(container, own)]));
     assert_eq!(
         warned,
-        [
-            "spec.tfReplicaSpecs.Worker.template.spec.containers[0].env[0]: the job sets TF_CONFIG itself, and its value is used"
-        ]
+        ["spec.tfReplicaSpecs.Worker.template.spec.containers[0].env[0]: the job sets TF_CONFIG \
+             itself, and its value is used"]
     );
     assert_eq!(errors(&whole()), Vec::<String>::new());
 }

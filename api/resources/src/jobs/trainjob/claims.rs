@@ -1,8 +1,9 @@
-//! Claims that come with a job: JobSet's `volumeClaimPolicies`, by which the runtimes of kubeflow/trainer keep data sets and
-//! models (KEP-572 of JobSet).
+//! Claims that come with a job: JobSet's `volumeClaimPolicies`, by which the runtimes of
+//! kubeflow/trainer keep data sets and models (KEP-572 of JobSet).
 //!
-//! JobSet makes a PersistentVolumeClaim for each template and a volume for it in every pod that mounts one of that name.
-//! Here the pods have the volume, and the directory of the claim is made when it is needed.
+//! JobSet makes a PersistentVolumeClaim for each template and a volume for it in every pod that
+//! mounts one of that name. Here the pods have the volume, and the directory of the claim is made
+//! when it is needed.
 
 use muster_model::{PodSpec, VolumeSource};
 use serde_json::{Value, json};

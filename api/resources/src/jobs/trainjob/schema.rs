@@ -1,4 +1,5 @@
-//! The fields of a TrainJob in all of its releases (`trainer.kubeflow.org/v1alpha1`, kubeflow/trainer 2.0 to 2.3).
+//! The fields of a TrainJob in all of its releases (`trainer.kubeflow.org/v1alpha1`,
+//! kubeflow/trainer 2.0 to 2.3).
 
 use crate::schema::Type::{self, Any, Flag, Int32, Int64, List, Map, Object as Obj, Text};
 use crate::schema::{

@@ -1,5 +1,5 @@
-//! The status of a TrainJob: the conditions that upstream has, which are fewer than those of the v1 kinds, and the
-//! state of the jobs of its runtime.
+//! The status of a TrainJob: the conditions that upstream has, which are fewer than those of the v1
+//! kinds, and the state of the jobs of its runtime.
 
 use muster_model::{Condition, ConditionType};
 use serde_json::{Map, Value, json};

@@ -231,9 +231,8 @@ fn nodes_of_mpi_start_no_sshd() {
     let notes: Vec<String> = found.warnings.iter().map(ToString::to_string).collect();
     assert_eq!(
         notes,
-        [
-            "runtime.node.template.spec.containers[0]: sshd is not started: ranks come through Muster"
-        ]
+        ["runtime.node.template.spec.containers[0]: sshd is not started: ranks come through \
+             Muster"]
     );
     let node = found.gang.role(RoleIndex(1));
     assert_eq!(node.pod.main_container().command, crate::jobs::mpi::IDLE_COMMAND);

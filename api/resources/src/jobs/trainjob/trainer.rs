@@ -153,7 +153,8 @@ pub(super) fn initialize(
         let Some(found) = step.and_then(|step| step.container(container)) else {
             let path = spec.field("runtimeRef").path().clone();
             let advice = format!(
-                "the runtime has no job {container} with a container of this name, which spec.initializer.{name} is for"
+                "the runtime has no job {container} with a container of this name, which \
+                 spec.initializer.{name} is for"
             );
             findings.forbidden(&path, advice);
             continue;

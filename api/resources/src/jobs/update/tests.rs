@@ -103,7 +103,8 @@ fn everything_else_is_immutable() {
     ] {
         let why = match place.starts_with("spec.pytorchReplicaSpecs") {
             true if place.ends_with(".replicas") => {
-                "can change only while the job is suspended, or within the range of an elasticPolicy"
+                "can change only while the job is suspended, or within the range of an \
+                 elasticPolicy"
             }
             true => "can change only while the job is suspended",
             false => "is immutable",

@@ -1,6 +1,7 @@
-//! What a plain YAML scalar means: the YAML 1.1 rules of `sigs.k8s.io/yaml` (`goyaml.v2/resolve.go`),
-//! which every Kubernetes tool applies. `yes`, `on` and `y` are true, `no`, `off` and `n` false,
-//! `0777` and `0o777` are octal, `1_000` is a thousand, `12:30` and dates are texts.
+//! What a plain YAML scalar means: the YAML 1.1 rules of `sigs.k8s.io/yaml`
+//! (`goyaml.v2/resolve.go`), which every Kubernetes tool applies. `yes`, `on` and `y` are true,
+//! `no`, `off` and `n` false, `0777` and `0o777` are octal, `1_000` is a thousand, `12:30` and
+//! dates are texts.
 
 use serde_json::{Number, Value};
 

@@ -78,8 +78,10 @@ fn keys_become_texts() {
             json!({"1": "a", "16": "b", "true": "c", "1.5": "d", "-0.25": "e", "1e-07": "f", "null": "g"})
         ]
     );
-    insta::assert_snapshot!(error("a: 1\n~: x\n"), @"document 1, line 2, column 1: an empty key (null) has no counterpart in JSON; put it in quotes");
-    insta::assert_snapshot!(error("? [a, b]\n: x\n"), @"document 1, line 1, column 3: a key must be a string, found a list or an object");
+    insta::assert_snapshot!(error("a: 1\n~: x\n"), @"document 1, line 2, column 1: an empty key \
+        (null) has no counterpart in JSON; put it in quotes");
+    insta::assert_snapshot!(error("? [a, b]\n: x\n"), @"document 1, line 1, column 3: a key must \
+        be a string, found a list or an object");
 }
 
 #[test]
@@ -161,9 +163,12 @@ quoted: {'<<': 1}
             "quoted": {"<<": 1},
         })]
     );
-    insta::assert_snapshot!(error("<<: 1"), @"document 1, line 1, column 5: the merge key << needs a mapping, an alias of one, or a list of those");
-    insta::assert_snapshot!(error("a: &a [*a]"), @"document 1, line 1, column 8: the alias refers to a node that contains it");
-    insta::assert_snapshot!(error("a: *b"), @"document 1, line 1, column 4: while parsing node, found unknown anchor");
+    insta::assert_snapshot!(error("<<: 1"), @"document 1, line 1, column 5: the merge key << needs \
+        a mapping, an alias of one, or a list of those");
+    insta::assert_snapshot!(error("a: &a [*a]"), @"document 1, line 1, column 8: the alias refers \
+        to a node that contains it");
+    insta::assert_snapshot!(error("a: *b"), @"document 1, line 1, column 4: while parsing node, \
+        found unknown anchor");
 }
 
 #[test]
@@ -187,7 +192,8 @@ fn alias_bombs_end_at_the_limit() {
     for level in 1..200 {
         ladder.push_str(&format!("a{level}: &a{level} [*a{}]\n", level - 1));
     }
-    insta::assert_snapshot!(error(&ladder), @"document 1, line 100, column 12: nested more than 100 levels deep; no manifest needs that");
+    insta::assert_snapshot!(error(&ladder), @"document 1, line 100, column 12: nested more than \
+        100 levels deep; no manifest needs that");
 }
 
 #[test]
@@ -198,7 +204,9 @@ fn all_documents_of_a_text_share_one_memory_budget() {
         document.push_str(&format!("a{level}: &a{level} [{aliases}]\n"));
     }
     assert_eq!(values(&document).len(), 1);
-    insta::assert_snapshot!(error(&document.repeat(500)), @"document 2, line 12, column 9: the values that this text repeats (anchors, aliases, the kind of a list) take more than 32 MiB of memory; use fewer aliases, or split the file");
+    insta::assert_snapshot!(error(&document.repeat(500)), @"document 2, line 12, column 9: the \
+        values that this text repeats (anchors, aliases, the kind of a list) take more than 32 MiB \
+        of memory; use fewer aliases, or split the file");
     let ordinary = "---\nmaster: &pod {image: i, command: [python, train.py]}\nworker: *pod\n";
     assert_eq!(values(&ordinary.repeat(5_000)).len(), 5_000);
 }
@@ -214,8 +222,10 @@ fn a_list_cannot_copy_a_huge_kind_into_every_item() {
 fn depth_has_a_limit_in_both_formats() {
     let nest = |depth: usize| format!("{{\"a\": {}1{}}}", "[".repeat(depth), "]".repeat(depth));
     assert_eq!(values(&nest(MAX_DEPTH - 1)).len(), 1);
-    insta::assert_snapshot!(error(&nest(MAX_DEPTH)), @"document 1, line 1, column 106: nested more than 100 levels deep; no manifest needs that");
-    insta::assert_snapshot!(error(&nest(50_000)), @"document 1, line 1, column 106: nested more than 100 levels deep; no manifest needs that");
+    insta::assert_snapshot!(error(&nest(MAX_DEPTH)), @"document 1, line 1, column 106: nested more \
+        than 100 levels deep; no manifest needs that");
+    insta::assert_snapshot!(error(&nest(50_000)), @"document 1, line 1, column 106: nested more \
+        than 100 levels deep; no manifest needs that");
     insta::assert_snapshot!(error(&format!("a: {}1", "- ".repeat(50_000))), @"document 1, line 1, column 4: block sequence entries are not allowed in this context");
     insta::assert_snapshot!(error(&format!("a:\n {}1", "- ".repeat(50_000))), @"document 1, line 2, column 200: nested more than 100 levels deep; no manifest needs that");
     insta::assert_snapshot!(error(&format!("a: {}1{}", "[".repeat(MAX_DEPTH), "]".repeat(MAX_DEPTH))), @"document 1, line 1, column 103: nested more than 100 levels deep; no manifest needs that");
@@ -224,9 +234,11 @@ fn depth_has_a_limit_in_both_formats() {
 #[test]
 fn size_and_encoding_are_checked_first() {
     let large = format!("a: \"{}\"", "x".repeat(3_000_000));
-    insta::assert_snapshot!(error(&large), @"the manifest has 3000005 bytes; at most 1572864 (1.5 MiB) are accepted: keep data in a file that the job reads, and name that file here");
+    insta::assert_snapshot!(error(&large), @"the manifest has 3000005 bytes; at most 1572864 (1.5 \
+        MiB) are accepted: keep data in a file that the job reads, and name that file here");
     let bad = parse_documents(b"a: 1\nb: \xff\n").unwrap_err();
-    insta::assert_snapshot!(bad.to_string(), @"line 2, column 4: not UTF-8; save the file as UTF-8");
+    insta::assert_snapshot!(bad.to_string(), @"line 2, column 4: not UTF-8; save the file as \
+        UTF-8");
     let mut utf16: Vec<u8> = "\u{feff}a: ü\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(parse_documents(&utf16).unwrap()[0].value, json!({"a": "ü"}));
     utf16.push(0);
@@ -238,14 +250,21 @@ fn size_and_encoding_are_checked_first() {
 #[test]
 fn syntax_errors_name_the_place() {
     insta::assert_snapshot!(error("a: 1\n---\nb: [1, 2\nc: 3\n"), @"document 2, line 4, column 2: illegal placement of ':' indicator");
-    insta::assert_snapshot!(error("a: 1\n\tb: 2\n"), @"document 1, line 2, column 1: YAML does not take tabs as indentation; use spaces");
+    insta::assert_snapshot!(error("a: 1\n\tb: 2\n"), @"document 1, line 2, column 1: YAML does not \
+        take tabs as indentation; use spaces");
     insta::assert_snapshot!(error("a:\n  b:\u{a0}1\n  c: 2\n"), @"document 1, line 2, column 5: YAML does not treat a no-break space as a space; type an ordinary one");
-    insta::assert_snapshot!(error("a: b: c"), @"document 1, line 1, column 5: mapping values are not allowed in this context");
-    insta::assert_snapshot!(error("just words"), @"document 1, line 1, column 1: a manifest must be an object with apiVersion, kind, metadata and spec; found a string");
-    insta::assert_snapshot!(error("- a\n- b\n"), @"document 1, line 1, column 1: a manifest must be an object with apiVersion, kind, metadata and spec; found a list");
-    insta::assert_snapshot!(error("[1, 2]"), @"document 1, line 1, column 1: a manifest must be an object with apiVersion, kind, metadata and spec; found a list");
-    insta::assert_snapshot!(error("a: .nan"), @"document 1, line 1, column 4: .nan has no counterpart in JSON; put it in quotes if it is meant as a string");
-    insta::assert_snapshot!(error("a: !!binary aGk="), @"document 1, line 1, column 13: !!binary has no counterpart in JSON; write the base64 text without the tag");
+    insta::assert_snapshot!(error("a: b: c"), @"document 1, line 1, column 5: mapping values are \
+        not allowed in this context");
+    insta::assert_snapshot!(error("just words"), @"document 1, line 1, column 1: a manifest must \
+        be an object with apiVersion, kind, metadata and spec; found a string");
+    insta::assert_snapshot!(error("- a\n- b\n"), @"document 1, line 1, column 1: a manifest must \
+        be an object with apiVersion, kind, metadata and spec; found a list");
+    insta::assert_snapshot!(error("[1, 2]"), @"document 1, line 1, column 1: a manifest must be an \
+        object with apiVersion, kind, metadata and spec; found a list");
+    insta::assert_snapshot!(error("a: .nan"), @"document 1, line 1, column 4: .nan has no \
+        counterpart in JSON; put it in quotes if it is meant as a string");
+    insta::assert_snapshot!(error("a: !!binary aGk="), @"document 1, line 1, column 13: !!binary \
+        has no counterpart in JSON; write the base64 text without the tag");
     insta::assert_snapshot!(error("a: !!int x"), @r#"document 1, line 1, column 10: "x" is not a valid value for the tag !!int"#);
 }
 

@@ -156,7 +156,8 @@ pub(crate) fn warn_about_differences(
     let mode = group.field("disruptionMode");
     if count.int().is_some_and(|count| count > size) {
         let warning = format!(
-            "the job starts with its own {size} pods and does not wait for others; put the pods of a gang into one job"
+            "the job starts with its own {size} pods and does not wait for others; put the pods of \
+             a gang into one job"
         );
         findings.note(count.path(), warning);
     } else if !is_array

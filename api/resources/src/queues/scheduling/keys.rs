@@ -1,4 +1,5 @@
-//! The labels and annotations of other schedulers: what those mean that Muster acts on, and warnings about the rest.
+//! The labels and annotations of other schedulers: what those mean that Muster acts on, and
+//! warnings about the rest.
 
 use std::collections::BTreeMap;
 
@@ -126,7 +127,8 @@ pub(super) fn concerns_scheduler(key: &str) -> bool {
     key == AFTER || is_of_other_scheduler(key) || KEYS.iter().any(|(known, ..)| *known == key)
 }
 
-/// Warns about the keys of other schedulers that have no effect in the `metadata` of a job or a pod template.
+/// Warns about the keys of other schedulers that have no effect in the `metadata` of a job or a pod
+/// template.
 pub(crate) fn check(metadata: &JsonCursor<'_>, findings: &mut Findings) {
     for (map, place) in [("labels", Place::Label), ("annotations", Place::Annotation)] {
         for (key, value) in

@@ -9,8 +9,7 @@ const WORKER: &str = "spec.pytorchReplicaSpecs.Worker.template.metadata";
 const MASTER: &str = "spec.pytorchReplicaSpecs.Master.template.metadata";
 
 fn batch_job(changes: &[(&str, Value)]) -> Value {
-    let manifest = "{apiVersion: batch/v1, kind: Job, metadata: {name: sweep}, spec: {template: {spec: \
-        {restartPolicy: Never, containers: [{name: main, image: busybox}]}}}}";
+    let manifest = "{apiVersion: batch/v1, kind: Job, metadata: {name: sweep}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: main, image: busybox}]}}}}";
     with(yaml(manifest), changes)
 }
 

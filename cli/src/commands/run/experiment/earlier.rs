@@ -51,7 +51,8 @@ impl Earlier {
         !has_ended(&raised)
     }
 
-    /// Saves the results, and the files that trials wrote on their nodes, and deletes the experiment.
+    /// Saves the results, and the files that trials wrote on their nodes, and deletes the
+    /// experiment.
     pub(in crate::commands::run) async fn replace(
         &self,
         client: &Client,

@@ -113,7 +113,8 @@ impl Parameter {
         json!({"name": self.name, "parameterType": self.kind, "feasibleSpace": self.space})
     }
 
-    /// Puts the value in place of `{NAME}` in the command and the variables, or else appends it as an option.
+    /// Puts the value in place of `{NAME}` in the command and the variables, or else appends it as
+    /// an option.
     pub(super) fn pass_to(&self, container: &mut Value) {
         let marker = format!("{{{}}}", self.name);
         let placeholder = format!("${{trialParameters.{}}}", self.name);

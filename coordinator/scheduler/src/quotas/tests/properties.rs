@@ -66,7 +66,8 @@ fn claim_of(quotas: &Quotas, random: RandomJob) -> Option<QuotaClaim> {
     Some(claim)
 }
 
-/// What a member offers its parent, which is negative if it borrows, or `None` if a limit is exceeded.
+/// What a member offers its parent, which is negative if it borrows, or `None` if a limit is
+/// exceeded.
 fn balance(members: &[RandomMember], usage: &[i64], index: usize) -> Option<i64> {
     let mut spare = members[index].quota.nominal as i64 - usage[index];
     for child in (1..members.len()).filter(|&child| members[child].parent == index) {

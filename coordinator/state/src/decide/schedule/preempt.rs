@@ -1,5 +1,5 @@
-//! Stops the victims of a preemption and stores the preemptor's nomination. Nobody is stopped unless
-//! the preemptor fits into its nominated slots once the victims have left.
+//! Stops the victims of a preemption and stores the preemptor's nomination. Nobody is stopped
+//! unless the preemptor fits into its nominated slots once the victims have left.
 
 use std::collections::BTreeMap;
 

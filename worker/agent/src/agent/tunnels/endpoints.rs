@@ -1,4 +1,5 @@
-//! Reaches the ports of a replica: its Unix socket, a private port through its shim, or a port of the node.
+//! Reaches the ports of a replica: its Unix socket, a private port through its shim, or a port of
+//! the node.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -53,7 +54,8 @@ async fn ask_shim(directory: &Path, request: Request) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Connects to the path of a descriptor followed by `suffix`, which may be longer than the address of a socket.
+/// Connects to the path of a descriptor followed by `suffix`, which may be longer than the address
+/// of a socket.
 async fn connect_unix(descriptor: &OwnedFd, suffix: &str) -> io::Result<UnixStream> {
     UnixStream::connect(format!("/proc/self/fd/{}{suffix}", descriptor.as_raw_fd())).await
 }

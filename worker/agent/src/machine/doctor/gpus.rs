@@ -37,14 +37,16 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
         Ok(library) => CUDA.ok(format!("the driver supports CUDA up to {}", library.version)),
         Err(error) => CUDA.problem(
             error.to_string(),
-            "Install the driver's libcuda.so.1, and remove the toolkit's stubs from LD_LIBRARY_PATH.",
+            "Install the driver's libcuda.so.1, and remove the toolkit's stubs from \
+             LD_LIBRARY_PATH.",
         ),
     });
     findings.push(match nccl {
         Ok(library) => NCCL.ok(format!("NCCL {} at {}", library.version, library.path.display())),
         Err(error) => NCCL.warning(
             format!("`muster nodes check` cannot test the GPUs: {error}"),
-            "Install NCCL, or run `muster env build pytorch/pytorch:latest`. Jobs that bring their own NCCL are not affected.",
+            "Install NCCL, or run `muster env build pytorch/pytorch:latest`. Jobs that bring their \
+             own NCCL are not affected.",
         ),
     });
     findings
@@ -57,11 +59,13 @@ fn without_driver(error: &NvmlError, has_card: bool) -> Finding {
         }
         (NvmlError::LibloadingError(_), true) => DRIVER.problem(
             "this machine has an NVIDIA GPU, but libnvidia-ml.so.1 cannot be loaded",
-            "Install NVIDIA's driver. In a container, pass the GPUs in with NVIDIA's container toolkit.",
+            "Install NVIDIA's driver. In a container, pass the GPUs in with NVIDIA's container \
+             toolkit.",
         ),
         _ => DRIVER.problem(
             format!("the NVIDIA driver is installed but does not work: {error}"),
-            "Reboot if the driver was just upgraded. Otherwise run `nvidia-smi`, and look for NVRM in `dmesg`.",
+            "Reboot if the driver was just upgraded. Otherwise run `nvidia-smi`, and look for NVRM \
+             in `dmesg`.",
         ),
     }
 }
@@ -91,7 +95,8 @@ fn check_card(index: usize, card: &CardGpus) -> Finding {
         ),
         Err(fault) => GPU.problem(
             format!("GPU {index}: {fault}"),
-            "Reset the card with `nvidia-smi --gpu-reset`, or reboot; `dmesg` shows its Xid errors.",
+            "Reset the card with `nvidia-smi --gpu-reset`, or reboot; `dmesg` shows its Xid \
+             errors.",
         ),
     }
 }

@@ -11,7 +11,8 @@ const OPEN_FILES: Check = Check("open-files");
 const SHARED_MEMORY: Check = Check("shared-memory");
 const CGROUPS: Check = Check("cgroups");
 
-/// NCCL registers buffers for every connection, so usual defaults of a few megabytes do not suffice.
+/// NCCL registers buffers for every connection, so usual defaults of a few megabytes do not
+/// suffice.
 const MIN_LOCKED_BYTES: u64 = 1 << 30;
 /// Data loaders pass each tensor as a file descriptor, and rank 0 has a connection to every rank.
 const MIN_OPEN_FILES: u64 = 16_384;
@@ -30,7 +31,8 @@ pub(super) fn check(has_rdma: bool) -> [Finding; 4] {
 fn check_memlock(limit: Option<u64>, has_rdma: bool) -> Finding {
     let Some(limit) = limit else { return MEMLOCK.ok("unlimited") };
     let size = human_size(limit);
-    let fix = "Set LimitMEMLOCK=infinity in the agent's unit, or run `ulimit -l unlimited` before you start it.";
+    let fix = "Set LimitMEMLOCK=infinity in the agent's unit, or run `ulimit -l unlimited` before \
+        you start it.";
     if !has_rdma {
         MEMLOCK.ok(format!("{size}, which is enough without RDMA"))
     } else if limit >= MIN_LOCKED_BYTES {
@@ -46,7 +48,8 @@ fn check_open_files(limit: Option<u64>) -> Finding {
         Some(limit) if limit >= MIN_OPEN_FILES => OPEN_FILES.ok(limit.to_string()),
         Some(limit) => OPEN_FILES.warning(
             format!("a hard limit of {limit} may be too low for data loaders and large gangs"),
-            "Set LimitNOFILE=65536 in the agent's unit, or raise nofile in /etc/security/limits.conf.",
+            "Set LimitNOFILE=65536 in the agent's unit, or raise nofile in \
+             /etc/security/limits.conf.",
         ),
     }
 }
@@ -57,8 +60,12 @@ fn check_shared_memory() -> Finding {
             SHARED_MEMORY.ok(format!("{} free in /dev/shm", human_size(free)))
         }
         Ok(free) => SHARED_MEMORY.warning(
-            format!("{} free in /dev/shm may be too little for data loaders and NCCL", human_size(free)),
-            "Run `mount -o remount,size=50% /dev/shm`, or start the container with a larger --shm-size.",
+            format!(
+                "{} free in /dev/shm may be too little for data loaders and NCCL",
+                human_size(free)
+            ),
+            "Run `mount -o remount,size=50% /dev/shm`, or start the container with a larger \
+             --shm-size.",
         ),
         Err(error) => SHARED_MEMORY.problem(
             format!("/dev/shm cannot be used: {error}"),

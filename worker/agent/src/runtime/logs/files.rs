@@ -1,4 +1,5 @@
-//! The files of one log: the current file, the rotated file before it, and the beginning if more was dropped.
+//! The files of one log: the current file, the rotated file before it, and the beginning if more
+//! was dropped.
 
 use std::fs::{self, File};
 use std::io;

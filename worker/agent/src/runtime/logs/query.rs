@@ -50,7 +50,8 @@ pub enum LogError {
     },
     /// The replica has no log for the requested generation.
     #[error(
-        "this node has no log of {name} in generation {generation}; available generations: {available}"
+        "this node has no log of {name} in generation {generation}; available generations: \
+         {available}"
     )]
     NoGeneration {
         /// The replica's short name.

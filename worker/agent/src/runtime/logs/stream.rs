@@ -19,8 +19,8 @@ const READ_CHUNK_BYTES: usize = 256 << 10;
 /// A chunk of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogChunk {
-    /// About how many bytes of the log are missing before this chunk, because they were deleted before the reader
-    /// reached them.
+    /// About how many bytes of the log are missing before this chunk, because they were deleted
+    /// before the reader reached them.
     pub missing_bytes: u64,
     /// The entries, in order; not empty.
     pub entries: Vec<Entry>,

@@ -32,8 +32,8 @@ pub(super) struct ReplicaAccount {
 pub(super) fn check_unisolated(spec: &LaunchSpec, node: &str) -> Result<(), Failure> {
     if spec.account.as_ref().is_some_and(|account| account.requires_isolation) {
         Err(Failure::transient(format!(
-            "node {node} does not isolate users, which the job's namespace requires; start its agent as root, without \
-             --run-as"
+            "node {node} does not isolate users, which the job's namespace requires; start its \
+             agent as root, without --run-as"
         )))
     } else {
         Ok(())
@@ -51,8 +51,8 @@ pub(super) fn choose(
     let mut notices = Vec::new();
     let job = spec.account.clone().unwrap_or_else(|| {
         notices.push(format!(
-            "the coordinator names no account for the job, so node {node} runs it as a temporary account of its \
-             namespace; upgrade all members of the coordinator"
+            "the coordinator names no account for the job, so node {node} runs it as a temporary \
+             account of its namespace; upgrade all members of the coordinator"
         ));
         fallback(namespace)
     });
@@ -65,8 +65,8 @@ pub(super) fn choose(
     let (mut account, is_numeric) = match (&job.identity, requested) {
         (Identity::Unmapped { user }, _) => {
             return Err(Failure::permanent(format!(
-                "node {node} cannot start the job, because {user} is no longer mapped to an account; run `muster \
-                 account map {user} --to ACCOUNT`, or submit the job again"
+                "node {node} cannot start the job, because {user} is no longer mapped to an \
+                 account; run `muster account map {user} --to ACCOUNT`, or submit the job again"
             )));
         }
         _ if allows_root && containers.any(|container| container.security.user == Some(0)) => {
@@ -90,8 +90,8 @@ pub(super) fn choose(
     }
     if account.uid == 0 || account.gid == 0 {
         return Err(Failure::permanent(format!(
-            "the account {} is root or has root's group on node {node}, and jobs do not run as root; map the user to \
-             another account with `muster account map`",
+            "the account {} is root or has root's group on node {node}, and jobs do not run as \
+             root; map the user to another account with `muster account map`",
             account.name
         )));
     }
@@ -102,8 +102,8 @@ pub(super) fn choose(
     if !is_numeric && !can_enter(&account, &account.home) {
         let home = data.home_of(account.uid);
         notices.push(format!(
-            "the home {} of {} does not exist on node {node}, or is closed to that account, so HOME is {}, which only \
-             that node has; create or mount the home there",
+            "the home {} of {} does not exist on node {node}, or is closed to that account, so \
+             HOME is {}, which only that node has; create or mount the home there",
             account.home.display(),
             account.name,
             home.display()
@@ -142,13 +142,15 @@ fn is_reserved(id: u32) -> bool {
 fn mapped_account(user: &str, name: &str, uid: u32, node: &str) -> Result<Account, Failure> {
     let Some(found) = User::from_name(name).map_err(|error| lookup_failure(node, error))? else {
         return Err(Failure::permanent(format!(
-            "{user} is mapped to the account {name}, which does not exist on node {node}; create it there with uid {uid}"
+            "{user} is mapped to the account {name}, which does not exist on node {node}; create \
+             it there with uid {uid}"
         )));
     };
     if found.uid.as_raw() != uid {
         return Err(Failure::permanent(format!(
-            "{user} is mapped to the account {name} with uid {uid}, but it has uid {0} on node {node}; give it the same \
-             uid on all nodes, or run `muster account map {user} --to {name} --uid {0}`",
+            "{user} is mapped to the account {name} with uid {uid}, but it has uid {0} on node \
+             {node}; give it the same uid on all nodes, or run `muster account map {user} --to \
+             {name} --uid {0}`",
             found.uid
         )));
     }

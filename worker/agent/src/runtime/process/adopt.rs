@@ -49,8 +49,9 @@ pub enum Error {
     },
     /// A replica's directory cannot be read or parsed.
     #[error(
-        "the replica in {path} cannot be understood: {source}; it may still run, so this agent does not start beside it: \
-         start the version of Muster that began it, or end its processes and remove that directory"
+        "the replica in {path} cannot be understood: {source}; it may still run, so this agent \
+         does not start beside it: start the version of Muster that began it, or end its processes \
+         and remove that directory"
     )]
     Replica {
         /// The replica's directory.

@@ -41,7 +41,8 @@ impl Devices {
         Ok(allocation)
     }
 
-    /// Allocates the GPU that the replicas with this number share. The first of them takes a free one.
+    /// Allocates the GPU that the replicas with this number share. The first of them takes a free
+    /// one.
     pub(super) fn share(&mut self, key: Key, number: u16) -> Result<Allocation, Failure> {
         self.free(key);
         let resource = ResourceName::nvidia_gpu();

@@ -41,7 +41,8 @@ pub(super) async fn materialize(
     if previous.as_ref() != Some(&name) {
         if previous.is_none() && spec.fence.generation > Generation(1) {
             let text = format!(
-                "{} starts in a new copy of its folder; what was written on other nodes is not in it",
+                "{} starts in a new copy of its folder; what was written on other nodes is not in \
+                 it",
                 spec.short_name
             );
             shared.emit(key, EventKind::Notice { text }).await;

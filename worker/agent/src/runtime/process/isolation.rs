@@ -96,8 +96,9 @@ pub(super) fn plan(
         let claims = root.join(spec.job.namespace.as_str());
         share_claims(&root, &claims, &chosen).map_err(|error| {
             Failure::transient(format!(
-                "node {} cannot give the claims in {2} to the job's namespace: {error}; where the storage lets you, run \
-                 `mkdir -p {2} && chgrp -R {1} {2} && chmod -R g+rwX,o= {2} && chmod g+s {2}`",
+                "node {} cannot give the claims in {2} to the job's namespace: {error}; where the \
+                 storage lets you, run `mkdir -p {2} && chgrp -R {1} {2} && chmod -R g+rwX,o= {2} \
+                 && chmod g+s {2}`",
                 launch.node.name,
                 chosen.namespace_group,
                 claims.display(),
@@ -162,7 +163,8 @@ fn share_claims(root: &Path, claims: &Path, chosen: &ReplicaAccount) -> io::Resu
             .and_then(|()| fs::set_permissions(claims, Permissions::from_mode(0o2770)))
             .inspect_err(|_| drop(fs::remove_dir(claims)))
     };
-    // Ids are assigned in ascending order. A deleted namespace's files must not go to its successor.
+    // Ids are assigned in ascending order. A deleted namespace's files must not go to its
+    // successor.
     if let Ok(found) = fs::symlink_metadata(claims)
         && (NAMESPACE_IDS.start..group).contains(&found.gid())
     {

@@ -1,8 +1,8 @@
 //! Standbys: fork servers that have run the leading imports of a job's program, so that its
 //! restarts and repeated runs are warm without an annotation (`docs/warm-starts.md`).
 //!
-//! A job starts as it would without a standby. Once it has run for a while, or at once if it repeats
-//! an earlier job, its Python process is looked up in `/proc` and described to the standby.
+//! A job starts as it would without a standby. Once it has run for a while, or at once if it
+//! repeats an earlier job, its Python process is looked up in `/proc` and described to the standby.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! The standbys of a node: which job each belongs to, which other jobs may use it, and when it stops.
+//! The standbys of a node: which job each belongs to, which other jobs may use it, and when it
+//! stops.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -109,7 +110,8 @@ impl StandbyPool {
         });
 
         let usable = self.by_job.iter_mut().filter(|(owner, standby)| {
-            // The roles of one job may differ in their arguments, but not in their account or Python.
+            // The roles of one job may differ in their arguments, but not in their account or
+            // Python.
             let is_match = if **owner == job {
                 standby.program.folder == program.folder
                     && standby.program.search_path == program.search_path
@@ -166,7 +168,8 @@ impl StandbyPool {
         });
     }
 
-    /// Removes the standbys that have exited, and stops those that are no longer worth their memory.
+    /// Removes the standbys that have exited, and stops those that are no longer worth their
+    /// memory.
     pub(super) fn prune(&mut self, is_needed: impl Fn(&JobId) -> bool) {
         let now = Instant::now();
         self.by_job.retain(|job, standby| {

@@ -1,4 +1,5 @@
-//! The folder in which a trial keeps its checkpoints. All of the job's replicas and generations on this node share it.
+//! The folder in which a trial keeps its checkpoints. All of the job's replicas and generations on
+//! this node share it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -14,8 +15,8 @@ use muster_shim::Failure;
 use super::shared::{Key, Shared};
 use super::{directory, sweep};
 
-/// If the pod has a trial folder, creates it unless it exists, and points the volume to it. The folder belongs to
-/// `account`, if there is one.
+/// If the pod has a trial folder, creates it unless it exists, and points the volume to it. The
+/// folder belongs to `account`, if there is one.
 pub(super) async fn create(
     shared: &Arc<Shared>,
     key: Key,
@@ -44,7 +45,8 @@ pub(super) async fn create(
     })
 }
 
-/// Builds the folder in a place that no job can reach, and moves it to `folder` once it is complete.
+/// Builds the folder in a place that no job can reach, and moves it to `folder` once it is
+/// complete.
 fn fill(
     shared: &Shared,
     spec: &LaunchSpec,

@@ -283,7 +283,8 @@ impl ForkServers {
         Ok(Some(Offer { socket, names, prefix: None, timeout: None }))
     }
 
-    /// Starts a server for a replica. `configure` gets the name of its socket, and adds the arguments.
+    /// Starts a server for a replica. `configure` gets the name of its socket, and adds the
+    /// arguments.
     pub(super) fn start(
         &self,
         python: &Path,

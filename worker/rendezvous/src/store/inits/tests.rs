@@ -166,7 +166,8 @@ fn a_spare_that_takes_a_lost_rank_opens_or_joins_the_next_round() {
     let mut inits = Inits::new(RULES);
     gloo_enters(&mut inits, 100, 0);
     gloo_enters(&mut inits, 101, 1);
-    // Rank 1 is lost; a process that never initialised takes its place, before or after rank 0 calls again.
+    // Rank 1 is lost; a process that never initialised takes its place, before or after rank 0
+    // calls again.
     assert_eq!(gloo_enters(&mut inits, 777, 1).0, SpaceId(2));
     assert_eq!(gloo_enters(&mut inits, 100, 0).0, SpaceId(2));
     assert_eq!(gloo_enters(&mut inits, 100, 0).0, SpaceId(3));

@@ -178,8 +178,8 @@ impl Groups {
         self.trees.iter().find_map(count).unwrap_or(0)
     }
 
-    /// Sends SIGKILL to every member of the groups. Without `cgroup.kill` it may miss new members: repeat it until
-    /// [`Self::is_empty`].
+    /// Sends SIGKILL to every member of the groups. Without `cgroup.kill` it may miss new members:
+    /// repeat it until [`Self::is_empty`].
     pub fn kill(&self) {
         for tree in &self.trees {
             match tree.kind {
@@ -302,7 +302,8 @@ fn kill_members(dir: &Path) {
     }
 }
 
-/// Kills the members while they are frozen, so that none can fork. `freeze` and `thaw` are what is written to `file`.
+/// Kills the members while they are frozen, so that none can fork. `freeze` and `thaw` are what is
+/// written to `file`.
 fn kill_frozen(dir: &Path, file: &str, freeze: &str, thaw: &str) {
     // On some kernels the v1 freezer does not include the groups below.
     let groups: Vec<PathBuf> = descendants(dir).into_iter().chain([dir.to_owned()]).collect();

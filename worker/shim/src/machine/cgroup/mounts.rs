@@ -22,8 +22,8 @@ impl Mount {
         self.controllers.iter().any(|name| name == controller)
     }
 
-    /// The directory of this process's group. In a container the group may lie outside of the mounted part of the tree;
-    /// then it is the mount point.
+    /// The directory of this process's group. In a container the group may lie outside of the
+    /// mounted part of the tree; then it is the mount point.
     pub(super) fn own(&self) -> PathBuf {
         let dir = self.point.join(self.own.strip_prefix("/").unwrap_or(Path::new("")));
         if dir.is_dir() { dir } else { self.point.clone() }

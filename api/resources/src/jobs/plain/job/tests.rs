@@ -68,7 +68,8 @@ fn pods_have_the_names_and_labels_of_the_job_controller() {
         };
         gang.ranks().map(line).collect::<Vec<_>>().join("\n")
     };
-    insta::assert_snapshot!(lines(&job()), @"sweep-0: batch.kubernetes.io/job-name=sweep,job-name=sweep");
+    insta::assert_snapshot!(lines(&job()), @"sweep-0: \
+        batch.kubernetes.io/job-name=sweep,job-name=sweep");
     insta::assert_snapshot!(lines(&indexed()), @"
     sweep-0: batch.kubernetes.io/job-completion-index=0,batch.kubernetes.io/job-name=sweep,job-name=sweep
     sweep-1: batch.kubernetes.io/job-completion-index=1,batch.kubernetes.io/job-name=sweep,job-name=sweep
