@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ],
         ["proto"],
     )?;
+
     tonic_prost_build::configure()
         // Clients are always given a channel, and a `connect` constructor would clash with a method
         // of that name.
@@ -40,5 +41,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".muster.v1.LighthouseRound.reply")
         .bytes(".torchft")
         .compile_fds(files)?;
+
     Ok(())
 }

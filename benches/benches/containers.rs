@@ -20,6 +20,7 @@ fn main() {
     let cluster = Cluster::start(1, "");
     let folder = cluster.path().join("image");
     std::fs::create_dir(&folder).expect("it is new");
+
     let archive = match image_archive(&folder, json!({"Env": ["PATH=/bin"]})) {
         Ok(archive) => archive.to_string_lossy().into_owned(),
         Err(reason) => return eprintln!("skipped: there is no image: {reason}"),
@@ -30,6 +31,7 @@ fn main() {
         });
         job.write(cluster.path()).to_string_lossy().into_owned()
     };
+
     let process = job("process", "process");
     let container = job("container", "container");
     let run = |path: &str| timed(&mut cluster.muster(&["run", "--rm", "--quiet", path])).0;
@@ -37,6 +39,7 @@ fn main() {
     if peer.is_present() {
         timed(podman(&folder).args(["load", "--input", &archive]));
     }
+
     // Unpacks the image.
     run(&container);
     let [mut processes, mut containers, mut theirs] = [(); 3].map(|()| Samples::default());
@@ -52,6 +55,7 @@ fn main() {
             theirs.add(timed(&mut start).0);
         }
     }
+
     compare("a container, call to done", &containers, "podman run", &theirs);
     compare("the same as a process", &processes, "in a container", &containers);
 }

@@ -31,6 +31,7 @@ fn measure(nodes: usize) -> [Samples; 3] {
     for file in 0..FILE_COUNT {
         fill(&folder, file, 0);
     }
+
     let job = |name: &str, sends: bool| {
         let workers = u32::try_from(nodes - 1).expect("a few");
         let mut job = Job::shell(name, workers, "true").each_template(|template| {
@@ -43,9 +44,11 @@ fn measure(nodes: usize) -> [Samples; 3] {
         let path = job.write(&folder);
         path.to_string_lossy().into_owned()
     };
+
     let plain = job("plain", false);
     let sent = job("sent", true);
     let run = |path: &str| timed(&mut cluster.muster(&["run", "--rm", "--quiet", path])).0;
+
     // Nodes prepare a copy for the next run in the background, while a user would be reading the
     // last output.
     let copies = || {
@@ -53,6 +56,7 @@ fn measure(nodes: usize) -> [Samples; 3] {
             (1..=nodes).all(|node| has_copy(&cluster.path().join(format!("n{node}")))).then_some(())
         });
     };
+
     let first = run(&sent);
     println!("{nodes} nodes, the first time: {:.3} s", first.as_secs_f64());
     let mut samples = [(); 3].map(|()| Samples::default());
@@ -64,6 +68,7 @@ fn measure(nodes: usize) -> [Samples; 3] {
         fill(&folder, round, round);
         samples[2].add(run(&sent));
     }
+
     samples
 }
 

@@ -82,6 +82,7 @@ fn plot(rows: &[[f64; INTERVAL_MINUTES.len()]]) -> Result<String, Box<dyn Error>
                 (1.0..120.0).log_scale().with_key_points(INTERVAL_MINUTES.into()),
                 55.0..100.0,
             )?;
+
         chart
             .configure_mesh()
             .light_line_style(TRANSPARENT)
@@ -91,6 +92,7 @@ fn plot(rows: &[[f64; INTERVAL_MINUTES.len()]]) -> Result<String, Box<dyn Error>
             .x_label_formatter(&|at| format!("{at:.0}"))
             .y_label_formatter(&|at| format!("{at:.0}"))
             .draw()?;
+
         for ((row, detection), colour) in rows.iter().zip(DETECTION_SECONDS).zip(COLOURS) {
             let style = colour.stroke_width(2);
             chart
@@ -98,6 +100,7 @@ fn plot(rows: &[[f64; INTERVAL_MINUTES.len()]]) -> Result<String, Box<dyn Error>
                 .label(format!("detected after {detection} s"))
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], style));
         }
+
         chart
             .configure_series_labels()
             .position(SeriesLabelPosition::LowerLeft)
@@ -105,6 +108,7 @@ fn plot(rows: &[[f64; INTERVAL_MINUTES.len()]]) -> Result<String, Box<dyn Error>
             .background_style(WHITE)
             .draw()?;
     }
+
     Ok(svg)
 }
 

@@ -61,6 +61,7 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
+
     // Clients need a runtime context to connect.
     let _within = runtime.enter();
     let job = |_| JobRecord { run_time: Duration::ZERO, admitted: None, has_finished: false };
@@ -71,6 +72,7 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
     let client =
         Client::new(server, Credentials::plain(&token).expect("a token")).expect("an address");
     runtime.spawn(agent::run(server.to_owned(), token, 0, 1_000, Arc::clone(&record)));
+
     let manifest = |number: usize| {
         let spec = job_spec(json!([
             format!("{COMMAND_PREFIX}{number}"),
@@ -84,6 +86,7 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
             json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
         )
     };
+
     for first in (0..jobs).step_by(JOBS_PER_REQUEST) {
         let end = jobs.min(first + JOBS_PER_REQUEST);
         let manifest = (first..end).map(manifest).collect::<String>().into_bytes();
@@ -94,6 +97,7 @@ fn run_jobs(cluster: &Cluster, jobs: usize) {
             (record.lock().expect("no thread panics").finished == end).then_some(())
         });
     }
+
     // The coordinator archives jobs every 5 s.
     let mut applied = 0;
     until_within(BATCH_TIMEOUT, "the coordinator is idle", || {

@@ -44,6 +44,7 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
             took
         });
     }
+
     let mut took = Samples::default();
     let mut count = 0_u32;
     while let Some(done) = tasks.join_next().await {
@@ -52,6 +53,7 @@ async fn create(api: &Api, what: &str, path: &str, object: &Value, clients: usiz
             count += 1;
         }
     }
+
     let rate = f64::from(count) / begin.elapsed().as_secs_f64();
     print(&format!("{what} by {clients} clients: {rate:.0}/s"), &took);
     rate
@@ -93,6 +95,7 @@ async fn fan_out(api: &Api, watchers: usize) {
     let map = |sent: &str| json!({"metadata": {"name": name}, "data": {"sent": sent}}).to_string();
     let mut writer = api.connect().await;
     writer.request("POST", CONFIG_MAPS_PATH, &map("")).await;
+
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
     for _ in 0..watchers {
@@ -110,16 +113,19 @@ async fn fan_out(api: &Api, watchers: usize) {
             took
         });
     }
+
     let mut pace = tokio::time::interval(Duration::from_millis(50));
     for _ in 0..changes {
         pace.tick().await;
         let sent = begin.elapsed().as_micros().to_string();
         writer.request("PUT", &format!("{CONFIG_MAPS_PATH}/{name}"), &map(&sent)).await;
     }
+
     let mut took = Samples::default();
     while let Some(done) = tasks.join_next().await {
         done.expect("no watcher panics").into_iter().for_each(|duration| took.add(duration));
     }
+
     print(&format!("a change heard by {watchers} watchers"), &took);
 }
 
@@ -151,6 +157,7 @@ fn main() {
     let hard_limit = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: hard_limit, maximum: hard_limit })
         .expect("it is allowed");
+
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let cluster = Cluster::start(0, "");
@@ -160,6 +167,7 @@ fn main() {
         .write(cluster.path());
     let manifest = std::fs::read(manifest).expect("it was written");
     let job: Value = serde_json::from_slice(&manifest).expect("it is JSON");
+
     let map = json!({"metadata": {}, "data": {"text": "x".repeat(400)}});
     runtime.expect("a runtime").block_on(async {
         match is_measurement().then(KubeApiserver::start) {

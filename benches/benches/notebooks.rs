@@ -55,6 +55,7 @@ fn beside_hub(cluster: &Cluster) {
         .arg(cluster.path())
         .arg(muster.get_program())
         .args(muster.get_args());
+
     script.envs(muster.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let measured: BTreeMap<String, Vec<f64>> =
         serde_json::from_slice(&timed(&mut script).1.stdout).expect("the script prints JSON");
@@ -63,12 +64,14 @@ fn beside_hub(cluster: &Cluster) {
         measured[name].iter().for_each(|seconds| samples.add(Duration::from_secs_f64(*seconds)));
         samples
     };
+
     compare(
         "from create to the first answer",
         &samples("start"),
         "JupyterHub",
         &samples("hub_start"),
     );
+
     for (name, share) in [("p50", 0.5), ("p99", 0.99)] {
         let [ours, direct, theirs, hub_direct] = ["latency", "direct", "hub_latency", "hub_direct"]
             .map(|name| samples(name).quantile(share) * 1e3);
@@ -97,10 +100,12 @@ fn idle_cost(cluster: &Cluster) {
         });
         format!("{manifest}\n")
     };
+
     let file = cluster.path().join("notebooks.json");
     std::fs::write(&file, (0..count).map(notebook).collect::<String>())
         .expect("the directory is writable");
     timed(cluster.muster(&["apply", "-f"]).arg(file));
+
     for number in 0..count {
         timed(&mut cluster.muster(&[
             "wait",
@@ -108,6 +113,7 @@ fn idle_cost(cluster: &Cluster) {
             "--for=condition=Ready",
         ]));
     }
+
     let coordinator = cluster.pids()[0];
     let before = cpu_time(coordinator);
     let started = Instant::now();

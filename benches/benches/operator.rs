@@ -283,6 +283,7 @@ fn main() {
     let part = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
     let is_chosen = |name: &str| part.as_ref().is_none_or(|part| part == name);
     println!("{}", describe_machine());
+
     // Each part has its own cluster, so that it finds no pods of the other.
     for name in ["reaction", "creation"].into_iter().filter(|name| is_chosen(name)) {
         let Some(cluster) = Kubernetes::start() else { return };
@@ -294,6 +295,7 @@ fn main() {
             "/apis/coordination.k8s.io/v1/namespaces/{OPERATOR_NAMESPACE}/leases/muster-operator"
         );
         cluster.wait_for(&lease, |lease| lease.code == 200);
+
         let measure = || async {
             let client = Api::of_kubernetes(&cluster, &cluster.operator_token());
             let admin = Api::of_kubernetes(&cluster, cluster.token());
@@ -306,6 +308,7 @@ fn main() {
                 _ => bench.creation().await,
             }
         };
+
         cluster.in_network(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(measure());

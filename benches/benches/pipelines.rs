@@ -18,12 +18,14 @@ fn main() {
         command.args([PIPELINES_SCRIPT, what]).current_dir(cluster.path());
         command
     };
+
     let kfp = Peer::find("kfp (pip install kfp kfp-kubernetes)", || {
         python("compile").output().ok()?.status.success().then(|| "kfp.local".to_owned())
     });
     if !kfp.is_present() {
         return;
     }
+
     let run = |name: &str, more: &[&str]| {
         let mut command = cluster.muster(&["pipeline", "run", "--no-cache"]);
         timed(command.arg(cluster.path().join(format!("{name}.yaml"))).args(more)).0
@@ -33,6 +35,7 @@ fn main() {
         let seconds = stdout.lines().last().and_then(|line| line.parse().ok());
         Duration::from_secs_f64(seconds.expect("it tells its time"))
     };
+
     // Builds the environment.
     run("chain", &[]);
     // The difference between two lengths leaves out the start of the command and of the run.
@@ -45,6 +48,7 @@ fn main() {
         }
         println!("{what}: {step}");
     }
+
     let only_steps = std::env::args().any(|argument| argument == "steps");
     for (what, name, peer, their_name) in [
         ("chain of 5", "chain", "kfp.local, the same components", "chain"),
@@ -62,12 +66,14 @@ fn main() {
         }
         compare(what, &ours, peer, &theirs);
     }
+
     if only_steps {
         return;
     }
     let (tasks, runs) = if is_measurement() { (1_000, 100) } else { (10, 3) };
     let took = run("wide", &["-p", &format!("numbers={:?}", Vec::from_iter(0..tasks))]);
     println!("{tasks} tasks fanned out: {:.1} s", took.as_secs_f64());
+
     let began = Instant::now();
     std::thread::scope(|scope| (0..runs).for_each(|_| drop(scope.spawn(|| run("chain", &[])))));
     println!("{runs} chains of 5 at once: {:.1} s", began.elapsed().as_secs_f64());

@@ -80,6 +80,7 @@ fn main() {
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         output.status.success().then_some(text)
     });
+
     let cluster = Cluster::start(1, "cpu=64");
     let [mut ours, mut pool, mut study] = [(); 3].map(|()| Samples::default());
     for round in 0..rounds(3) {
@@ -89,6 +90,7 @@ fn main() {
             study.add(timed(&mut peer("optuna", trials)).0);
         }
     }
+
     let what = format!("{trials} trials of 10 ms, {PARALLEL_TRIALS} at a time");
     compare(&what, &ours, "a pool of Python's", &pool);
     compare(&what, &ours, "an Optuna study", &study);
@@ -96,6 +98,7 @@ fn main() {
     if std::env::args().any(|argument| argument == "single") {
         return;
     }
+
     // Placement is not being measured, so use one node with capacity for all trials.
     let (experiments, parallel) = if is_measurement() { (100, 30) } else { (3, 3) };
     let cluster = Cluster::start(1, "cpu=100000");

@@ -79,11 +79,13 @@ impl Cli {
         if let Command::Queue(queue) = &mut cli.command {
             queue.has_namespace = is_explicit("namespace");
         }
+
         // These commands need both a server and a data directory.
         let needs_both = matches!(
             cli.command,
             Command::Agent(_) | Command::Coordinator(_) | Command::Up(_) | Command::Login(_)
         );
+
         // --data-dir on the command line takes precedence over a server from the environment, and
         // its token.
         if is_explicit("data_dir")
@@ -93,6 +95,7 @@ impl Cli {
         {
             cli.global.token_file = cli.global.token_file.filter(|_| is_explicit("token_file"));
         }
+
         cli
     }
 }

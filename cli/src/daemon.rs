@@ -188,6 +188,7 @@ pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
             }
             continue;
         }
+
         if started.elapsed() > LOCK_TIMEOUT {
             let pid =
                 Endpoint::find_running(data).map(|endpoint| format!(" (pid {})", endpoint.pid));
@@ -199,6 +200,7 @@ pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
             );
             return Err(Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message));
         }
+
         if started.elapsed() > Duration::from_secs(1) && !std::mem::replace(&mut has_reported, true)
         {
             print_message(format!(
@@ -206,6 +208,7 @@ pub(crate) fn lock(data: &Path) -> Result<Locked, Failure> {
                 data.display()
             ));
         }
+
         park_timeout(POLL_INTERVAL);
     }
 }
@@ -250,10 +253,12 @@ pub(crate) fn background(
         Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message)
     };
     make_private(data).map_err(failed)?;
+
     let log_path = data.join("daemon.log");
     if fs::metadata(&log_path).is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
         fs::rename(&log_path, data.join("daemon.log.1")).map_err(failed)?;
     }
+
     let log =
         OpenOptions::new().create(true).append(true).mode(0o600).open(&log_path).map_err(failed)?;
     let start_offset = log.metadata().map_err(failed)?.len();
@@ -263,6 +268,7 @@ pub(crate) fn background(
     if let Some(filter) = &global.log {
         command.env("MUSTER_LOG", filter);
     }
+
     command.stdin(Stdio::null()).stdout(writer).stderr(log);
     let mut child = command.spawn().map_err(failed)?;
     // `command` holds the write end of the pipe. Close it, so that the read below ends if the
@@ -270,6 +276,7 @@ pub(crate) fn background(
     drop(command);
     let mut line = String::new();
     BufReader::new(reader).read_line(&mut line).map_err(failed)?;
+
     match Endpoint::find_running(data) {
         Some(endpoint) if line.trim() == READY_MESSAGE => Ok(endpoint),
         _ => {

@@ -35,11 +35,13 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
             manifests.push(read(path)?);
             continue;
         }
+
         let name = path.display();
         let fail = |error: std::io::Error| {
             Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{name}: {error}"))
         };
         let entries = fs::read_dir(path).map_err(fail)?;
+
         let mut found = Vec::new();
         for entry in entries {
             let file = entry.map_err(fail)?.path();
@@ -49,10 +51,12 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
                 found.push(file);
             }
         }
+
         if found.is_empty() {
             let message = format!("the directory {name} has no .yaml, .yml or .json files");
             return Err(Failure::refused(ErrorCode::UNREADABLE_MANIFEST, message));
         }
+
         found.sort();
         for file in found {
             let manifest = read(&file)?;
@@ -61,6 +65,7 @@ pub(crate) fn read_all(paths: &[PathBuf]) -> Result<Vec<Manifest>, Failure> {
             }
         }
     }
+
     Ok(manifests)
 }
 
@@ -83,6 +88,7 @@ fn read(path: &Path) -> Result<Manifest, Failure> {
             folder: None,
         });
     }
+
     let name = path.display().to_string();
     let fail = |error: std::io::Error| {
         Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{name}: {error}"))
@@ -96,6 +102,7 @@ fn read(path: &Path) -> Result<Manifest, Failure> {
         );
         return Err(Failure::refused(ErrorCode::UNREADABLE_MANIFEST, message));
     }
+
     let mut bytes = Vec::new();
     file.take(MAX_BYTES).read_to_end(&mut bytes).map_err(fail)?;
     let absolute = fs::canonicalize(path).map_err(fail)?;

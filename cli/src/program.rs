@@ -61,6 +61,7 @@ pub(crate) async fn run(
             Err(Error::Permanent(failure)) => return Err(failure),
             Err(Error::Transient(failure)) => Some(failure),
         };
+
         if timeout.is_some_and(|timeout| last_contact.elapsed() > timeout) {
             return Err(error.unwrap_or_else(|| {
                 Failure::unreachable(
@@ -69,6 +70,7 @@ pub(crate) async fn run(
                 )
             }));
         }
+
         tokio::time::sleep(RECONNECT_PAUSE).await;
     }
 }
@@ -83,6 +85,7 @@ async fn relay(
         while let Some(message) = session.next_input() {
             connection.send(message).await;
         }
+
         let reply = tokio::select! {
             output = connection.receive() => match output {
                 Some(Output::Stdout(bytes)) => {
@@ -115,6 +118,7 @@ async fn relay(
             }
             signal = input.signals.next() => Some(message(signal)),
         };
+
         if let Some(reply) = reply {
             connection.send(reply).await;
         }

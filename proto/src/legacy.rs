@@ -195,6 +195,7 @@ mod tests {
             tail: Some(5),
             container: Some("init".into()),
         };
+
         for kind in [
             Kind::Log(log),
             Kind::Files(FilesCall {

@@ -49,38 +49,45 @@ fn manifests_are_refused_with_place_and_advice() {
         &replace("PyTorchJob", "PytorchJob"),
         &["M1002", "did you mean PyTorchJob"],
     );
+
     assert_refused(
         &instance,
         &replace("kubeflow.org/v1", "kubeflow.org/v2"),
         &["M1002", "kubeflow.org/v1"],
     );
+
     assert_refused(
         &instance,
         &replace("replicas: 1", "replicas: two"),
         &["spec.pytorchReplicaSpecs.Master.replicas", "found"],
     );
+
     assert_refused(
         &instance,
         &replace("replicas: 1", "replicas: 2"),
         &["Master.replicas", "must be 1"],
     );
+
     assert_refused(&instance, &replace("replicas: 1", "replicas: -1"), &["Master.replicas"]);
     assert_refused(
         &instance,
         &replace("name: pytorch,", "name: torch,"),
         &["containers", "pytorch"],
     );
+
     assert_refused(
         &instance,
         &replace("[{name: pytorch, image: busybox, command: ['true']}]", "[]"),
         &["Master.template.spec.containers", "required"],
     );
+
     let limits = "command: ['true'], resources: {limits: {memory: 1.5Gx}}";
     assert_refused(
         &instance,
         &replace("command: ['true']", limits),
         &["containers[0].resources.limits.memory", "1.5Gx"],
     );
+
     let two = format!("{VALID_JOB}---{}", replace("replicas: 1", "replicas: 7"));
     assert_refused(&instance, &two, &["document 2", "must be 1", "nothing was applied"]);
     let both = replace("replicas: 1", "replicas: 0").replace("name: pytorch,", "name: torch,");
@@ -313,11 +320,13 @@ fn a_full_disk_refuses_changes_and_loses_nothing() {
         skip!(Machine, "a small file system cannot be mounted here (root is needed)");
         return;
     }
+
     let unmount = UnmountOnDrop(disk.path().to_path_buf());
     let mut instance = Instance::new();
     std::os::unix::fs::symlink(disk.path(), instance.data().join("coordinator")).expect("a link");
     instance.start(Role::Up);
     instance.wait_until_ready();
+
     let job = Job::shell("before", 0, "true").write(instance.data());
     instance.muster(&["run", &job.to_string_lossy()]).ok();
     let ballast = disk.path().join("ballast");
@@ -326,16 +335,19 @@ fn a_full_disk_refuses_changes_and_loses_nothing() {
         .stderr(std::process::Stdio::null())
         .status();
     assert!(filled.is_ok());
+
     let job = Job::shell("during", 0, "true").write(instance.data());
     let outcome = instance.muster(&["apply", "-f", &job.to_string_lossy()]);
     assert!(outcome.code != 0 && outcome.stderr.contains("M4001"), "{outcome:#?}");
     assert_eq!(instance.muster(&["get", "pytorchjob", "during"]).code, 3);
+
     fs::remove_file(&ballast).expect("the ballast");
     let applied = until("there is room again", || {
         let outcome = instance.muster(&["apply", "-f", &job.to_string_lossy()]);
         (outcome.code == 0).then_some(outcome)
     });
     assert!(applied.stdout.contains("created"), "{applied:#?}");
+
     instance.wait_for_phase("during", "Succeeded");
     assert_eq!(instance.object("before")["metadata"]["name"], "before");
     drop(instance);

@@ -41,6 +41,7 @@ fn a_job_trains_to_its_end_whatever_is_killed() {
         .image("pytorch/pytorch:latest");
     let path = job.write(instance.data());
     instance.muster(&["apply", "-f", &path.to_string_lossy()]).ok();
+
     let mut history = Vec::new();
     for _ in 0..KILLS_PER_RUN {
         // The kill may hit any phase: placement, preparation, startup, training, stopping or
@@ -62,18 +63,22 @@ fn a_job_trains_to_its_end_whatever_is_killed() {
             2 => kill_a_process(&instance, &mut rng, true),
             _ => kill_a_process(&instance, &mut rng, false),
         };
+
         history.push(format!("{:?}: {killed:?} at step {}", begun.elapsed(), step(&instance)));
     }
+
     instance.wait_until_ready();
     let end = until_within(Duration::from_secs(240), "the job has ended", || {
         instance
             .job("chaos")
             .filter(|job| matches!(job["phase"].as_str(), Some("Succeeded" | "Failed")))
     });
+
     let context = format!("{}\n{end:#}\n{}", history.join("\n"), instance.logs());
     assert_eq!(end["phase"], "Succeeded", "{context}");
     assert_eq!(step(&instance), TRAINING_STEPS, "{context}");
     until("nothing is left", || replica_processes(instance.data()).is_empty().then_some(()));
+
     let job = instance.object("chaos");
     assert_eq!(job["status"]["replicaStatuses"]["Master"]["succeeded"], 1, "{context}");
     println!("{}", history.join("\n"));

@@ -75,6 +75,7 @@ fn a_manifest_of_a_job_that_has_changed_since_is_not_applied() {
     let file = Job::shell("versioned", 0, "exec sleep 1000").write(instance.data());
     instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
     instance.wait_for_phase("versioned", "Running");
+
     let was = instance.object("versioned");
     let saved = instance.data().join("saved.json");
     let apply = |change: &dyn Fn(&mut serde_json::Value)| {
@@ -83,6 +84,7 @@ fn a_manifest_of_a_job_that_has_changed_since_is_not_applied() {
         std::fs::write(&saved, manifest.to_string()).expect("the file system is writable");
         instance.muster(&["apply", "-f", &saved.to_string_lossy()])
     };
+
     let suspended = |yes: bool| {
         move |manifest: &mut serde_json::Value| {
             manifest["spec"]["runPolicy"]["suspend"] = yes.into();
@@ -90,6 +92,7 @@ fn a_manifest_of_a_job_that_has_changed_since_is_not_applied() {
     };
     apply(&suspended(true)).ok();
     instance.wait_for_phase("versioned", "Suspended");
+
     let overtaken = apply(&suspended(false));
     assert_eq!(overtaken.code, 3, "{overtaken:#?}");
     assert!(overtaken.stderr.contains("M2002"), "{overtaken:#?}");
@@ -98,6 +101,7 @@ fn a_manifest_of_a_job_that_has_changed_since_is_not_applied() {
         manifest["metadata"]["resourceVersion"] = "".into();
     });
     assert!(another.stderr.contains("deleted and recreated"), "{another:#?}");
+
     // Commands that change a single field act on the current job, and never create one.
     instance.muster(&["resume", "versioned"]).ok();
     instance.wait_for_phase("versioned", "Running");

@@ -75,11 +75,13 @@ fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
     let many = |address: &str, bytes: &[u8]| -> Vec<TcpStream> {
         (0..CONNECTIONS_PER_KIND).map(|_| connect(address, bytes)).collect()
     };
+
     let counted = |name: &str| -> usize {
         let metrics = instance.get_http("/metrics").expect("it answers");
         let line = metrics.lines().find_map(|line| line.strip_prefix(name));
         line.map_or(0, |count| count.trim().parse().expect("a number"))
     };
+
     // Open the slow connections first, because silent ones displace others.
     let slow = [many(&http, b"GET /metrics HTTP/1.1\r\nX-Slow: "), many(&grpc, PREFACE)];
     until("they are let in", || {
@@ -87,10 +89,12 @@ fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
         (accepted("http") >= CONNECTIONS_PER_KIND && accepted("grpc") >= CONNECTIONS_PER_KIND)
             .then_some(())
     });
+
     let silent = [many(&http, b""), many(&grpc, b"PRI")];
     let job = Job::shell("meanwhile", 0, "true").write(instance.data());
     instance.muster(&["run", &job.to_string_lossy()]).ok();
     assert_eq!(instance.get_http("/readyz").as_deref(), Some("ok\n"));
+
     let grown = resident_bytes(pid).saturating_sub(before) >> 10;
     assert!(grown < 128 << 10, "{grown} KiB for {} connections", 4 * CONNECTIONS_PER_KIND);
     for (what, streams) in [("silent", &silent[0]), ("silent", &silent[1]), ("slow", &slow[0])] {
@@ -98,6 +102,7 @@ fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
             streams.iter().all(is_closed).then_some(())
         });
     }
+
     for door in ["http", "grpc"] {
         let name = format!("muster_door_refused_total{{door=\"{door}\",reason=\"silent\"}}");
         let count = counted(&name);
@@ -173,6 +178,7 @@ fn an_agent_that_is_gone_before_it_is_answered_leaves_no_node_that_counts_as_rea
         nodes.lines().find(|line| line.starts_with(&format!("{name} "))).map(str::to_owned)
     };
     let mut names = (0..).map(|number| format!("gone-{number}"));
+
     let mut unanswered = Vec::new();
     let gone = until("a first word arrives without an answer", || {
         let name = names.next()?;
@@ -183,6 +189,7 @@ fn an_agent_that_is_gone_before_it_is_answered_leaves_no_node_that_counts_as_rea
             capacity: HashMap::from([("cpu".into(), 1000)]).into_iter().collect(),
             ..wire::Hello::default()
         };
+
         let was_answered = runtime().block_on(async {
             let endpoint = Endpoint::from_shared(instance.server()).expect("an address");
             let channel = endpoint.connect().await.expect("it listens");
@@ -194,11 +201,13 @@ fn an_agent_that_is_gone_before_it_is_answered_leaves_no_node_that_counts_as_rea
             let mut agent = AgentsClient::new(channel);
             tokio::time::timeout(Duration::from_millis(200), agent.session(request)).await.is_ok()
         });
+
         instance.daemon(Role::Up).signal(Signal::CONT);
         // Some coordinator threads may have run briefly after the signal.
         unanswered.extend((!was_answered).then_some(name));
         unanswered.iter().find(|name| shown(&instance, name).is_some()).cloned()
     });
+
     until("its lease ends", || shown(&instance, &gone).filter(|line| line.contains("Unreachable")));
 }
 

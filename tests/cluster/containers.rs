@@ -67,6 +67,7 @@ fn the_launcher_of_an_mpijob_reaches_the_containers_of_its_workers() {
     if !muster_tests::is_long_run("MPI in containers") {
         return;
     }
+
     let Some(podman) = Podman::start() else { return };
     let mut instance = Instance::new();
     let socket = podman.socket().to_string_lossy().into_owned();
@@ -75,6 +76,7 @@ fn the_launcher_of_an_mpijob_reaches_the_containers_of_its_workers() {
     instance.wait_until_ready();
     instance.start(Role::Agent);
     instance.wait_for_node();
+
     // Imitate mpirun with programs that the image contains.
     let script = "for host in $(cut -d' ' -f1 /etc/mpi/hostfile); do echo there | \
                   $OMPI_MCA_plm_rsh_agent $host 'echo $K_MPI_JOB_ROLE $(cat) $(ls /bin | wc -l)'; \
@@ -90,6 +92,7 @@ fn the_launcher_of_an_mpijob_reaches_the_containers_of_its_workers() {
             "Worker": replicas(2, container(&["sleep", "600"])),
         }},
     });
+
     let path = instance.data().join("boxes.json");
     std::fs::write(&path, manifest.to_string()).expect("the file system is writable");
     let outcome = instance.muster(&["run", &path.to_string_lossy()]).ok();

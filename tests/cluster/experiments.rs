@@ -251,6 +251,7 @@ fn several_objectives_give_the_trials_that_no_other_one_beats() {
         .replace("random", "tpe")
         .replace("maxTrialCount: 8", "maxTrialCount: 24");
     instance.muster(&["run", &write(&instance, &text)]).ok();
+
     let trials = instance.muster(&["get", "trials", "-o", "json"]).ok().json();
     let trials = trials["items"].as_array().expect("a list");
     let value = |trial: &Value, name: &str| -> f64 {
@@ -261,6 +262,7 @@ fn several_objectives_give_the_trials_that_no_other_one_beats() {
         let metric = metrics.find(|metric| metric["name"] == name).expect("it is collected");
         metric["latest"].as_str().and_then(|text| text.parse().ok()).expect("a number")
     };
+
     let pairs: Vec<_> =
         trials.iter().map(|trial| (value(trial, "loss"), value(trial, "speed"))).collect();
     let unbeaten = pairs.iter().filter(|pair| {

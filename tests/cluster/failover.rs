@@ -25,12 +25,14 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
     let client = runtime.block_on(async { Client::new(&members.agent.server(), credentials) });
     let retry_policy = RetryPolicy { timeout: Duration::from_secs(100), ..RetryPolicy::default() };
     let client = client.expect("addresses").with_retry(retry_policy);
+
     let job = Job::shell("written-NUMBER", 0, "true");
     let job = job.with("/spec/runPolicy", serde_json::json!({ "suspend": true }));
     let manifest =
         std::fs::read_to_string(job.write(members.agent.data())).expect("it was written");
     let is_over = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicUsize::new(0));
+
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITER_COUNT {
         let client = client.clone();
@@ -52,14 +54,17 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
             }
             names
         };
+
         writers.spawn_on(write, runtime.handle());
     }
+
     let wait_for_writes = || {
         let before = written.load(Ordering::Relaxed);
         until("they write", || {
             (written.load(Ordering::Relaxed) > before + 2 * WRITER_COUNT).then_some(())
         });
     };
+
     let first_term = term(&members);
     for _ in 0..kills {
         wait_for_writes();
@@ -69,6 +74,7 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
         members.instances[leader].start(Role::Coordinator);
         members.wait_for_voters(3);
     }
+
     // Expect one election per kill, plus a few split votes. Reports of a dead leader must not
     // depose a live one.
     let terms = term(&members) - first_term;
@@ -77,6 +83,7 @@ fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_eac
     let mut names = runtime.block_on(writers.join_all()).concat();
     names.sort();
     members.wait_for_agreement(&[0, 1, 2]);
+
     let list = members.muster(&["get", "jobs", "-o", "json"]).ok().json();
     let items = list["items"].as_array().expect("a list");
     let mut found: Vec<&str> =

@@ -72,18 +72,22 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "it takes root to make device files");
     }
+
     let gpus = Gpus::new(3);
     let mut instance = gpus.instance();
     instance.environment.push(("MUSTER_ISOLATE_GPUS".into(), "1".into()));
+
     // The agent gets a private /dev, in which each GPU is a copy of /dev/null.
     let script = format!(
         "mkdir dev; mount -t tmpfs none dev; cp -a /dev/null /dev/urandom dev; mkdir dev/shm
          for minor in 0 1 2; do cp -a /dev/null dev/nvidia$minor; done; mount --bind dev /dev; exec {} up \"$@\"",
         muster_tests::muster_binary().display()
     );
+
     let wrapper = gpus.path().join("muster");
     let text =
         format!("#!/bin/sh\ncd \"${{0%/*}}\"; exec unshare --mount sh -ec '{script}' \"$@\"");
+
     // Write the file from another process: it could not be executed if this one forked while
     // holding it open.
     let written = Command::new("sh")
@@ -91,10 +95,12 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
         .arg(&wrapper)
         .status();
     assert!(written.expect("a shell").success());
+
     instance.binary = Some(wrapper);
     instance.start(Role::Up);
     instance.binary = None;
     instance.wait_until_ready();
+
     let start = |name: &str, workers: u32| {
         let script = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open $(for one in nvidia?; do cat \
             $one && echo $one; done).; sleep 1000";
@@ -105,6 +111,7 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
         instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
         instance.wait_for_logs(name, "gpus=", workers as usize + 1)
     };
+
     let first = start("first", 0);
     assert!(first.contains("gpus=0 open nvidia2."), "{first}");
     // The second card is this gang's first device.
@@ -251,11 +258,13 @@ fn an_image_gets_the_driver_and_the_network_settings_of_the_node() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "images cannot be tested here: it takes root");
     }
+
     let gpus = Gpus::new(1);
     write_libcuda(&gpus.libraries(), "550.54.15");
     let mut instance = gpus.instance();
     instance.flags = ["--runtime", "auto", "--engine", "/none"].map(String::from).into();
     instance.environment.push(("NCCL_IB_GID_INDEX".into(), "3".into()));
+
     let instance = start(instance);
     let script = "echo $NCCL_IB_GID_INDEX $LD_LIBRARY_PATH $(readlink /usr/lib/libcuda.so.1).";
     let host = "/.muster/nvidia";
@@ -287,6 +296,7 @@ fn write_sysfs(root: &Path) {
         fs::create_dir_all(path.parent().expect("a folder")).expect("the file system is writable");
         fs::write(path, format!("{text}\n")).expect("the file system is writable");
     };
+
     let plug = |link: &str, switch: u32, address: &str| {
         let device =
             format!("devices/pci0000:00/0000:00:0{switch}.0/0000:1{switch}:00.0/{address}");
@@ -295,15 +305,18 @@ fn write_sysfs(root: &Path) {
             .expect("the file system is writable");
         symlink(root.join(device), root.join(link)).expect("the file system is writable");
     };
+
     for card in 0..8 {
         let address = format!("0000:a{card}:00.0");
         plug(&format!("bus/pci/devices/{address}"), card / 2, &address);
     }
+
     let ports = [
         ["2: INIT", "InfiniBand", "400 Gb/sec (4X NDR)"],
         ["1: DOWN", "InfiniBand", "10 Gb/sec (4X SDR)"],
         ["4: ACTIVE", "Ethernet", "100 Gb/sec (4X EDR)"],
     ];
+
     for (number, port) in (0..).zip(ports) {
         let device = format!("class/infiniband/mlx5_{number}");
         plug(&format!("{device}/device"), number, &format!("0000:b{number}:00.0"));
@@ -311,6 +324,7 @@ fn write_sysfs(root: &Path) {
             write(&format!("{device}/ports/1/{file}"), text);
         }
     }
+
     plug("class/net/eth0/device", 2, "0000:b2:00.0");
     write("class/net/eth0/speed", "-1");
     write("class/net/eth0/operstate", "up");

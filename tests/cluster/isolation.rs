@@ -53,17 +53,20 @@ impl Node {
             skip!(Machine, "isolating users takes root");
             return None;
         }
+
         let public = tempfile::tempdir().expect("a directory");
         set_mode(public.path(), 0o755);
         fs::create_dir(public.path().join("out")).expect("the directory is new");
         set_mode(&public.path().join("out"), 0o1777);
         write_wrapper(public.path());
+
         let mut instance = gpus.as_ref().map_or_else(Instance::new, Gpus::instance);
         instance.flags.push("--isolate-users".into());
         instance.environment.push(("MUSTER_ENVIRONMENTS".into(), String::new()));
         configure(&mut instance, public.path());
         instance.start(Role::Coordinator);
         instance.wait_until_ready();
+
         let mut node = Self { instance, public, _gpus: gpus };
         node.start_agent();
         for user in ["ada", "bob", EVE] {
@@ -72,6 +75,7 @@ impl Node {
             fs::write(node.instance.data().join(user), token).expect("the directory is writable");
             set_mode(&node.instance.data().join(user), 0o600);
         }
+
         for (user, uid) in ACCOUNTS {
             node.admin(&["account", "map", user, "--to", user, "--uid", &uid.to_string()]);
         }
@@ -172,10 +176,12 @@ fn write_wrapper(folder: &Path) {
         chown(&home, Some(id), Some(id)).expect("root may");
         set_mode(&home, 0o700);
     }
+
     users += "wheel:x:61003:0::/:/bin/sh\n";
     groups += &format!("lab:x:{LAB_GROUP}:ada\n");
     fs::write(folder.join("passwd"), users).expect("the directory is writable");
     fs::write(folder.join("group"), groups).expect("the directory is writable");
+
     let script = format!(
         "mount --bind passwd /etc/passwd; mount --bind group /etc/group
          mkdir -p dev; mount -t tmpfs -o mode=755 none dev; mkdir -m 1777 dev/shm
@@ -184,6 +190,7 @@ fn write_wrapper(folder: &Path) {
          cd /; exec {} agent \"$@\"",
         muster_binary().display()
     );
+
     let text =
         format!("#!/bin/sh\ncd \"${{0%/*}}\"; exec unshare --mount sh -ec '{script}' \"$@\"");
     // Write the file from another process: it could not be executed if this one forked while

@@ -59,6 +59,7 @@ fn cases(folder: &Path) -> Vec<Case> {
     };
     let mut indexed = template(folder, "main", false);
     indexed["spec"]["restartPolicy"] = "OnFailure".into();
+
     let trainer = template(folder, "node", false)["spec"]["containers"][0].clone();
     let mut mx = of(
         "MXJob",
@@ -68,6 +69,7 @@ fn cases(folder: &Path) -> Vec<Case> {
         &[("Scheduler", 1, false), ("Server", 1, false), ("Worker", 1, false)],
     );
     mx["spec"]["jobMode"] = "MXTrain".into();
+
     vec![
         Case {
             name: "torch",

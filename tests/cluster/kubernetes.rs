@@ -143,6 +143,7 @@ fn kubectl_drives_a_job_to_its_end() {
     );
     assert_eq!(clients.run(&["get", "pytorchjobs"]).ok().stdout, "");
     assert!(clients.run(&["apply", "-f", &job]).ok().stdout.contains("drive created"));
+
     clients.run(&["wait", "--for=create", "pod/drive-master-0", "--timeout=60s"]).ok();
     let ready = "--for=jsonpath={.status.containerStatuses[0].started}=true";
     clients.run(&["wait", ready, "pod/drive-master-0", "--timeout=60s"]).ok();
@@ -151,10 +152,12 @@ fn kubectl_drives_a_job_to_its_end() {
     let mut lines = BufReader::new(logs.stdout.take().expect("it is piped")).lines();
     let mut line = || lines.next().transpose().expect("it is text");
     assert_eq!(line().as_deref(), Some("hello from 0"));
+
     std::fs::write(&gate, "").expect("the data directory is writable");
     assert_eq!((line().as_deref(), line()), (Some("bye"), None));
     assert!(logs.wait().expect("the child can be awaited").success());
     clients.run(&["wait", "--for=condition=Succeeded", "pytorchjob/drive", "--timeout=60s"]).ok();
+
     // The job ends with its master, so the worker may still be running.
     let ended = "--for=jsonpath={.status.phase}=Succeeded";
     clients.run(&["wait", ended, "pod/drive-worker-0", "--timeout=60s"]).ok();
@@ -163,12 +166,14 @@ fn kubectl_drives_a_job_to_its_end() {
         table.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows[0], ["NAME", "STATE", "AGE"]);
     assert_eq!(rows[1][..2], ["drive", "Succeeded"]);
+
     let pods = clients.run(&["get", "pods", "-l", "training.kubeflow.org/job-name=drive"]).ok();
     assert!(
         pods.stdout.contains("drive-worker-0") && pods.stdout.contains("Completed"),
         "{pods:?}"
     );
     assert_eq!(clients.run(&["logs", "drive-worker-0", "--tail=1"]).ok().stdout, "bye\n");
+
     let described = clients.run(&["describe", "pytorchjob", "drive"]).ok().stdout;
     assert!(described.contains("PyTorchJobSucceeded"), "{described}");
     let all = clients.run(&["get", "all"]).ok().stdout;
@@ -176,6 +181,7 @@ fn kubectl_drives_a_job_to_its_end() {
         all.contains("pytorchjob.kubeflow.org/drive") && all.contains("pod/drive-master-0"),
         "{all}"
     );
+
     // Applying the manifest again changes nothing, and the diff is empty.
     assert!(clients.run(&["apply", "-f", &job]).ok().stdout.contains("unchanged"));
     clients.run(&["diff", "-f", &job]).ok();
@@ -236,11 +242,13 @@ fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
     let name = name.as_str().expect("a node has a name");
     clients.run(&["cordon", name]).ok();
     assert!(clients.run(&["get", "nodes"]).ok().stdout.contains("SchedulingDisabled"));
+
     let mut watching = clients
         .kubectl(&["get", "pytorchjobs", "-w", "--output-watch-events", "--no-headers"])
         .stdout(Stdio::piped())
         .spawn()
         .expect("kubectl is installed");
+
     let job = clients.write(Job::shell("waits", 1, "true"));
     clients.run(&["apply", "-f", &job]).ok();
     let unschedulable = "--for=jsonpath={.status.conditions[0].reason}=Unschedulable";
@@ -250,10 +258,12 @@ fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
         let message = pod["status"]["conditions"][0]["message"].as_str()?.to_owned();
         message.contains("cordon").then_some(())
     });
+
     clients.run(&["uncordon", name]).ok();
     clients.run(&["wait", "--for=condition=Succeeded", "pytorchjob/waits", "--timeout=60s"]).ok();
     clients.run(&["delete", "pytorchjob", "waits"]).ok();
     let lines = BufReader::new(watching.stdout.take().expect("it is piped")).lines();
+
     let mut seen = Vec::new();
     for line in lines.map_while(Result::ok) {
         let words: Vec<String> = line.split_whitespace().map(ToOwned::to_owned).collect();
@@ -263,6 +273,7 @@ fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
             break;
         }
     }
+
     watching.kill().expect("the child can be killed");
     watching.wait().expect("the child can be awaited");
     assert_eq!(seen[0][..2], ["ADDED", "waits"]);
@@ -339,6 +350,7 @@ fn built_in_kinds_are_applied_changed_and_read_back() {
             {"name": "main", "image": "none", "command": ["echo", "done"]},
         ]}}},
     });
+
     let path = clients.instance.data().join("twice.json");
     std::fs::write(&path, job.to_string()).expect("the data directory is writable");
     let path = path.to_string_lossy().into_owned();
@@ -354,23 +366,28 @@ fn built_in_kinds_are_applied_changed_and_read_back() {
             "other",
         ])
         .ok();
+
     clients.run(&["apply", "-f", &path]).ok();
     clients.run(&["wait", "--for=condition=Complete", "job/twice", "--timeout=60s"]).ok();
     assert!(clients.run(&["apply", "-f", &path]).ok().stdout.contains("unchanged"));
     assert_eq!(clients.run(&["logs", "job/twice"]).ok().stdout, "done\n");
+
     clients
         .run(&["wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/other", "--timeout=60s"])
         .ok();
     assert_eq!(clients.run(&["logs", "other"]).ok().stdout, "other\n");
+
     // kubectl sends this request as protobuf.
     clients.run(&["create", "job", "made", "--image=none", "--", "echo", "made"]).ok();
     clients.run(&["wait", "--for=condition=Complete", "job/made", "--timeout=60s"]).ok();
     clients.run(&["delete", "job", "made"]).ok();
     clients.run(&["label", "job", "twice", "a=b"]).ok();
+
     let read = clients.run(&["get", "job", "twice", "-o", "yaml"]).ok().stdout;
     let file = clients.instance.data().join("read.yaml");
     std::fs::write(&file, read).expect("the data directory is writable");
     clients.run(&["replace", "-f", &file.to_string_lossy()]).ok();
+
     let applied =
         clients.run(&["apply", "--server-side", "--force-conflicts", "-f", &path]).ok().stdout;
     assert!(applied.contains("serverside-applied"), "{applied}");
@@ -389,6 +406,7 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
     let config = home.join("kubeconfig");
     let printed = members.instances[follower].muster(&["kubeconfig"]).ok().stdout;
     std::fs::write(&config, printed).expect("the data directory is writable");
+
     let run = |arguments: &[&str]| {
         let command = kubectl(&programs, &config, &home).args(arguments).output();
         Outcome::of(command.expect("kubectl is installed"))
@@ -400,6 +418,7 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
     members.agent.wait_for_logs("far", "hello from 1", 1);
     assert_eq!(run(&["logs", "far-worker-0"]).ok().stdout, "hello from 1\n");
     assert!(run(&["get", "pytorchjob", "nope"]).stderr.contains("NotFound"));
+
     let output = run(&["exec", "far-worker-0", "--", "sh", "-c", "echo $RANK; exit 4"]);
     assert_eq!((output.code, &*output.stdout), (4, "1\n"), "{output:?}");
     // The leader learns of impersonated groups.
@@ -409,6 +428,7 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
             run(&[&["--as=bob", "--as-group=guests"], words].concat()).stderr.contains("Forbidden")
         );
     }
+
     members.instances[leader].kill(Role::Coordinator);
     // Clients retry while there is no leader.
     let listed = until("kubectl lists the job", || {
@@ -587,11 +607,13 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
     instance.use_tls();
     instance.start(Role::Up);
     instance.wait_until_ready();
+
     let Some(clients) = Clients::of(instance) else { return };
     // kubectl obtains the operator's certificate by calling `muster`.
     assert!(clients.run(&["auth", "whoami"]).ok().stdout.contains("muster:owner"));
     let job = clients.write(Job::shell("mine", 1, "sleep 600"));
     clients.run(&["create", "-f", &job]).ok();
+
     let token = clients.instance.muster(&[
         "token",
         "create",
@@ -604,6 +626,7 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
         "-o",
         "json",
     ]);
+
     let token = token.ok().json()["token"].as_str().expect("a token").to_owned();
     let file = clients.instance.data().join("ada.token");
     {
@@ -615,6 +638,7 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
             .write_all(token.as_bytes())
             .expect("the file system is writable");
     }
+
     clients.write_config(&["--token-file", &file.to_string_lossy()]);
     assert!(clients.run(&["auth", "whoami"]).ok().stdout.contains("ada"));
     assert!(clients.run(&["get", "pytorchjobs"]).ok().stdout.contains("mine"));
@@ -624,6 +648,7 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
     assert!(refused.stderr.contains(expected), "{refused:?}");
     assert!(clients.run(&["get", "nodes"]).stderr.contains("at the cluster scope"));
     assert_eq!(clients.run(&["auth", "can-i", "delete", "pytorchjobs"]).code, 1);
+
     clients.run(&["auth", "can-i", "delete", "pytorchjobs", "-n", "team"]).ok();
     let refused = clients.run(&["get", "secrets"]);
     assert!(refused.stderr.contains("cannot list resource \"secrets\""), "{refused:?}");

@@ -47,6 +47,7 @@ fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
     if !muster_tests::is_long_run("a leader with a large state") {
         return;
     }
+
     // `cargo xtask verify --all` raises this to 115,000 replicas.
     let jobs = std::env::var("MUSTER_WAITING_JOBS").ok().and_then(|text| text.parse().ok());
     let jobs = jobs.unwrap_or(150);
@@ -59,6 +60,7 @@ fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
     });
     let text = std::fs::read_to_string(large.write(&data)).expect("it was written");
     let job: Value = serde_json::from_str(&text).expect("it is JSON");
+
     let mut items = vec![json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}, "data": {"a": "b"},
     })];
@@ -67,18 +69,21 @@ fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
         job["metadata"]["name"] = format!("large-{number}").into();
         job
     }));
+
     let file = data.join("all.json");
     for chunk in items.chunks(100) {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": chunk});
         std::fs::write(&file, list.to_string()).expect("the file system is writable");
         members.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
     }
+
     let config = data.join("kubeconfig");
     let printed = members.instances[0].muster(&["kubeconfig"]).ok().stdout;
     std::fs::write(&config, printed).expect("the file system is writable");
     let busy = CpuLoad::start();
     let first = term(&members);
     let leader = members.leader();
+
     // For 30 seconds, list pods and jobs continuously while another client writes.
     let deadline = Instant::now() + Duration::from_secs(30);
     while Instant::now() < deadline {
@@ -98,6 +103,7 @@ fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
             assert!(output.status.success() && seen >= expected, "{seen} of {expected}");
         }
     }
+
     assert_eq!((term(&members), members.leader()), (first, leader), "nobody had to be elected");
     members.instances[leader].kill(Role::Coordinator);
     until("another one leads", || members.leader_now().filter(|next| *next != leader));

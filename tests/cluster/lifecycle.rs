@@ -36,6 +36,7 @@ fn ranks_get_the_environment_of_the_training_operator() {
             .filter_map(|l| l.strip_prefix(&*prefix).map(ToOwned::to_owned))
             .collect()
     };
+
     let master = of("master-0");
     let worker = of("worker-0");
     for expected in [
@@ -53,6 +54,7 @@ fn ranks_get_the_environment_of_the_training_operator() {
     ] {
         assert!(master.iter().any(|line| line == expected), "{expected} is not in {master:#?}");
     }
+
     assert!(worker.iter().any(|line| line == "RANK=1"), "{worker:#?}");
     assert!(worker.iter().any(|line| line == "PET_NODE_RANK=1"), "{worker:#?}");
     let port =

@@ -79,28 +79,34 @@ fn without_a_majority_nothing_is_accepted_and_what_runs_goes_on() {
     let file = job.write(members.agent.data());
     members.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
     members.agent.wait_for_phase("counting", "Running");
+
     let leader = members.leader();
     let others: Vec<usize> = (0..3).filter(|member| *member != leader).collect();
     for other in &others {
         members.instances[*other].kill(Role::Coordinator);
     }
+
     until("the leader has stepped down", || members.leader_now().is_none().then_some(()));
     let ticks = || std::fs::read_to_string(&count).map_or(0, |text| text.lines().count());
     let before = ticks();
     until("the job goes on", || (ticks() > before + 3).then_some(()));
+
     let refused = members.agent.command(&["apply", "-f", &file.to_string_lossy()]);
     let mut refused = spawn_silently(refused);
     assert_eq!(
         refused.try_wait().expect("the child can be awaited").and_then(|status| status.code()),
         None
     );
+
     for other in others {
         members.instances[other].start(Role::Coordinator);
     }
+
     assert!(
         refused.wait().expect("it ends").success(),
         "the retry succeeds once there is a leader"
     );
+
     std::fs::write(&gate, "").expect("the file system is writable");
     members.agent.wait_for_phase("counting", "Succeeded");
     assert_eq!(members.agent.job("counting").expect("it exists")["restarts"], 0);
@@ -124,6 +130,7 @@ fn a_member_with_an_old_copy_of_its_directory_is_refused_and_joins_anew() {
         assert!(status.expect("cp runs").success());
     };
     members.instances[old].stop(Role::Coordinator);
+
     copied(&files, &copy);
     members.instances[old].start(Role::Coordinator);
     apply(&members, "acknowledged");
@@ -136,6 +143,7 @@ fn a_member_with_an_old_copy_of_its_directory_is_refused_and_joins_anew() {
     until("it says what it has lost", || {
         members.instances[old].logs().contains("acknowledged entries were lost").then_some(())
     });
+
     // The healthy follower cannot be removed, because the leader alone has no quorum.
     let id_of = |index: usize| {
         let server = members.instances[index].own_server();
@@ -145,13 +153,16 @@ fn a_member_with_an_old_copy_of_its_directory_is_refused_and_joins_anew() {
         let list = members.list().expect("there is a leader");
         list.iter().find(has_address).expect("it is a member")["id"].to_string()
     };
+
     let other = (0..3).find(|member| ![leader, old].contains(member)).expect("there are three");
     until("the lost one is missed", || {
         members.list()?.iter().any(|entry| entry["active"] == false).then_some(())
     });
+
     let refused = members.muster(&["members", "remove", &id_of(other)]);
     assert_eq!(refused.code, 3, "{refused:?}");
     assert!(refused.stderr.contains("too few would be left"), "{refused:?}");
+
     // Follow the advice in the error: remove the member and join a new one.
     members.muster(&["members", "remove", &id_of(old)]).ok();
     members.wait_for_voters(2);
@@ -192,16 +203,19 @@ fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
     apply(&members, "earlier");
     members.agent.wait_for_phase("earlier", "Succeeded");
     members.muster(&["delete", "earlier"]).ok();
+
     let (job, count, gate) = counting(&members);
     let file = job.write(members.agent.data());
     members.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
     members.agent.wait_for_phase("counting", "Running");
+
     let uid = members.agent.object("counting")["metadata"]["uid"].clone();
     let backup = members.agent.data().join("backup").to_string_lossy().into_owned();
     members.muster(&["backup", &backup]).ok();
     for instance in &mut members.instances {
         instance.kill(Role::Coordinator);
     }
+
     // Simulate a new machine with the first member's address and an empty directory.
     let first = &mut members.instances[0];
     let token = std::fs::read(first.data().join("token")).expect("a token");
@@ -215,20 +229,24 @@ fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
         3,
         "a member's directory is not overwritten"
     );
+
     std::fs::write(members.instances[0].data().join("token"), token)
         .expect("the file system is writable");
     members.instances[0].coordinator_flags.clear();
     members.instances[0].start(Role::Coordinator);
+
     let ticks = || std::fs::read_to_string(&count).map_or(0, |text| text.lines().count());
     let before = ticks();
     until("the job goes on", || (ticks() > before + 3).then_some(()));
     members.agent.wait_for_phase("counting", "Running");
     assert_eq!(members.agent.object("counting")["metadata"]["uid"], uid);
     assert_eq!(members.agent.job("counting").expect("it exists")["restarts"], 0);
+
     std::fs::write(&gate, "").expect("the file system is writable");
     members.agent.wait_for_phase("counting", "Succeeded");
     apply(&members, "afterwards");
     members.agent.wait_for_phase("afterwards", "Succeeded");
+
     let usage = members.muster(&["usage", "--records", "-o", "json"]).ok().json();
     let jobs = usage["items"].as_array().expect("a list").iter().map(|record| &record["job"]);
     assert_eq!(jobs.collect::<Vec<_>>(), ["earlier", "counting", "afterwards"]);

@@ -251,6 +251,7 @@ fn real_clients_call_every_format() {
     if !is_long_run("it installs eight frameworks") || !has_programs(&["curl"]) {
         return;
     }
+
     let Some(clients) = clients("model-clients") else { return };
     let instance = Instance::up();
     let folder = instance.data().join("saved").display().to_string();
@@ -264,6 +265,7 @@ fn real_clients_call_every_format() {
         ("mlflow, scikit-learn", &["mlflow"]),
         ("alibi==0.9.4, click, numpy<2", &["alibi"]),
     ];
+
     for (packages, kinds) in groups {
         run_script(&instance, packages, "make_models.py", &[&[folder.as_str()], kinds].concat());
         for &kind in kinds.iter().filter(|kind| **kind != "alibi") {
@@ -272,6 +274,7 @@ fn real_clients_call_every_format() {
             instance.muster(&["delete", "isvc", kind]).ok();
         }
     }
+
     let small = json!({"requests": {"cpu": "10m"}});
     let mut explained = file_server("explained", "", None);
     explained["spec"] = json!({
@@ -279,6 +282,7 @@ fn real_clients_call_every_format() {
         "explainer": {"alibi": {"type": "AnchorTabular", "storageUri": format!("file://{folder}/alibi"), "resources": small}},
     });
     instance.muster(&["apply", "-f", &write_manifest(instance.data(), &[explained])]).ok();
+
     let url = outcome(|words| instance.muster(words), "explained").expect("both load");
     let answer = shell(&format!(
         r#"curl -sS {url}/v1/models/explained:explain -d '{{"instances": [[9, 9, 9, 9]]}}'"#

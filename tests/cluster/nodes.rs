@@ -80,21 +80,25 @@ fn a_drain_moves_gangs_whole_charges_nothing_and_ends_when_nothing_runs_there() 
     let to = if from == FIRST { SECOND } else { FIRST };
     let data = if from == FIRST { cluster.instance.data() } else { cluster.other.data() };
     assert_eq!(shims(data).len(), 2);
+
     let drained = cluster.nodes(&["drain", &from, "--timeout", "100"]).ok();
     assert_eq!(drained.stdout, format!("node/{from} drained\n"));
     assert!(drained.stderr.contains("evicting pytorchjob/ddp"), "{drained:#?}");
     let gangs = cluster.nodes_of("ddp");
     assert!(!gangs.contains(&from), "{gangs:?}");
     assert!(shims(data).is_empty(), "something runs on {from}");
+
     let after = cluster.instance.wait_for_phase("ddp", "Running");
     assert_eq!(cluster.nodes_of("ddp"), [to, to]);
     assert_eq!((&after["restarts"], &after["attempt"]), (&before["restarts"], &json!(2)));
+
     // Draining the node again does nothing.
     cluster.nodes(&["drain", &from]).ok();
     assert!(cluster.nodes(&[]).ok().stdout.contains("Ready,SchedulingDisabled"));
     // Both nodes are cordoned now, so the gang waits in the queue and reports why.
     let drained = cluster.nodes(&["drain", to, "--grace-period", "1"]).ok();
     assert!(drained.stderr.contains("ddp evicted, now Queued"), "{drained:#?}");
+
     let wait = cluster.wait_for_reason("ddp", "NoUsableNode");
     assert!(wait.contains("2 nodes cordoned"), "{wait}");
     let back = cluster.nodes(&["uncordon", FIRST, SECOND]).ok();
@@ -167,16 +171,19 @@ fn taints_and_selectors_say_where_gangs_go_and_why_they_wait() {
     assert_eq!(tainted.stdout, "node/first tainted\n");
     let zone = |spec: &mut Value| spec["nodeSelector"] = json!({"zone": "a"});
     cluster.submit("zoned", 0, zone);
+
     let wait = cluster.wait_for_reason("zoned", "NoMatchingNode");
     assert_eq!(
         wait,
         "no node can take role Master: 1 node with taint gpu=a100:NoSchedule not tolerated, 1 \
          without label zone=a"
     );
+
     let labeled = cluster.nodes(&["label", SECOND, "zone=a", "disk=fast"]).ok();
     assert_eq!(labeled.stdout, "node/second labeled\n");
     cluster.instance.wait_for_phase("zoned", "Running");
     assert_eq!(cluster.nodes_of("zoned"), [SECOND]);
+
     let affine = |spec: &mut Value| {
         spec["tolerations"] = json!([{"key": "gpu", "operator": "Exists"}]);
         let term =
@@ -187,6 +194,7 @@ fn taints_and_selectors_say_where_gangs_go_and_why_they_wait() {
     cluster.submit("tolerant", 1, affine);
     cluster.instance.wait_for_phase("tolerant", "Running");
     assert_eq!(cluster.nodes_of("tolerant"), [FIRST, FIRST]);
+
     // NoExecute evicts only the gangs that do not tolerate it.
     cluster.nodes(&["taint", FIRST, "gpu=a100:NoExecute"]).ok();
     cluster.nodes(&["taint", SECOND, "upkeep:NoExecute"]).ok();
@@ -194,6 +202,7 @@ fn taints_and_selectors_say_where_gangs_go_and_why_they_wait() {
     assert!(wait.contains("1 with taint upkeep:NoExecute not tolerated"), "{wait}");
     assert_eq!(cluster.instance.job("zoned").expect("it exists")["restarts"], 0);
     assert_eq!(cluster.instance.wait_for_phase("tolerant", "Running")["attempt"], 1);
+
     cluster.nodes(&["taint", SECOND, "upkeep-"]).ok();
     cluster.instance.wait_for_phase("zoned", "Running");
     cluster.instance.muster(&["delete", "zoned", "tolerant"]).ok();
@@ -206,11 +215,13 @@ fn labels_set_by_hand_survive_the_agent_and_what_is_wrong_is_told_at_once() {
     cluster.nodes(&["taint", SECOND, "odd:PreferNoSchedule"]).ok();
     cluster.nodes(&["cordon", SECOND]).ok();
     assert_eq!(cluster.nodes(&["cordon", SECOND]).ok().stdout, "node/second already cordoned\n");
+
     cluster.other.kill(Role::Agent);
     cluster.other.start(Role::Agent);
     until("the agent has a session again", || {
         (cluster.instance.muster(&["status", "-o", "json"]).json()["sessions"] == 2).then_some(())
     });
+
     let node = cluster.node(SECOND).expect("it exists");
     assert_eq!(node["metadata"]["labels"]["zone"], "a", "{node:#}");
     assert_eq!(node["spec"]["unschedulable"], true, "{node:#}");
@@ -219,6 +230,7 @@ fn labels_set_by_hand_survive_the_agent_and_what_is_wrong_is_told_at_once() {
         json!([{"key": "odd", "effect": "PreferNoSchedule"}]),
         "{node:#}"
     );
+
     let other = cluster.nodes(&["label", SECOND, "zone=b"]);
     assert_eq!(other.code, 3, "{other:#?}");
     assert!(other.stderr.contains("M2010") && other.stderr.contains("--overwrite"), "{other:#?}");
@@ -226,6 +238,7 @@ fn labels_set_by_hand_survive_the_agent_and_what_is_wrong_is_told_at_once() {
     assert_eq!(named.stdout, "node/second\n");
     assert_eq!(cluster.nodes(&["label", SECOND, "zone-"]).ok().stdout, "node/second unlabeled\n");
     assert_eq!(cluster.nodes(&["label", SECOND, "zone-"]).ok().stdout, "node/second not labeled\n");
+
     let wrong = cluster.nodes(&["taint", SECOND, "a=b", "a b:NoExecute", "a:Never"]);
     assert_eq!(wrong.code, 2, "{wrong:#?}");
     for expected in [
@@ -235,6 +248,7 @@ fn labels_set_by_hand_survive_the_agent_and_what_is_wrong_is_told_at_once() {
     ] {
         assert!(wrong.stderr.contains(expected), "{expected}: {wrong:#?}");
     }
+
     assert_eq!(cluster.nodes(&["taint", SECOND, "none-"]).code, 3);
     let some = cluster.nodes(&["cordon", FIRST, "nobody", "no-one"]);
     assert_eq!(some.code, 3, "{some:#?}");
@@ -288,6 +302,7 @@ fn a_drain_goes_on_through_the_death_of_the_leader() {
     let mut members = Members::start(3);
     let folder = members.agent.data().join("slow");
     std::fs::create_dir(&folder).expect("the directory can be created");
+
     // The ranks exit after SIGTERM once the file `gate` exists.
     let script = "trap 'until [ -e gate ]; do sleep 0.1; done; exit 0' TERM; touch $RANK; while :; \
         do sleep 0.1; done";
@@ -298,6 +313,7 @@ fn a_drain_goes_on_through_the_death_of_the_leader() {
         ["0", "1"].iter().all(|rank| folder.join(rank).exists()).then_some(())
     });
     members.agent.wait_for_phase("slow", "Running");
+
     let nodes = members.muster(&["nodes", "-o", "name"]).ok().stdout;
     let node = nodes.trim().trim_start_matches("node/").to_owned();
     let drain = members
@@ -307,16 +323,19 @@ fn a_drain_goes_on_through_the_death_of_the_leader() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("muster runs");
+
     until("the gang leaves", || {
         members.agent.job("slow").filter(|job| job["gangPhase"] == "Stopping")
     });
     let leader = members.leader();
     members.instances[leader].kill(Role::Coordinator);
     std::fs::write(folder.join("gate"), "").expect("the file system is writable");
+
     let drained = Outcome::of(drain.wait_with_output().expect("the child can be awaited")).ok();
     assert_eq!(drained.stdout, format!("node/{node} drained\n"));
     let job = members.agent.wait_for_phase("slow", "Queued");
     assert_eq!((&job["attempt"], &job["restarts"]), (&json!(1), &json!(0)), "{job:#}");
+
     members.muster(&["nodes", "uncordon", &node]).ok();
     members.agent.wait_for_phase("slow", "Running");
     members.muster(&["delete", "slow"]).ok();

@@ -98,6 +98,7 @@ fn a_failure_is_told_and_only_what_has_failed_runs_again() {
         fs::write(instance.data().join("second"), text).expect("the file system is writable")
     };
     second("echo out of luck; exit 42");
+
     let failed = instance.muster(&[
         "pipeline",
         "run",
@@ -110,11 +111,13 @@ fn a_failure_is_told_and_only_what_has_failed_runs_again() {
         failed.stderr.contains("exit code 42") && failed.stderr.contains("out of luck"),
         "{failed:#?}"
     );
+
     second("exit 0");
     let silent = instance.muster(&["pipeline", "retry", "it"]);
     assert!(silent.stderr.contains("output result: the step wrote none"), "{silent:#?}");
     second("true");
     instance.muster(&["pipeline", "retry", "it"]).ok();
+
     let ran =
         ["ran1", "ran2"].map(|name| fs::read(instance.data().join(name)).expect("it ran").len());
     assert_eq!(ran, [1, 3]);

@@ -218,6 +218,7 @@ fn artifacts_travel_through_a_bucket() {
         });
         secret(&instance, "pipeline-storage", &settings);
     };
+
     let run = || instance.muster(&["pipeline", "run", &example("preprocess_train"), "-o", "json"]);
     log_in("a-wrong-key");
     let printed = run().stderr;
@@ -225,11 +226,13 @@ fn artifacts_travel_through_a_bucket() {
         printed.contains("Secret pipeline-storage") && !printed.contains("a-wrong-key"),
         "{printed}"
     );
+
     log_in("open-sesame");
     assert_eq!(run().ok().json()["outputs"]["parameters"]["Output"], 3);
     assert_eq!(states(&run()), ["CACHED", "CACHED"]);
     std::fs::remove_dir_all(folder.path().join("runs/ours")).expect("they are there");
     assert_eq!(states(&run()), ["SUCCEEDED", "SUCCEEDED"]);
+
     let some =
         [&address(&instance), "odd_artifacts", "workspace", "collected_artifacts", "imports"];
     if let Some(done) = sdk("pipelines_constructs.py", &some, instance.data()) {

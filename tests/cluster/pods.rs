@@ -9,6 +9,7 @@ fn ranks_reach_each_other_by_name() {
         skip!(Machine, "names of ranks (need root, or user namespaces)");
         return;
     }
+
     let instance = Instance::up();
     let port = free_port();
     let script = format!(
@@ -27,6 +28,7 @@ else:
     peer.send(socket.gethostbyname("meet-worker-0").encode())
 "#
     );
+
     let part = "metadata.labels['training.kubeflow.org/job-role']";
     let part = json!([{"name": "PART", "valueFrom": {"fieldRef": {"fieldPath": part}}}]);
     let job = Job::new("meet", 1, &["python3", "-c", &script])
@@ -57,10 +59,12 @@ fn a_pod_is_ready_when_its_probe_says_so_and_one_that_hangs_restarts_the_gang() 
         container["livenessProbe"]["terminationGracePeriodSeconds"] = 1.into();
     });
     instance.muster(&["apply", "-f", &job.write(instance.data()).to_string_lossy()]).ok();
+
     until("the second generation runs", || {
         let job = instance.job("probed")?;
         (job["generation"] == 2 && job["phase"] == "Running").then_some(())
     });
+
     let is_ready = |ready: &str| {
         let pod = pod(&instance, "probed-worker-0")?;
         let conditions = pod["status"]["conditions"].as_array()?.clone();
@@ -71,6 +75,7 @@ fn a_pod_is_ready_when_its_probe_says_so_and_one_that_hangs_restarts_the_gang() 
     std::fs::write(instance.data().join("ready"), "").expect("the directory is ours");
     until("it is ready", || is_ready("True"));
     std::fs::write(instance.data().join("done"), "").expect("the directory is ours");
+
     instance.wait_for_phase("probed", "Succeeded");
     let description = instance.muster(&["describe", "pytorchjob", "probed"]).ok().stdout;
     assert!(description.contains("its liveness probe failed 2 times in a row"), "{description}");

@@ -167,6 +167,7 @@ fn a_class_is_reserved_by_an_annotation_or_limited_by_a_quota() {
         holder(name, 1)
             .each_template(|template| template["spec"]["priorityClassName"] = class.into())
     };
+
     let objects = "
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
@@ -186,11 +187,13 @@ spec:
   scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [high]}]}
 ";
     instance.muster(&["apply", "-f", &write(&instance, objects)]).ok();
+
     submit(&instance, in_class("reserved", "reserved")).ok();
     submit(&instance, in_class("typo", "hihg")).ok();
     submit(&instance, in_class("first", "high")).ok();
     let second = submit(&instance, in_class("second", "high"));
     assert!(second.stderr.contains("one-high"), "{second:?}");
+
     wait_for_cause(&instance, "reserved", "is reserved for other users");
     wait_for_cause(&instance, "typo", "the classes are: high");
     let quota = instance.muster(&["get", "quota", "one-high", "-o", "json"]).ok().json();

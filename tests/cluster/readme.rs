@@ -167,6 +167,7 @@ fn three_machines_and_a_workstation() {
     for machine in 0..3 {
         text = text.replace(&format!("10.0.0.{}", machine + 1), &Net::address(machine));
     }
+
     let targets: [&[usize]; 4] = [&[0], &[1, 2], &[0, 1, 2], &[3]];
     for (part, on) in text.split("# on ").skip(1).zip(targets) {
         for machine in on {
@@ -191,6 +192,7 @@ fn three_machines_and_a_workstation() {
                 }
             }
         }
+
         for token in ["member.token", "agent.token", "me.token"] {
             for copy in (1..4).map(|machine| machines.home(machine).join(token)) {
                 if !copy.exists() {
@@ -199,6 +201,7 @@ fn three_machines_and_a_workstation() {
             }
         }
     }
+
     for rank in 0..3 {
         let line = format!("[worker-{rank}] rank {rank} of 3 on cpu: loss 0.0");
         assert!(machines.output(3).contains(&line), "{}", machines.output(3));

@@ -173,6 +173,7 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let script = format!("while [ ! -e {open} ]; do echo tick >> {ticks}; sleep 0.1; done");
     let trains = Job::shell("trains", 1, &script).write(&data);
     members.muster(&["apply", "-f", &trains.to_string_lossy()]).ok();
+
     members.agent.wait_for_phase("trains", "Running");
     let steps = || std::fs::read_to_string(&count).map_or(0, |text| text.lines().count());
     let mut written = 0;
@@ -185,6 +186,7 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
             written += 1;
         }
     };
+
     let leader = members.leader();
     let order = (0..3).filter(|member| *member != leader).chain([leader]).collect::<Vec<_>>();
     for member in order {
@@ -199,6 +201,7 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
         members.wait_for_agreement(&[0, 1, 2]);
         until("the job goes on", || (steps() > before).then_some(()));
     }
+
     members.agent.stop(Role::Agent);
     members.agent.binary = None;
     members.agent.start(Role::Agent);
@@ -206,6 +209,7 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     std::fs::write(&gate, "").expect("the file system is writable");
     members.agent.wait_for_phase("trains", "Succeeded");
     assert_eq!(members.agent.job("trains").expect("it exists")["restarts"], 0);
+
     let list = members.muster(&["get", "jobs", "-o", "json"]).ok().json();
     assert_eq!(list["items"].as_array().map(Vec::len), Some(written + 1));
     // Write a record that only the new version can read.

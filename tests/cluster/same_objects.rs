@@ -33,15 +33,18 @@ fn muster_get_shows_what_kubectl_shows() {
         "spec": {"template": {"spec": pod}},
     });
     let both = clients.instance.data().join("both.json");
+
     let list = json!({"apiVersion": "v1", "kind": "List", "items": [alone, batch]});
     std::fs::write(&both, list.to_string()).expect("the data directory is writable");
     clients.run(&["create", "-f", &both.to_string_lossy()]).ok();
     clients.run(&["create", "-f", &clients.write(Job::shell("runs", 1, "sleep 600"))]).ok();
+
     let large = Job::shell("large", 0, "true").each_template(|template| {
         let resources = json!({"requests": {"cpu": "100000"}});
         template["spec"]["containers"][0]["resources"] = resources;
     });
     clients.run(&["create", "-f", &clients.write(large)]).ok();
+
     until("all that can run does, and the other says why not", || {
         let pods = clients.json(&["get", "pods"]);
         let pods = pods["items"].as_array()?;
@@ -52,6 +55,7 @@ fn muster_get_shows_what_kubectl_shows() {
         };
         (pods.len() == 5 && pods.iter().filter(has_settled).count() == 5).then_some(())
     });
+
     let nodes = clients.json(&["get", "nodes"]);
     let node = names(&nodes)[0];
     for (kind, name) in [
@@ -69,6 +73,7 @@ fn muster_get_shows_what_kubectl_shows() {
             "{kind} {name}"
         );
     }
+
     clients.run(&["create", "configmap", "settings", "--from-literal=a=b"]).ok();
     clients.run(&["create", "quota", "many", "--hard=pods=200"]).ok();
     for kind in ["pods", "cm", "quota", "ns", "clusterroles", "clustertrainingruntimes", "events"] {
@@ -83,5 +88,6 @@ fn muster_get_shows_what_kubectl_shows() {
             assert_eq!(all(&ours), all(&theirs), "{kind}");
         }
     }
+
     clients.run(&["delete", "pytorchjobs,jobs,pods", "--all"]);
 }

@@ -35,6 +35,7 @@ fn registry(machines: &Machines, address: &str, log: &Path) -> Result<Child, Str
         let size = file.metadata().expect("it was made").len();
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "size": size, "digest": blob(&storage, &file)})
     };
+
     let kind = "application/vnd.oci.image.manifest.v1+json";
     let layer = "layer.v1.tar";
     let manifest = json!({
@@ -43,15 +44,18 @@ fn registry(machines: &Machines, address: &str, log: &Path) -> Result<Child, Str
     });
     let file = folder.join("oci.json");
     fs::write(&file, manifest.to_string()).expect("the file system is writable");
+
     let digest = blob(&storage, &file);
     let hash = &digest["sha256:".len()..];
     link(&storage, &format!("_manifests/revisions/sha256/{hash}"), hash);
     link(&storage, "_manifests/tags/latest/current", hash);
+
     let config = folder.join("config.yml");
     let text = json!({
         "version": 0.1, "http": {"addr": address}, "storage": {"filesystem": {"rootdirectory": folder}},
     });
     fs::write(&config, text.to_string()).expect("the file system is writable");
+
     let mut serve = Command::new("docker-registry");
     serve.arg("serve").arg(&config);
     let log = File::create(log).expect("the file system is writable");
@@ -71,12 +75,14 @@ fn a_gang_asks_its_registry_for_one_copy() {
     };
     let registry_log = || fs::read_to_string(&log).unwrap_or_default();
     until("the registry listens", || registry_log().contains("listening on").then_some(()));
+
     for machine in machines.agents() {
         // Give each agent its own image cache.
         let own = machines.data(machine).join("environments").to_string_lossy().into_owned();
         machines.kill(machine);
         machines.launch_with(machine, &[("MUSTER_ENVIRONMENTS", &own)]);
     }
+
     machines.wait_for_ready_nodes();
     let cpus = std::thread::available_parallelism().expect("the CPU count is known").get();
     let job = Job::shell("pulls", 3, "echo trained").image(&format!("{address}/team/trainer"));
@@ -85,6 +91,7 @@ fn a_gang_asks_its_registry_for_one_copy() {
     });
     let outcome = machines.muster(&["run", &job.write(machines.shared()).to_string_lossy()]).ok();
     assert_eq!(outcome.stdout.matches("trained").count(), 3, "{outcome:#?}");
+
     let registry_log = registry_log();
     let answered = |path: &str| {
         let lines = registry_log.lines().filter(|line| line.contains("GET") && line.contains(path));

@@ -40,6 +40,7 @@ fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
         skip!(Machine, "mount namespaces cannot be created");
         return;
     }
+
     let instance = Instance::up();
     let root = instance.data().join("user");
     for (folder, name) in [("project", "mylib"), ("built", "built"), ("outside", "outside")] {
@@ -52,15 +53,18 @@ fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
         let module = "def main(): print('main of', __name__)\n";
         write(&root, &format!("{folder}/src/{name}/__init__.py"), module);
     }
+
     write(&root, "project/src/mylib/data/__init__.py", "SIZE = 3\n");
     write(&root, "project/.gitignore", "data/\n");
     write(&root, "project/.musterignore", "notes\n");
     write(&root, "project/notes", "");
     write(&root, "project/.env", "TOKEN=x\n");
+
     let work = "test ! -e notes; test ! -e src/mylib/data/large; cd /; mylib-train; built-train\n\
                 python -c 'import mylib.data; print(\"size\", mylib.data.SIZE)'\n\
                 echo commit $MUSTER_GIT_COMMIT $MUSTER_GIT_DIRTY\n";
     write(&root, "project/work.sh", work);
+
     // Only the client sees the files below `view`.
     let script = "mkdir view; mount --bind user view; cd view/project
         git init -q; git add -f .; git -c user.name=a -c user.email=a@example.org commit -qm first
@@ -68,6 +72,7 @@ fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
         python3 -m venv .venv; . .venv/bin/activate; pip install -q flit_core
         pip install -q --no-build-isolation -e . -e ../outside ../built
         export NCCL_SOCKET_IFNAME=absent0; muster run -- sh -e work.sh";
+
     let outcome = shell(&instance, instance.data(), &["unshare", "-m"], script).ok();
     let commit = format!("commit {} false", outcome.stdout.lines().next().expect("a commit"));
     assert_contains(&outcome.stdout, &["main of mylib", "main of built", "size 3", &commit]);

@@ -29,6 +29,7 @@ fn rules_and_dashboard_name_metrics_that_exist() {
     });
     let wanted: BTreeSet<&str> = texts.iter().flat_map(|text| metric_names(text)).collect();
     assert!(wanted.len() > 10, "{wanted:?}");
+
     let mut last_report = String::new();
     until("every metric is there", || {
         let metrics = instance.get_http("/metrics")?;
@@ -37,18 +38,21 @@ fn rules_and_dashboard_name_metrics_that_exist() {
             .filter(|line| !line.starts_with('#'))
             .filter_map(|line| line.split(['{', ' ']).next())
             .collect();
+
         // The metrics of services have no series while there are none.
         let is_declared = |name: &str| {
             let family = name.trim_end_matches("_total").trim_end_matches("_bucket");
             (name.starts_with("muster_gateway_") || name.starts_with("muster_service_"))
                 && metrics.contains(&format!("# TYPE {family} "))
         };
+
         let missing: Vec<_> = wanted.difference(&shown).filter(|name| !is_declared(name)).collect();
         let report = format!("not there: {missing:?}");
         if report != last_report {
             eprintln!("{report}");
             last_report = report;
         }
+
         missing.is_empty().then_some(())
     });
 }

@@ -118,11 +118,13 @@ fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent(
     if !is_long_run("torchft on separate machines") {
         return;
     }
+
     let Some(machines) = Machines::start(3, 2) else { return };
     // The simulated machines have no package access, so install the packages first.
     let outside = Instance::up();
     let packages = install(&outside);
     machines.transfer_leadership(1);
+
     for (name, machine) in [("one", 3), ("two", 4)] {
         // torchft advertises its host name, which these machines share.
         let rename = r#"echo $0 > /proc/sys/kernel/hostname && exec "$@""#;
@@ -134,6 +136,7 @@ fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent(
         });
         machines.muster(&["apply", "-f", &job.write(machines.shared()).to_string_lossy()]).ok();
     }
+
     let steps = |groups| further_step(groups, |arguments| machines.muster(arguments));
     steps(2);
     machines.net.partition(&[1], &[0, 2, 3, 4]);
@@ -142,6 +145,7 @@ fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent(
     steps(1);
     machines.net.heal(&[4], &[0, 2, 3]);
     steps(2);
+
     let description = machines.muster(&["describe", "one"]).ok().stdout;
     assert!(
         description.contains("(0 restarts)") && !description.contains("Left the quorum"),
@@ -211,6 +215,7 @@ fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
     other.servers = Some(instance.server());
     other.token = Some(instance.data().join("token"));
     other.start(Role::Agent);
+
     let settings = json!({
         "muster.dev/lighthouse-min-replicas": "2",
         "muster.dev/lighthouse-join-timeout": "1",
@@ -223,11 +228,13 @@ fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
         LighthouseCaller::of(&instance, &[name])
     });
     near.start_call(member("a", false));
+
     let first = far.quorum(member("b", false));
     // The second round leaves `c` waiting, and proves that the leader has received its call.
     let waiting = far.start_call(member("c", false));
     far.start_call(member("b", true));
     assert_eq!(near.quorum(member("a", false)).id, first.id);
+
     other.kill(Role::Agent);
     let given = near.quorum(member("a", false));
     assert_eq!(given.members, [member("a", false), member("c", false)]);

@@ -151,11 +151,13 @@ fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
         );
         return;
     };
+
     let clock = machines.shared().join("clock");
     let set =
         |offset: &str, clock: &Path| fs::write(clock, offset).expect("the file system is writable");
     set("+0", &clock);
     machines.kill(member);
+
     let environment = [
         ("LD_PRELOAD", &*library),
         ("FAKETIME_TIMESTAMP_FILE", &clock.to_string_lossy()),
@@ -166,6 +168,7 @@ fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
     machines.launch_with(member, &environment);
     machines.transfer_leadership(member);
     set("+3600", &clock);
+
     let mut count = 0;
     until("the cluster's time is an hour ahead", || {
         machines.transfer_leadership(member);
@@ -176,6 +179,7 @@ fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
         let created = job["metadata"]["creationTimestamp"].as_str().expect("a time").to_owned();
         (created > in_almost_an_hour()).then_some(())
     });
+
     set("+0", &clock);
     let short = noop_job("short").with("/spec/runPolicy/ttlSecondsAfterFinished", 1.into());
     apply_with_retry(machines, &short);
@@ -189,6 +193,7 @@ fn a_job_trains_through_slow_networks_slow_and_full_disks_and_clocks_that_are_se
     if !is_long_run("slow networks, slow and full disks, clocks that are set") {
         return;
     }
+
     let Some(mut machines) = Machines::start(3, 2) else { return };
     let count = machines.shared().join("count");
     let gate = machines.shared().join("gate");
@@ -199,6 +204,7 @@ fn a_job_trains_through_slow_networks_slow_and_full_disks_and_clocks_that_are_se
     );
     apply_with_retry(&machines, &Job::shell("counting", 1, &script));
     machines.wait_for_phase("counting", "Running");
+
     let ticks = || fs::read_to_string(&count).map_or(0, |text| text.lines().count());
     let wait_for_progress = || {
         let before = ticks();
@@ -206,6 +212,7 @@ fn a_job_trains_through_slow_networks_slow_and_full_disks_and_clocks_that_are_se
     };
     on_a_slow_network(&mut machines);
     wait_for_progress();
+
     let _disk = with_a_full_disk(&mut machines, 1);
     wait_for_progress();
     with_a_slow_disk(&mut machines, 0);
@@ -214,6 +221,7 @@ fn a_job_trains_through_slow_networks_slow_and_full_disks_and_clocks_that_are_se
     wait_for_progress();
     fs::write(&gate, "").expect("the file system is writable");
     machines.wait_for_phase("counting", "Succeeded");
+
     let job = machines.muster(&["explain", "counting", "-o", "json"]).ok().json();
     assert_eq!(job["restarts"], 0, "no rank was started anew");
     machines.wait_for_agreement();

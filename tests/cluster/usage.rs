@@ -63,10 +63,12 @@ fn a_waiting_job_learns_its_place_but_no_name_of_another_team() {
     until("it runs", || (cluster.explain("bob", "first")["phase"] == "Running").then_some(()));
     cluster.submit("bob", "second");
     cluster.submit("carol", "secret");
+
     let explained = until("carol, who has used nothing, is ahead", || {
         Some(cluster.explain("bob", "second")).filter(|explained| explained["position"] == 2)
     });
     assert_eq!((&explained["user"], &explained["ahead"]), (&json!("bob"), &json!([null])));
+
     for command in [
         &["explain", "second"][..],
         &["describe", "second"],
@@ -76,6 +78,7 @@ fn a_waiting_job_learns_its_place_but_no_name_of_another_team() {
         let text = cluster.as_user("bob", command).ok().stdout;
         assert!(text.contains("a job of another team") && !text.contains("secret"), "{text}");
     }
+
     let for_admin = cluster.instance.muster(&["explain", "-n", "bob", "second"]).ok().stdout;
     assert!(for_admin.contains("PyTorchJob carol/secret of carol"), "{for_admin}");
     let metrics = cluster.instance.get_http("/metrics").expect("it answers");

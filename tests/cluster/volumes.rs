@@ -118,6 +118,7 @@ fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names
             },
         }]}}},
     });
+
     let job = |namespace: &str| {
         let job = json!({
             "apiVersion": "trainer.kubeflow.org/v1alpha1", "kind": "TrainJob",
@@ -126,6 +127,7 @@ fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names
         });
         format!("\n---\n{job}")
     };
+
     let mistyped = runtime.to_string().replace("numNodes", "numNods").replace("command", "comand");
     let refused =
         instance.muster(&["apply", "-f", &write(&instance, "mistyped.yaml", &[mistyped])]);
@@ -135,17 +137,20 @@ fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names
             "{refused:?}"
         );
     }
+
     let apart =
         |file, text: String| write(&instance, file, &[text.replace("\"own\"", "\"apart\"")]);
     let first = apart("1.yaml", runtime.to_string());
     let second = apart("2.yaml", job("apart"));
     instance.muster(&["apply", "-f", &first, "-f", &second]).ok();
     instance.muster(&["delete", "-f", &second]).ok();
+
     let all = write(&instance, "all.yaml", &[runtime.to_string(), job("team")]);
     let applied = instance.muster(&["apply", "-f", &all]).ok().stdout;
     assert_eq!(applied, "clustertrainingruntime/own created\ntrainjob/refers created\n");
     let other = write(&instance, "other.yaml", &[job("default")]);
     instance.muster(&["apply", "-f", &other]).ok();
+
     let deleted = instance.muster(&["delete", "-f", &all]).ok().stdout;
     assert_eq!(deleted, "clustertrainingruntime/own deleted\ntrainjob/refers deleted\n");
     // The job with the same name in the default namespace is not deleted.

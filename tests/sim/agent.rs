@@ -93,11 +93,13 @@ impl Agent {
         if plan.competes {
             capacity = capacity.with("nvidia.com/gpu", crate::queues::GPUS_PER_MACHINE);
         }
+
         let programs = Rng::new(plan.seed, &format!("programs of agent {index}"));
         let mut promise_rng = Rng::new(plan.seed, &format!("promise of agent {index}"));
         let promise = plan.cut_off.map_or(FencingPromise::Nothing, |after| {
             FencingPromise::StopAfter(Millis(after.0 / 1000))
         });
+
         let clock = (promise_rng.between(0, 1_000_000), promise_rng.between(995, 1005));
         Self {
             index,
@@ -203,6 +205,7 @@ impl Agent {
                 Some((id.job, self.replicas.as_ref()?.witnesses(*id, *fence)))
             })
             .collect();
+
         let questions = self.standing.poll(local_now, jobs);
         let due: Vec<_> = live.map(|(key, _)| (*key, self.standing.deadline(key.0.job))).collect();
         let mut effects = Vec::new();
@@ -223,10 +226,12 @@ impl Agent {
                 effects.push(AgentEffect::Deadline(key, at));
             }
         }
+
         if let Some(questions) = questions {
             let addresses = questions.members.into_iter().chain(questions.witnesses);
             effects.extend(addresses.map(|address| AgentEffect::Ask(questions.round, address)));
         }
+
         effects
     }
 
@@ -335,6 +340,7 @@ impl Agent {
             Link::Up { session: current, to, .. } if current == session => (to, None),
             _ => return Vec::new(),
         };
+
         let Some(replicas) = &mut self.replicas else { return Vec::new() };
         let actions = match message {
             ToAgent::End { leader } => {
@@ -373,6 +379,7 @@ impl Agent {
             }
             ToAgent::Beat => Vec::new(),
         };
+
         self.link = Link::Up { session, to, heard: now };
         self.perform(actions)
     }
@@ -456,11 +463,13 @@ impl Agent {
                 }
             }
         }
+
         if let Link::Up { session, to, .. } = self.link
             && !reports.is_empty()
         {
             effects.push(AgentEffect::Tell(to, session, ToMember::Reports(reports)));
         }
+
         effects
     }
 }

@@ -283,5 +283,6 @@ fn build_request(op: &Op, ticket: Ticket) -> Ask {
             released: false,
         }),
     };
+
     Ask::Command { request, body: Box::new(body) }
 }

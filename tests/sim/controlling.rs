@@ -265,6 +265,7 @@ pub(crate) fn unsettled(state: &State) -> Option<String> {
             return Some(format!("{key} has {trials} of {JOBS_PER_SERIES} trials: {status:?}"));
         }
     }
+
     for (key, run) in state.tables().objects.iter().filter(|(key, _)| key.resource == RUNS) {
         // A run also owns the results that it has cached.
         let steps = state
@@ -276,12 +277,14 @@ pub(crate) fn unsettled(state: &State) -> Option<String> {
             return Some(format!("{key} has {steps} of {STEPS_PER_RUN} steps: {:?}", run.status));
         }
     }
+
     let all = state.tables().objects.iter().filter(|(key, _)| key.resource == SERIES);
     let mut late =
         all.filter(|(_, series)| created_count(series.status.as_deref()) < JOBS_PER_SERIES);
     if let Some((key, series)) = late.next() {
         return Some(format!("{key} has made {:?} of {JOBS_PER_SERIES} jobs", series.status));
     }
+
     let mut lost = state.owners().filter(|owner| state.object_by_uid(owner).is_none());
     lost.next().map(|owner| {
         format!(

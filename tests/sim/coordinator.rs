@@ -72,6 +72,7 @@ impl Coordinator {
         };
         let mut state = State::new();
         state.apply(Index(boot.applied.0), &Changes::default());
+
         let rng = Rng::new(plan.seed, &format!("disk of member {id}"));
         let machine = Machine {
             disk: Disk::new(boot, state, rng),
@@ -86,6 +87,7 @@ impl Coordinator {
             snapshot_at: 0,
             writing: None,
         };
+
         Self {
             id,
             seed: plan.seed,
@@ -196,11 +198,13 @@ fn apply_input(
             if let Some((meta, state)) = snapshot_data {
                 machine.arrived.insert(meta.at, (meta, state));
             }
+
             let mut result = core.step(&bytes);
             if matches!(result, Err(StepError::WritePending)) {
                 round(id, clock, core, machine)?;
                 result = core.step(&bytes);
             }
+
             match result {
                 Ok(()) | Err(StepError::WritePending | StepError::NotAMember(_)) => {}
                 // The raft crate (0.7) adds entries to an empty append that has not been sent yet,
@@ -221,5 +225,6 @@ fn apply_input(
         Input::Died(member) => core.report_dead(MemberId(member)),
         Input::Tick => core.tick(),
     }
+
     Ok(())
 }

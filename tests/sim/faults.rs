@@ -52,6 +52,7 @@ impl World {
                 }
             }
         }
+
         if let Some((id, until)) = self.pick_victim(rates.member_pause, &members, Span::seconds(5))
         {
             self.note(TraceEvent::Fault(format!("member {id} is paused until {until}")));
@@ -70,6 +71,7 @@ impl World {
                 }
             }
         }
+
         if let Some((id, _)) = self.pick_victim(rates.clock_step, &members, Span::default()) {
             let step = self.fault_rng.between(0, 60_000) as i64 - 30_000;
             let small = self.fault_rng.between(0, 400) as i64 - 200;
@@ -79,18 +81,21 @@ impl World {
                 member.clock += step;
             }
         }
+
         if let Some((id, until)) = self.pick_victim(rates.slow_disk, &members, Span::seconds(8)) {
             self.note(TraceEvent::Fault(format!("the disk of member {id} is slow until {until}")));
             if let Some(member) = self.members.get_mut(&id) {
                 member.machine.disk.slow_until = until;
             }
         }
+
         if let Some((id, until)) = self.pick_victim(rates.full_disk, &members, Span::seconds(10)) {
             self.note(TraceEvent::Fault(format!("the disk of member {id} is full until {until}")));
             if let Some(member) = self.members.get_mut(&id) {
                 member.machine.disk.full_until = until;
             }
         }
+
         if self.death_rng.hits(rates.false_death)
             && let Some(id) = self.death_rng.pick(&members)
             && let Some(leader) = self.members.get(&id).and_then(|member| member.leader)
@@ -100,6 +105,7 @@ impl World {
             )));
             self.put(id, Input::Died(leader));
         }
+
         if self.fault_rng.hits(rates.transfer) {
             let leader = self.members.values().find(|m| m.core.as_ref().is_some_and(|c| c.leads()));
             if let Some(id) = leader.map(|member| member.id) {
@@ -127,6 +133,7 @@ impl World {
         if !self.fault_rng.hits(self.plan.rates.partition) {
             return;
         }
+
         self.counts.partitions += 1;
         let is_long = self.fault_rng.hits(3000);
         let longest = if is_long { self.plan.longest_cut } else { Span::seconds(4) };
@@ -137,6 +144,7 @@ impl World {
         let everyone: Vec<Address> = members.chain(agents).chain(clients).collect();
         let one_way = self.fault_rng.hits(3000);
         let isolated = self.fault_rng.pick(&everyone);
+
         let pair = self.fault_rng.hits(3000).then(|| self.fault_rng.pick(&everyone)).flatten();
         // Partition one node from all others, one from another, or half from half.
         let halves = self.fault_rng.hits(3000);
@@ -147,6 +155,7 @@ impl World {
         self.note(TraceEvent::Fault(format!(
             "{here:?} cut off from {pair:?} until {until}, one way: {one_way}"
         )));
+
         for from in &here {
             let others = everyone.iter().filter(|to| !here.contains(to));
             for to in others.filter(|to| pair.is_none_or(|pair| pair == **to)) {
@@ -168,16 +177,19 @@ impl World {
             self.note(TraceEvent::Fault(format!("agent {index} dies")));
             self.kill_agent(index, until);
         }
+
         if let Some((index, until)) = self.pick_victim(rates.agent_pause, &agents, Span::seconds(6))
         {
             self.note(TraceEvent::Fault(format!("agent {index} is paused until {until}")));
             self.agents[index].paused_until = until;
         }
+
         if let Some((index, until)) = self.pick_victim(rates.reboot, &agents, Span::seconds(10)) {
             self.note(TraceEvent::Fault(format!("the machine of agent {index} restarts")));
             self.agents[index].processes.reboot();
             self.kill_agent(index, until);
         }
+
         if let Some((index, _)) = self.pick_victim(rates.destroy, &agents, Span::default()) {
             self.note(TraceEvent::Fault(format!("the machine of agent {index} is destroyed")));
             self.counts.destroyed += 1;
@@ -190,6 +202,7 @@ impl World {
                 self.new_machine(pause);
             }
         }
+
         if let Some((index, _)) = self.pick_victim(rates.kill_program, &agents, Span::default())
             && let Some((key, seen)) = self.agents[index].processes.kill_one()
         {
@@ -198,6 +211,7 @@ impl World {
             let effects = self.agents[index].saw(key, seen, self.now);
             self.apply_effects(index, effects)?;
         }
+
         Ok(())
     }
 
@@ -246,6 +260,7 @@ impl World {
         if let Some(reason) = crate::replica_sets::unsettled(state) {
             return Some(reason);
         }
+
         for (id, node) in state.tables().nodes.iter() {
             let agent = self.agents.iter().find(|agent| agent.name == node.name);
             let is_healthy = agent.is_some_and(|agent| !agent.destroyed) && node.phase.is_ready();
@@ -256,9 +271,11 @@ impl World {
                 return Some(format!("{} is reserved on {}", state.reserved(*id), node.name));
             }
         }
+
         if let Some(reason) = controlling::unsettled(state) {
             return Some(reason);
         }
+
         let is_done = |status: &JobStatus| {
             status.phase.is_final() || status.phase == muster_model::JobPhase::Suspended
         };
@@ -266,6 +283,7 @@ impl World {
             let gang = state.gang(*id).map(|gang| gang.phase);
             return Some(format!("job {id} is {:?} with its gang {gang:?}", status.phase));
         }
+
         let busy = self.agents.iter().find(|agent| !agent.destroyed && !agent.is_empty());
         busy.map(|agent| format!("agent {} still has {:?}", agent.index, agent.processes.shims))
     }

@@ -48,6 +48,7 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
         RestartPolicy::Always,
         RestartPolicy::ExitCode,
     ];
+
     let restart = rng.pick(&policies).expect("there are five");
     let grace = Millis(rng.between(200, 6000));
     let cpu = rng.between(1, 10) * 100;
@@ -71,25 +72,30 @@ pub(crate) fn gang(rng: &mut Rng) -> GangSpec {
         naming: Naming::default(),
         serves: false,
     };
+
     let mut roles = vec![role("Master", 1)];
     let workers = rng.between(0, 3) as u32;
     if workers > 0 {
         roles.push(role("Worker", workers));
     }
+
     // Some jobs run their replicas independently, a few at a time.
     let at_a_time = (workers == 0 && rng.hits(4000)).then(|| rng.between(1, 2) as u32);
     if at_a_time.is_some() {
         roles[0].replicas = rng.between(2, 5) as u32;
     }
+
     let success = if workers > 0 && rng.hits(3000) {
         SuccessRule::Any(RoleIndex(1))
     } else {
         SuccessRule::All(RoleIndex(0))
     };
+
     let elastic = (workers > 0 && rng.hits(3000)).then(|| {
         roles[1].replicas += rng.between(1, 8) as u32;
         Elastic { min: workers, desired: roles[1].replicas, variables: [].into() }
     });
+
     let is_array = at_a_time.is_some() && roles[0].replicas != 3;
     GangSpec {
         roles,

@@ -177,6 +177,7 @@ impl World {
             }
             return Ok(());
         }
+
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let is_up = member.core.is_some();
         let alive = (id, member.incarnation);
@@ -232,6 +233,7 @@ impl World {
             }
             _ => {}
         }
+
         Ok(())
     }
 }
@@ -309,6 +311,7 @@ impl World {
                     self.counts.leader_deaths += 1;
                     self.counts.quick_failovers += u64::from(since + QUICK_FAILOVER > now);
                 }
+
                 self.note(TraceEvent::Role { member: id, term, leader, leads });
                 let Some(member) = self.alive(alive) else { return Ok(()) };
                 member.leader = leader;
@@ -316,6 +319,7 @@ impl World {
                 if leads {
                     actions.push(announce(id));
                 }
+
                 actions
             }
             Output::Answer(Reply::Client(ticket), outcome, index) => {

@@ -96,21 +96,25 @@ impl World {
                     let size = shims.get(&key).map_or(0, |shim| shim.spec.gang_size);
                     let job = self.history.state.job(key.0.job);
                     self.counts.servers += u64::from(job.is_some_and(|job| job.gang.is_service()));
+
                     let together = if job.is_some_and(|job| job.gang.parallelism.is_some()) {
                         key.0.rank.0..key.0.rank.0 + 1
                     } else {
                         0..size
                     };
+
                     whole_gangs_start::holds(
                         &self.facts.prepared,
                         &self.history.state,
                         key,
                         together,
                     )?;
+
                     one_live_attempt::holds(&self.history, &self.agents, index, key)?;
                 }
             }
         }
+
         Ok(())
     }
 

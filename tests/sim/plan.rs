@@ -131,6 +131,7 @@ impl Plan {
             // After a false report, members ignore true ones for a while.
             false_death: if seed.is_multiple_of(4) { 200 } else { 0 },
         };
+
         let links = Links {
             delay: rng.span(Span::micros(300), Span::millis(30)),
             late: rng.span(Span::millis(50), Span::seconds(2)),
@@ -138,6 +139,7 @@ impl Plan {
             loss: rng.between(0, 500),
             duplicate: rng.between(0, 300),
         };
+
         let programs = Programs {
             fails: rng.between(0, 3000),
             hangs: rng.between(0, 3000),
@@ -146,6 +148,7 @@ impl Plan {
             longest: rng.span(Span::seconds(2), Span::seconds(25)),
             preparation: rng.span(Span::millis(20), Span::seconds(4)),
         };
+
         Self {
             seed,
             members: [1, 3, 3, 3, 5][rng.between(0, 4) as usize],
@@ -189,6 +192,7 @@ impl Plan {
             loss: 0,
             duplicate: 0,
         };
+
         let programs = Programs {
             fails: 0,
             hangs: 0,
@@ -197,6 +201,7 @@ impl Plan {
             longest: Span::seconds(5),
             preparation: Span::millis(200),
         };
+
         Self {
             seed,
             members: 3,

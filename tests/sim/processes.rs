@@ -201,6 +201,7 @@ impl Processes {
         if shim.has_ended() || timer.instance != shim.instance {
             return (None, None);
         }
+
         let status = match &timer.step {
             Step::Prepared if shim.stage == Stage::Preparing => {
                 shim.stage = Stage::Ready;
@@ -226,6 +227,7 @@ impl Processes {
                         self.rng.pick(&bad).expect("there are five")
                     }
                 };
+
                 let ends = Timer { after, step: Step::Ends(ending), ..timer.clone() };
                 return (shim.seen(), Some(ends));
             }

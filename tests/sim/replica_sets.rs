@@ -68,6 +68,7 @@ impl Controller for Services {
                 "resources": {"requests": {"cpu": "100m"}},
             }],
         }});
+
         let set = ReplicaSet {
             name: &view.key.name,
             replicas: stage.replicas,
@@ -81,10 +82,12 @@ impl Controller for Services {
                 _ => Replacement::StartFirst,
             },
         };
+
         let mut outcome = Outcome::default();
         let statuses = replica_set::reconcile(view, &[set], &mut outcome);
         let status = &statuses[&view.key.name];
         assert_eq!(status.invalid, None);
+
         let is_reached = status.updated_ready == stage.replicas
             && status.replicas + status.stopping == stage.replicas;
         // The simulator gives controllers the time since its start.
@@ -96,6 +99,7 @@ impl Controller for Services {
                 outcome.wake = Some(due);
             }
         }
+
         outcome
     }
 }

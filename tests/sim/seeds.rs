@@ -61,6 +61,7 @@ fn assert_enough_activity(reports: &[Report]) {
         ("partitions", 2, sum(|r| r.counts.partitions)),
     ];
     println!("{runs} runs: {work:?}");
+
     let rest: Vec<(&str, u64)> = vec![
         ("events", sum(|r| r.events)),
         ("requests rejected", sum(|r| r.counts.rejected)),
@@ -75,6 +76,7 @@ fn assert_enough_activity(reports: &[Report]) {
         ("simulated seconds", sum(|r| r.ended.0 / 1_000_000)),
     ];
     println!("and {rest:?}");
+
     if runs >= 20 {
         assert!(sum(|r| r.counts.preemptions) > 0, "no preemption in {runs} runs");
         for (what, least, found) in work {

@@ -358,6 +358,7 @@ impl Services {
                 let mut actions = vec![ServiceAction::Tell(id, session.agent, ToAgent::Welcome)];
                 actions.extend(self.send(id, true, orders));
                 actions.push(ServiceAction::input(Input::Query(Query::Members)));
+
                 if let Some(session) = self.sessions.get(&id)
                     && !is_ready
                 {
@@ -368,6 +369,7 @@ impl Services {
                         Reply::RegisterAgain(id),
                     )));
                 }
+
                 actions
             }
             QueryResult::Orders(id, orders) => self.send(id, false, orders),
@@ -453,6 +455,7 @@ impl Services {
                 }
             }
         }
+
         actions
     }
 

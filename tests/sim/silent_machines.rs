@@ -133,6 +133,7 @@ fn a_gang_whose_machines_answer_is_not_restarted() {
             isolate_first_machine(world, until);
         }),
     ];
+
     for (seed, (name, inject)) in (0..).zip(faults) {
         let mut world = running_gang(seed);
         let until = world.now + OUTAGE;
@@ -172,8 +173,10 @@ fn watchers_never_cause_two_live_attempts_while_links_agents_and_leaders_fail() 
             longest_cut: Span::seconds(40),
             ..plan
         };
+
         let report = run(plan, RunOptions::default()).unwrap_or_else(|failure| panic!("{failure}"));
         given_up += report.counts.given_up;
     }
+
     assert!(given_up > 0, "no watcher's report gave up a gang");
 }

@@ -128,6 +128,7 @@ impl Trainings {
         let size = shim.spec.gang_size;
         let key = (id, shim.spec.fence);
         let fence = shim.under.unwrap_or_default();
+
         // A step is a collective, so it completes only when every rank has finished the previous
         // one.
         let done = |rank| self.done.get(&(ReplicaId { rank: Rank(rank), ..id }, fence)).copied();
@@ -135,11 +136,13 @@ impl Trainings {
             .slowest
             .entry((id.job, fence))
             .or_insert_with(|| (0..size).map(done).min().flatten());
+
         // Scale the rates so that a large gang has as many faults as a small one.
         let rarely = |chance: u64| chance * 4 / u64::from(size.max(4));
         let program = self.programs.entry(key).or_insert_with(|| Program::new(key));
         let Some(order) = &shim.training else { return Ok(program) };
         program.trainers.apply_order((**order).clone());
+
         let rank = ProcessRank(id.rank.0);
         let call = match program.next {
             _ if self.rng.hits(3000) => None,
@@ -202,6 +205,7 @@ impl Trainings {
             }
             Next::Step | Next::Wait => None,
         };
+
         let at_once = call.and_then(|call| {
             (program.next, program.called) = (Next::Wait, now);
             program.trainers.call(rank, call, now)
@@ -209,6 +213,7 @@ impl Trainings {
         program
             .trainers
             .set_stacks(&[muster_model::Stack { process: rank, frames: Vec::new() }], now);
+
         if let Some(reply) = at_once.or_else(|| Some(program.trainers.replies(now).pop()?.1)) {
             let checkpoint = CheckpointId::new(fence.generation, TrainingStep(program.step));
             match reply {
@@ -223,11 +228,13 @@ impl Trainings {
                 }
                 _ => {}
             }
+
             program.handle_reply(&reply);
             if matches!(program.next, Next::Step) {
                 self.done.insert((id, fence), program.step);
             }
         }
+
         let missed = program.trainers.report().and_then(|report| report.missed);
         ensure(missed.is_none() || program.has_waited_long, "ranks save at the same step", || {
             format!("{id} has passed {missed:?} under {fence}")

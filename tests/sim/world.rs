@@ -120,6 +120,7 @@ impl World {
         if let Ok(bug) = std::env::var("MUSTER_SIM_BUG") {
             muster_model::seed_bug(&bug);
         }
+
         let seed = plan.seed;
         let mut world = Self {
             now: SimTime::default(),
@@ -147,6 +148,7 @@ impl World {
             plan,
         };
         world.at(SimTime::default(), Event::StartMember(1));
+
         for agent in 0..world.agents.len() {
             world.at(SimTime::default(), Event::StartAgent(agent));
         }
@@ -159,9 +161,11 @@ impl World {
         if world.plan.serves {
             world.operator_queue.extend(crate::replica_sets::keys().map(Operation::Series));
         }
+
         for _ in 1..world.plan.members {
             world.request_new_member();
         }
+
         // Half of the clusters are complete before anything goes wrong.
         let calm = if world.fault_rng.hits(5000) { Span::seconds(4) } else { Span::default() };
         world.after(calm, Event::Faults);
@@ -171,6 +175,7 @@ impl World {
         if world.plan.trains {
             world.at(SimTime::default(), Event::Train);
         }
+
         world
     }
 

@@ -56,6 +56,7 @@ fn build<const N: usize>(names: [&str; N]) -> [PathBuf; N] {
     } else {
         build.arg("--release").args(names.map(|name| format!("--package={name}")));
     }
+
     // The variables that cargo sets for a test would reach build scripts, and ring's reruns
     // when they change. That would rebuild almost everything for each crate with tests, and
     // again for each manual build.
@@ -65,12 +66,14 @@ fn build<const N: usize>(names: [&str; N]) -> [PathBuf; N] {
             build.env_remove(&*name);
         }
     }
+
     let built = build
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .stderr(Stdio::inherit())
         .output()
         .expect("cargo runs");
     assert!(built.status.success(), "{names:?} do not build");
+
     let text = String::from_utf8(built.stdout).expect("cargo prints UTF-8");
     names.map(|name| {
         let messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());

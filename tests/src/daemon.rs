@@ -217,6 +217,7 @@ impl Instance {
         // Otherwise the machine's load would decide whether a test's restart is warm.
         command.env("MUSTER_STANDBY_AFTER", "never");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
+
         let grpc = format!("127.0.0.1:{}", self.grpc);
         let http = format!("127.0.0.1:{}", self.http);
         match role {
@@ -236,6 +237,7 @@ impl Instance {
                 command.args(server).args(&self.flags).args(account)
             }
         };
+
         if let Some(token) = &self.token {
             command.env("MUSTER_TOKEN_FILE", token);
         }

@@ -72,6 +72,7 @@ impl Machines {
             binary: binary.to_owned(),
         };
         machines.launch(0);
+
         until("the first coordinator answers", || {
             (machines.at(0, &["status"]).code == 0).then_some(())
         });
@@ -79,17 +80,20 @@ impl Machines {
             machines.create_join_token(machine, "member");
             machines.launch(machine);
         }
+
         machines.wait_for_voters();
         for machine in machines.agents() {
             machines.create_join_token(machine, "agent");
             machines.launch(machine);
         }
+
         until("all agents are connected", || {
             // Only the leader reports sessions.
             let statuses = machines.coordinators().filter_map(|machine| machines.status(machine));
             let connected = statuses.filter_map(|status| status["sessions"].as_u64()).next()?;
             (connected == machines.agents as u64).then_some(())
         });
+
         Some(machines)
     }
 
@@ -166,11 +170,13 @@ impl Machines {
             command.args(["--node-name", &format!("node-{machine}"), "--run-as", "root"]);
             command.args(&self.agent_flags);
         }
+
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.directory.path().join(format!("m{machine}.log")))
             .expect("a log file");
+
         let child = self
             .net
             .on(machine, &command)
@@ -178,6 +184,7 @@ impl Machines {
             .stderr(log)
             .spawn()
             .expect("muster starts");
+
         self.daemons[machine] = Some(child);
     }
 

@@ -186,10 +186,12 @@ impl Net {
         relay.arg(format!("--net=/run/netns/{router}")).args(["--", "python3", script, device]);
         relay.args([delay.to_string(), jitter.to_string()]);
         relay.stdin(Stdio::null()).stdout(Stdio::piped());
+
         let mut guard = DelayGuard(relay.spawn().expect("nsenter was found before"));
         let mut line = String::new();
         let out = guard.0.stdout.take().expect("a pipe");
         BufReader::new(out).read_line(&mut line).expect("the relay prints text");
+
         if line != "ready\n" {
             skip!(
                 Machine,
@@ -197,6 +199,7 @@ impl Net {
             );
             return None;
         }
+
         // Disable reverse path filtering: packets return from the device with their original source
         // address.
         let settings = format!(
@@ -206,6 +209,7 @@ impl Net {
         ip(&format!("-n {router} link set {device} up")).expect("the relay created the device");
         ip(&format!("-n {router} route replace default dev {device} table {table}"))
             .expect("a route");
+
         for machine in 0..self.count {
             let rule = format!("iif v{machine} lookup {table}");
             // A rule from an earlier call may remain. It is harmless, because the table is empty
@@ -213,6 +217,7 @@ impl Net {
             let _ = ip(&format!("-n {router} rule del {rule}"));
             ip(&format!("-n {router} rule add {rule}")).expect("a rule");
         }
+
         Some(guard)
     }
 }

@@ -150,6 +150,7 @@ fn check_metadata(metadata: &Value) -> Findings {
             None => findings.push(format!("{name}: its description does not name its layer")),
         }
     }
+
     for package in &packages {
         let name = package["name"].as_str().unwrap_or_default();
         let Some(own_layer) = layers.get(name).copied() else { continue };
@@ -167,6 +168,7 @@ fn check_metadata(metadata: &Value) -> Findings {
             }
         }
     }
+
     findings
 }
 

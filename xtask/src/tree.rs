@@ -39,9 +39,11 @@ fn check_file(root: &Path, path: &Path) -> Findings {
             findings.push(format!("{}: {stem:?} says nothing about a purpose", path.display()));
         }
     }
+
     if path.extension().is_none_or(|extension| extension != "rs") {
         return findings;
     }
+
     // A tracked file that no longer exists is being deleted.
     let Ok(text) = fs::read_to_string(root.join(path)) else { return findings };
     let lines = text.lines().count();
@@ -51,9 +53,11 @@ fn check_file(root: &Path, path: &Path) -> Findings {
             path.display()
         ));
     }
+
     if path.starts_with("xtask") {
         return findings;
     }
+
     let may_print_skips = path.starts_with("benches") || path == Path::new("tests/src/skip.rs");
     for (number, line) in text.lines().enumerate() {
         if line.contains(PRINTED_SKIP) && !may_print_skips {
@@ -63,6 +67,7 @@ fn check_file(root: &Path, path: &Path) -> Findings {
             findings.push(format!("{}:{}: left-over {found}", path.display(), number + 1));
         }
     }
+
     findings
 }
 

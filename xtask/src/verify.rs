@@ -107,6 +107,7 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
         Ok(parts) => parts,
         Err(findings) => return findings,
     };
+
     let skips = std::env::temp_dir().join(format!("muster-skips-{}", std::process::id()));
     let tests = |line: &str| {
         let mut command = cargo(root, line);
@@ -118,10 +119,12 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
         }
         command
     };
+
     let run_long = |command: &mut Command| match long_settings(root) {
         Ok(settings) => run(command.envs(settings)),
         Err(error) => vec![error],
     };
+
     let mut findings = Vec::new();
     for part in parts {
         findings = timed(part.name, || match part.action {
@@ -140,6 +143,7 @@ pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
             break;
         }
     }
+
     // The file does not exist if no test was skipped.
     let records = std::fs::read_to_string(&skips).unwrap_or_default();
     let _ = std::fs::remove_file(&skips);

@@ -190,11 +190,13 @@ fn channel(
             _ => invalid_address(),
         });
     }
+
     let (connect_timeout, keep_alive) = if can_fail_over {
         (FAILOVER_CONNECT_TIMEOUT, FAILOVER_KEEP_ALIVE_INTERVAL)
     } else {
         (CONNECT_TIMEOUT, KEEP_ALIVE_INTERVAL)
     };
+
     let dialer = credentials.dialer();
     let endpoint = dialer
         .endpoint(authority)
@@ -202,6 +204,7 @@ fn channel(
         .connect_timeout(connect_timeout)
         .http2_keep_alive_interval(keep_alive)
         .keep_alive_timeout(keep_alive);
+
     Ok(dialer.channel(&endpoint))
 }
 

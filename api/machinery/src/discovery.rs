@@ -126,6 +126,7 @@ pub fn resource_list(resources: &[ResourceInfo], group: &str, version: &str) -> 
         |resource: &&ResourceInfo| resource.group == group && resource.version == version;
     let found: Vec<&ResourceInfo> = resources.iter().filter(is_in_version).collect();
     let api_version = found.first()?.api_version();
+
     let mut listed = Vec::new();
     for resource in found {
         listed.push(json!({
@@ -137,6 +138,7 @@ pub fn resource_list(resources: &[ResourceInfo], group: &str, version: &str) -> 
             "shortNames": resource.short_names,
             "categories": resource.categories,
         }));
+
         for subresource in resource.subresources {
             let mut value = json!({
                 "name": format!("{}/{}", resource.plural, subresource.name),
@@ -152,6 +154,7 @@ pub fn resource_list(resources: &[ResourceInfo], group: &str, version: &str) -> 
             listed.push(value);
         }
     }
+
     Some(json!({
         "kind": "APIResourceList",
         "apiVersion": "v1",

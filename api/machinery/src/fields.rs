@@ -195,6 +195,7 @@ impl FieldSet {
         if self.children.is_empty() {
             return true;
         }
+
         match value {
             Value::Object(fields) => {
                 for (element, inner) in &self.children {

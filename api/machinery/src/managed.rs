@@ -132,16 +132,19 @@ fn record(
         }
         None => managed.push(Entry::new(manager, operation, fields)),
     }
+
     let written = managed.into_iter().filter(|entry| !entry.fields.is_empty()).map(|entry| {
         let mut header = entry.header;
         header.insert("fieldsV1".into(), entry.fields.write());
         Value::Object(header)
     });
+
     let written: Vec<Value> = written.collect();
     // A configuration may have no metadata, because the URL also names the object.
     if object.is_object() && object["metadata"].is_null() {
         object["metadata"] = json!({});
     }
+
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         if written.is_empty() {
             metadata.shift_remove("managedFields");
@@ -226,6 +229,7 @@ pub fn apply_configuration(
     let differing = set.differing(Some(live), Some(&config), "");
     let others = |entry: &&mut Entry| !entry.belongs_to(manager, "Apply");
     let mut conflicts = Vec::new();
+
     let client_side_fields = client_side_applied_fields(live, manager);
     for entry in managed.iter_mut().filter(others) {
         let contested = entry.fields.intersection(&differing);
@@ -237,9 +241,11 @@ pub fn apply_configuration(
         );
         entry.fields = entry.fields.difference(&contested);
     }
+
     if !force && !conflicts.is_empty() {
         return Err(conflicts);
     }
+
     let mut object = live.clone();
     if let Some(before) = managed.iter().find(|entry| entry.belongs_to(manager, "Apply")) {
         let mut removed = before.fields.without_overlap(&set);
@@ -248,6 +254,7 @@ pub fn apply_configuration(
         }
         removed.remove_from(&mut object, "");
     }
+
     merge(&mut object, &config, "");
     record(&mut object, managed, manager, "Apply", set);
     Ok(object)

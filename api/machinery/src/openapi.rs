@@ -75,6 +75,7 @@ pub fn openapi_v3(
         operations.insert("get".into(), json!({
             "responses": ok, "x-kubernetes-action": "get", "x-kubernetes-group-version-kind": kind,
         }));
+
         let is_writable =
             resource.verbs.contains(&Verb::Create) || resource.verbs.contains(&Verb::Patch);
         if is_writable {
@@ -95,16 +96,19 @@ pub fn openapi_v3(
                 }),
             );
         }
+
         paths.insert(path, operations.into());
         for (name, schema) in types(resource, &prefix) {
             schemas.entry(format!("{prefix}.{name}")).or_insert(schema);
         }
+
         let kind_schema = schemas.entry(format!("{prefix}.{}", resource.kind));
         let kind_schema = kind_schema.or_insert_with(
             || json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
         );
         kind_schema["x-kubernetes-group-version-kind"] = json!([kind]);
     }
+
     (!paths.is_empty()).then(|| {
         json!({
             "openapi": "3.0.0",

@@ -91,6 +91,7 @@ mod tests {
             json_patch(&object, &patch).unwrap(),
             json!({"a": {"b": []}, "c": [9, 2, 3], "z": 1})
         );
+
         let failing = [
             json!({"op": "remove", "path": "/nope"}),
             json!({"op": "replace", "path": "/a/b/2", "value": 1}),
@@ -105,6 +106,7 @@ mod tests {
         for operation in failing {
             assert!(json_patch(&object, &json!([operation])).is_err(), "{operation}");
         }
+
         assert!(json_patch(&object, &json!({})).is_err());
         let error = json_patch(&object, &json!([{"op": "remove", "path": "/a/c"}])).unwrap_err();
         assert!(error.to_string().contains("/a/c"), "{error}");

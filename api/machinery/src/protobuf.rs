@@ -127,6 +127,7 @@ pub fn message_schemas(kind: &str, prefix: &str) -> Map<String, Value> {
         let Some((name, message)) = next.filter(|(name, _)| !found.contains_key(**name)) else {
             continue;
         };
+
         let mut properties = Map::new();
         let mut fields: Vec<&Field> = message.values().collect();
         while let Some(field) = fields.pop() {
@@ -147,21 +148,26 @@ pub fn message_schemas(kind: &str, prefix: &str) -> Map<String, Value> {
                 Type::Raw => json!({"type": "object"}),
                 Type::Text | Type::Quantity | Type::IntOrString => json!({"type": "string"}),
             };
+
             let schema = match field.form {
                 Form::List => json!({"type": "array", "items": schema}),
                 Form::Map => json!({"type": "object", "additionalProperties": schema}),
                 _ => schema,
             };
+
             properties.insert(field.name.into(), schema);
         }
+
         if *name == kind {
             for field in ["apiVersion", "kind"] {
                 properties.insert(field.into(), json!({"type": "string"}));
             }
         }
+
         properties.sort_keys();
         found.insert((*name).into(), json!({"type": "object", "properties": properties}));
     }
+
     found
 }
 
@@ -186,6 +192,7 @@ pub fn decode_protobuf(body: &[u8]) -> Result<Value, ProtobufError> {
             _ => {}
         }
     }
+
     // A top-level message has metadata or is `DeleteOptions`. The others occur only as fields.
     let is_top_level = |message: &&Message| {
         kind == "DeleteOptions" || message.get(&1).is_some_and(|field| field.name == "metadata")
@@ -193,6 +200,7 @@ pub fn decode_protobuf(body: &[u8]) -> Result<Value, ProtobufError> {
     let Some(message) = MESSAGES.get(&*kind).filter(is_top_level) else {
         return Err(ProtobufError::Kind(kind));
     };
+
     let mut value = Map::new();
     value.insert("apiVersion".into(), version.into());
     value.insert("kind".into(), kind.into());
@@ -216,6 +224,7 @@ fn decode_message(
             }
             return Err(ProtobufError::Field(number));
         };
+
         match (form, item) {
             (Form::Map, Item::Bytes(entry)) => {
                 let mut key = String::new();
@@ -256,6 +265,7 @@ fn decode_message(
             _ => return Err(ProtobufError::Malformed),
         }
     }
+
     Ok(())
 }
 
@@ -274,6 +284,7 @@ fn decode_value(kind: Type, item: Item<'_>, remaining_depth: u8) -> Result<Value
         (_, Item::Bytes(bytes)) => bytes,
         _ => return Err(ProtobufError::Malformed),
     };
+
     Ok(match kind {
         Type::Text => utf8(bytes)?.into(),
         Type::Bytes => STANDARD.encode(bytes).into(),

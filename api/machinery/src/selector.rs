@@ -200,6 +200,7 @@ fn requirement(text: &str) -> Result<Requirement, SelectorError> {
             Err(syntax_error(format!("selector: {key:?} is not a label name")))
         }
     };
+
     if let Some((left, _)) = text.split_once('(') {
         // `a in (b)`, `a notin(b)`
         let set = &text[left.len()..];
@@ -211,6 +212,7 @@ fn requirement(text: &str) -> Result<Requirement, SelectorError> {
             ))),
         };
     }
+
     for (sign, is_greater) in [('>', true), ('<', false)] {
         if let Some((key, bound)) = text.split_once(sign) {
             let bound = bound.trim().parse().map_err(|_| {
@@ -219,12 +221,14 @@ fn requirement(text: &str) -> Result<Requirement, SelectorError> {
             return Ok(Requirement::Compared { key: key_of(key)?, is_greater, bound });
         }
     }
+
     if let Some((key, value)) = text.split_once("!=") {
         return Ok(Requirement::NotIn(key_of(key)?, vec![value.trim().to_owned()]));
     }
     if let Some((key, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
         return Ok(Requirement::In(key_of(key)?, vec![value.trim().to_owned()]));
     }
+
     match text.strip_prefix('!') {
         Some(key) => Ok(Requirement::Absent(key_of(key)?)),
         None => Ok(Requirement::Exists(key_of(text)?)),

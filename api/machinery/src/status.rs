@@ -220,15 +220,18 @@ impl ApiStatus {
         for (field, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
             details.insert(field.into(), text.as_str().into());
         }
+
         if !self.details.causes.is_empty() {
             let causes = self.details.causes.iter().map(|cause| {
                 json!({"reason": cause.reason, "message": cause.message, "field": cause.field})
             });
             details.insert("causes".into(), causes.collect());
         }
+
         if let Some(seconds) = self.retry_after {
             details.insert("retryAfterSeconds".into(), seconds.into());
         }
+
         let mut status = json!({
             "kind": "Status",
             "apiVersion": "v1",
@@ -237,6 +240,7 @@ impl ApiStatus {
             "message": self.message,
             "reason": self.reason.name(),
         });
+
         // kubectl reads the details of a NotFound error without checking that they exist.
         if !details.is_empty() || self.reason == StatusReason::NotFound {
             status["details"] = details.into();

@@ -69,13 +69,16 @@ fn merge(target: &mut Value, patch: &Map<String, Value>) -> Result<(), PatchErro
             )));
         }
     }
+
     if !target.is_object() {
         *target = Value::Object(Map::new());
     }
+
     let Value::Object(into) = target else { return Ok(()) };
     if let Some(Value::Array(kept)) = patch.get("$retainKeys") {
         into.retain(|name, _| kept.iter().any(|entry| entry == name.as_str()));
     }
+
     for (name, value) in patch {
         if let Some(list) = name.strip_prefix("$deleteFromPrimitiveList/") {
             if let (Some(Value::Array(items)), Value::Array(removed)) = (into.get_mut(list), value)
@@ -86,6 +89,7 @@ fn merge(target: &mut Value, patch: &Map<String, Value>) -> Result<(), PatchErro
             merge_field(into, name, value)?;
         }
     }
+
     // Reorder last, so that new items are ordered too.
     for (name, value) in patch {
         if let Some(list) = name.strip_prefix("$setElementOrder/")
@@ -101,6 +105,7 @@ fn merge(target: &mut Value, patch: &Map<String, Value>) -> Result<(), PatchErro
             items.sort_by_key(|item| position(item).unwrap_or(usize::MAX));
         }
     }
+
     Ok(())
 }
 
@@ -134,6 +139,7 @@ fn merge_field(into: &mut Map<String, Value>, name: &str, value: &Value) -> Resu
             into.insert(name.to_owned(), other.clone());
         }
     }
+
     Ok(())
 }
 
@@ -147,11 +153,13 @@ fn merge_list(
         *old = patch.iter().filter(|item| item.get("$patch").is_none()).cloned().collect();
         return Ok(());
     }
+
     for item in patch {
         let Value::Object(fields) = item else { continue };
         let Some(id) = fields.get(key) else {
             return Err(PatchError::Form(format!("{name}: an item lacks its merge key {key}")));
         };
+
         let position = old.iter().position(|entry| entry.get(key) == Some(id));
         match (position, fields.get("$patch").and_then(Value::as_str)) {
             (Some(position), Some("delete")) => {
@@ -166,6 +174,7 @@ fn merge_list(
             }
         }
     }
+
     Ok(())
 }
 

@@ -108,6 +108,7 @@ pub fn render_table(columns: &[Column], objects: &[&Value], now: u64, include: I
         }
         row
     });
+
     let rows: Vec<Value> = rows.collect();
     let definitions = columns.iter().map(|column| {
         json!({
@@ -118,6 +119,7 @@ pub fn render_table(columns: &[Column], objects: &[&Value], now: u64, include: I
             "priority": u8::from(column.is_wide),
         })
     });
+
     json!({
         "kind": "Table",
         "apiVersion": "meta.k8s.io/v1",

@@ -29,6 +29,7 @@ pub(crate) fn fingerprint(
         digest.update(text);
     };
     add(pipeline);
+
     if options.cache_key.is_empty() {
         let artifacts = inputs.artifacts.iter();
         let artifacts: BTreeMap<&str, Vec<&str>> = artifacts
@@ -36,6 +37,7 @@ pub(crate) fn fingerprint(
                 (&**name, list.iter().map(|artifact: &Artifact| &*artifact.id).collect())
             })
             .collect();
+
         let outputs = &component.output_definitions;
         let values = outputs.parameters.iter();
         let values: BTreeMap<&str, String> =
@@ -43,6 +45,7 @@ pub(crate) fn fingerprint(
         let files = outputs.artifacts.iter();
         let files: BTreeMap<&str, &Value> =
             files.map(|(name, spec)| (&**name, &spec.artifact_type)).collect();
+
         let settings = &inputs.settings;
         let mut key = json!({
             "parameters": inputs.parameters,
@@ -59,5 +62,6 @@ pub(crate) fn fingerprint(
         add(&task.component_ref.name);
         add(&options.cache_key);
     }
+
     digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -237,6 +237,7 @@ impl Contract<'_> {
                     ..planned.clone()
                 })
             });
+
             let produced: Vec<_> = produced.collect();
             let mut produced =
                 if produced.is_empty() && !spec.is_artifact_list { planned } else { produced };
@@ -247,8 +248,10 @@ impl Contract<'_> {
                     artifact.no_file = listing.split('/').all(|listed| listed != entry);
                 }
             }
+
             outputs.artifacts.insert(name.clone(), produced);
         }
+
         Ok(outputs)
     }
 }

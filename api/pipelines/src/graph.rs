@@ -172,6 +172,7 @@ impl Evaluator<'_> {
             {
                 exempt.insert(name);
             }
+
             let evaluation = if evaluation.has_started || evaluation.state.is_final() {
                 evaluation
             } else if exempt.contains(&**name) {
@@ -185,8 +186,10 @@ impl Evaluator<'_> {
                 let path = child_path(scope.path, name);
                 prepend_entry(skipped, name, task, &path, &Inputs::default())
             };
+
             updated.insert(name, evaluation);
         }
+
         updated
     }
 
@@ -307,6 +310,7 @@ fn collect_dag_outputs(
         };
         combined.outputs.parameters.insert(name.clone(), value.clone());
     }
+
     for (name, source) in &dag.outputs.artifacts {
         let found = source.artifact_selectors.iter().find_map(|selector| {
             let task = siblings.get(&*selector.producer_subtask)?;
@@ -316,5 +320,6 @@ fn collect_dag_outputs(
             combined.outputs.artifacts.insert(name.clone(), artifacts.clone());
         }
     }
+
     Ok(())
 }

@@ -41,11 +41,13 @@ impl Pipeline {
             };
             problems.push(Problem::new("schemaVersion", message));
         }
+
         let name = &spec.pipeline_info.name;
         if !name.bytes().any(|b| b.is_ascii_lowercase() || b.is_ascii_digit()) {
             let message = "must contain a lower-case letter or a digit";
             problems.push(Problem::new("pipelineInfo.name", message));
         }
+
         let mut root = spec.root.take().unwrap_or_default();
         if root.dag.is_none() {
             problems.push(Problem::new(
@@ -53,10 +55,12 @@ impl Pipeline {
                 "is missing; it must hold the tasks of the pipeline",
             ));
         }
+
         sort_tasks(&mut root, "root", &mut problems);
         for (name, component) in &mut spec.components {
             sort_tasks(component, &format!("components.{name}"), &mut problems);
         }
+
         let pipeline = Self { spec, root };
         pipeline.check(&mut problems);
         if problems.is_empty() { Ok(pipeline) } else { Err(Problems(problems)) }
@@ -82,11 +86,13 @@ impl Pipeline {
             } else if !component.is_dag() {
                 problems.push(Problem::new(&path, "has neither a dag nor an executorLabel"));
             }
+
             for (name, task) in component.dag.iter().flat_map(|dag| &dag.tasks) {
                 let path = format!("{path}.dag.tasks.{name}");
                 self.check_task(&path, task, problems);
             }
         }
+
         if problems.is_empty() && !self.is_finite(&self.root, MAX_DEPTH, &mut BTreeSet::new()) {
             let message =
                 format!("contain themselves, or are nested more than {MAX_DEPTH} levels deep");
@@ -164,6 +170,7 @@ impl Pipeline {
             let listed = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
             problem(name, format!("is not a parameter of this pipeline, which has {listed}"));
         }
+
         let mut parameters = Parameters::new();
         for (name, spec) in definitions {
             match given.get(name).filter(|value| !value.is_null()) {
@@ -185,6 +192,7 @@ impl Pipeline {
                 },
             }
         }
+
         if problems.is_empty() { Ok(parameters) } else { Err(Problems(problems)) }
     }
 }

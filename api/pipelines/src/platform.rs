@@ -72,6 +72,7 @@ impl Platform {
             deadline: seconds(&config["activeDeadlineSeconds"]),
             ..PodSettings::default()
         };
+
         let reader = Reader { config, resolve };
         reader.read_placement(&mut settings.pod)?;
         reader.read_env(&mut settings.container)?;
@@ -81,6 +82,7 @@ impl Platform {
                 push(&mut settings.pod, "imagePullSecrets", json!({"name": name}));
             }
         }
+
         let rest = pick(config, &["imagePullPolicy", "securityContext"]);
         settings.container.extend(rest.as_object().cloned().unwrap_or_default());
         for source in items(&config["initContainers"]) {
@@ -92,6 +94,7 @@ impl Platform {
             }
             push(&mut settings.pod, "initContainers", container);
         }
+
         Ok(settings)
     }
 }
@@ -117,6 +120,7 @@ impl PodSettings {
                     if *apply_to_task { from.get(name).cloned() } else { from.remove(name) };
                 config.extend(value.map(|value| (name.to_owned(), value)));
             };
+
             match &**field {
                 "KUBERNETES_AFFINITY" => take(&mut self.pod, "affinity"),
                 "KUBERNETES_TOLERATIONS" => take(&mut self.pod, "tolerations"),
@@ -141,6 +145,7 @@ impl PodSettings {
                 _ => {}
             }
         }
+
         config.into()
     }
 }
@@ -158,6 +163,7 @@ impl Reader<'_> {
         let labels =
             self.parameter(&selector["nodeSelectorJson"])?.or(selector.get("labels").cloned());
         pod.extend(labels.map(|labels| ("nodeSelector".into(), labels)));
+
         for source in items(&self.config["tolerations"]) {
             let tolerations = match self.parameter(&source["tolerationJson"])? {
                 None if source["tolerationJson"].is_null() => vec![source.clone()],
@@ -166,6 +172,7 @@ impl Reader<'_> {
             };
             tolerations.iter().for_each(|item| push(pod, "tolerations", camel_case(item)));
         }
+
         let mut affinity = Map::new();
         let mut required = Vec::new();
         for source in items(&self.config["nodeAffinity"]) {
@@ -180,10 +187,12 @@ impl Reader<'_> {
                 required.push(term);
             }
         }
+
         if !required.is_empty() {
             let terms = json!({"nodeSelectorTerms": required});
             affinity.insert("requiredDuringSchedulingIgnoredDuringExecution".into(), terms);
         }
+
         if !affinity.is_empty() {
             pod.insert("affinity".into(), json!({"nodeAffinity": affinity}));
         }
@@ -222,12 +231,14 @@ impl Reader<'_> {
             push(&mut settings.pod, "volumes", volume);
             push(&mut settings.container, "volumeMounts", mount);
         };
+
         for (kind, field) in [("secret", "secretName"), ("configMap", "name")] {
             for source in items(&self.config[format!("{kind}AsVolume")]) {
                 let Some(name) = self.name(source, &format!("{kind}Name"))? else { continue };
                 mount(source, json!({kind: {field: name, "optional": source["optional"] == true}}));
             }
         }
+
         for source in items(&self.config["pvcMount"]) {
             // Older compilers put the source of the name into the mount itself.
             let name = match (source.get("pvcNameParameter"), source.get("constant")) {
@@ -238,11 +249,13 @@ impl Reader<'_> {
                 mount(source, json!({"persistentVolumeClaim": {"claimName": name}}));
             }
         }
+
         for list in ["emptyDirMounts", "genericEphemeralVolume"] {
             for source in items(&self.config[list]) {
                 mount(source, json!({"emptyDir": pick(source, &["medium", "sizeLimit"])}));
             }
         }
+
         if let Some(memory) = self.config.get("enabledSharedMemory") {
             let volume = json!({"medium": "Memory", "sizeLimit": memory["size"]});
             let volume = json!({"emptyDir": pick(&volume, &["medium", "sizeLimit"])});
@@ -250,6 +263,7 @@ impl Reader<'_> {
             source["mountPath"] = "/dev/shm".into();
             mount(&source, volume);
         }
+
         Ok(())
     }
 

@@ -18,6 +18,7 @@ pub(crate) fn resolve(
             texts.iter().map(|text| placeholders.arguments(text)).collect();
         Ok(resolved?.into_iter().flatten().collect())
     };
+
     let env = container.env.iter();
     let env = env.map(|var| Ok((var.name.clone(), placeholders.expandable_text(&var.value)?)));
     let mut program = Program {
@@ -27,6 +28,7 @@ pub(crate) fn resolve(
         env: env.collect::<Result<_, PlaceholderError>>()?,
         ..Program::default()
     };
+
     let resources = &container.resources;
     let requests = &mut program.requests;
     let limits = &mut program.limits;
@@ -37,6 +39,7 @@ pub(crate) fn resolve(
         resources.cpu_request,
         "",
     );
+
     set_quantity(
         limits,
         "cpu",
@@ -44,6 +47,7 @@ pub(crate) fn resolve(
         resources.cpu_limit,
         "",
     );
+
     set_quantity(
         requests,
         "memory",
@@ -51,6 +55,7 @@ pub(crate) fn resolve(
         resources.memory_request,
         "G",
     );
+
     set_quantity(
         limits,
         "memory",
@@ -58,6 +63,7 @@ pub(crate) fn resolve(
         resources.memory_limit,
         "G",
     );
+
     if let Some(accelerator) = &resources.accelerator {
         let name = [&accelerator.resource_type, &accelerator.r#type];
         let name = name.into_iter().find(|name| !name.is_empty());
@@ -74,6 +80,7 @@ pub(crate) fn resolve(
             program.limits.insert(name, count);
         }
     }
+
     Ok(program)
 }
 

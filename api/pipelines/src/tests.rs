@@ -134,12 +134,14 @@ fn one_branch_runs_and_gives_the_output() {
             "outputDefinitions": {"parameters": {"out": {"parameterType": "STRING"}}},
         })
     };
+
     let when = |condition: &str| {
         json!({
             "inputs": {"parameters": {"n": {"componentInputParameter": "n"}}},
             "triggerPolicy": {"condition": condition},
         })
     };
+
     let selector = |task: &str| json!({"producerSubtask": task, "outputParameterKey": "out"});
     let branches = json!({
         "dag": {
@@ -150,12 +152,14 @@ fn one_branch_runs_and_gives_the_output() {
             "outputs": {"parameters": {"out": {"valueFromOneof": {"parameterSelectors": [selector("condition-2"), selector("condition-3")]}}}},
         },
     });
+
     let root = json!({"dag": {"tasks": {
         "condition-branches-1": task("branches", json!({"inputs": {"parameters": {"n": {"componentInputParameter": "n"}}}})),
         "end": task("say", json!({"inputs": {"parameters": {"x": {"taskOutputParameter": {
             "producerTask": "condition-branches-1", "outputParameterKey": "out",
         }}}}})),
     }}});
+
     let components = json!({"branches": branches, "two": branch("many"), "three": branch("few")});
     let pipeline = pipeline(&root, &components);
     for (n, expected) in [(5, "many"), (0, "few")] {

@@ -151,10 +151,12 @@ impl Resource {
         } else {
             self.admit(new, context)?
         };
+
         let new = admission.manifest();
         if new == stored {
             return Ok(None);
         }
+
         let is_replaced =
             self.job().is_some_and(|kind| update::replaces_spec(stored, status, new, kind));
         if let Some(error) = crate::jobs::pytorch::check_scale(stored, new)
@@ -165,6 +167,7 @@ impl Resource {
                 errors: vec![error],
             });
         }
+
         let errors = match self.job() {
             Some(kind) => update::immutable(stored, status, new, kind),
             None => {
@@ -182,6 +185,7 @@ impl Resource {
         if errors.is_empty() {
             return Ok(Some(admission));
         }
+
         Err(Rejection::Immutable { object: metadata::describe(stored), errors })
     }
 
@@ -239,12 +243,14 @@ pub(crate) fn admit_job(
     let root = JsonCursor::root(manifest);
     let metadata =
         metadata::read(&root.field("metadata"), resource.definition(), context, &mut findings);
+
     schema::check_manifest(
         manifest,
         kind_info.kind,
         &[used("spec", Type::Object(kind.spec()))],
         &mut findings,
     );
+
     // The stored manifest stays as it was written. Only a well-formed one can be added to.
     let with_defaults = (!context.pod_defaults.is_empty() && findings.errors() == 0)
         .then(|| crate::pods::pod_default::apply(manifest, &context.pod_defaults, &mut findings));
@@ -253,6 +259,7 @@ pub(crate) fn admit_job(
     if !spec.is_set() {
         findings.required(spec.path(), "describe the job");
     }
+
     let name = JobName::new(&*metadata.name).ok();
     let policies = kind.policies(&spec, &mut findings);
     let job = Job {
@@ -267,18 +274,22 @@ pub(crate) fn admit_job(
         pod_defaults: &context.pod_defaults,
     };
     findings.on_muster_only(|findings| scheduling::check(&job.metadata, findings));
+
     let mut gang = kind.expand(&job, &mut findings);
     let options = JobOptions::of(manifest);
     if let Some(folder) = options.folder {
         findings.on_muster_only(|findings| annotate_folder(folder, gang.as_mut(), findings));
     }
+
     if let Some(gang) = &gang {
         check_launcher(kind, gang, &mut findings);
         group::warn_about_differences(&job.group, gang, &mut findings);
     }
+
     if let (Some(gang), Some(name)) = (&gang, &name) {
         check_replica_names(gang, name, &mut findings);
     }
+
     let accepted = findings.finish().and_then(|warnings| {
         // If there are no errors, the name, namespace and gang are all present.
         let complete = (name, metadata.namespace.clone(), gang);
@@ -287,6 +298,7 @@ pub(crate) fn admit_job(
             _ => Err(Vec::new()),
         }
     });
+
     let (warnings, name, namespace, gang) = accepted.map_err(|errors| Rejection::Invalid {
         object: format!("{} {}", kind_info.kind, metadata.name).trim_end().to_owned(),
         errors,

@@ -58,12 +58,14 @@ pub(crate) fn read(
     if let Some(value) = node.value() {
         schema::check(value, &METADATA, node.path(), findings);
     }
+
     let name = name_of(node, context, findings).unwrap_or_default();
     if !name.is_empty()
         && let Err(error) = definition.check_name(&name)
     {
         findings.invalid(node.field("name").path(), name.as_str(), error.to_string());
     }
+
     let namespace = match node.field("namespace").nonempty() {
         _ if !definition.info().namespaced => None,
         None => Some(context.namespace.clone()),
@@ -71,6 +73,7 @@ pub(crate) fn read(
             .map_err(|error| findings.invalid(node.field("namespace").path(), given, error.rule()))
             .ok(),
     };
+
     check_labels(&node.field("labels"), findings);
     check_annotations(node, definition.annotation_scopes(), findings);
     check_owners(&node.field("ownerReferences"), findings);

@@ -73,6 +73,7 @@ fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findin
     check_labels(&metadata.field("labels"), findings);
     check_annotations(&metadata, POD_TEMPLATE, findings);
     crate::queues::scheduling::check(&metadata, findings);
+
     let spec = template.field("spec");
     let volumes = volumes::read(&spec, findings);
     check_container_names(&spec, findings);
@@ -83,6 +84,7 @@ fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findin
     let container_nodes: Vec<_> = items_of("containers").chain(sidecars).collect();
     let security = spec.field("securityContext");
     let security = security::read(&security, &SecurityContext::default(), findings);
+
     let mut read_all = |nodes: &[JsonCursor<'_>]| -> Vec<_> {
         let read = |node: &JsonCursor<'_>| {
             let mut container = container::read(node, &spec, &names, findings);
@@ -92,11 +94,13 @@ fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findin
         };
         nodes.iter().map(read).collect()
     };
+
     let mut containers = read_all(&container_nodes);
     let init_containers = read_all(&init_nodes);
     for init in &init_nodes {
         probes::forbid(init, findings);
     }
+
     for plain in spec.field("containers").items() {
         let policy = plain.field("restartPolicy");
         if policy.is_set() {
@@ -104,14 +108,17 @@ fn read_fields(template: &JsonCursor<'_>, rules: PodRules, findings: &mut Findin
             findings.not_acted_on(policy.path(), ("Container", "restartPolicy"), advice);
         }
     }
+
     let main = find_main(&spec, rules, findings);
     if let Some(main) = containers.get_mut(main) {
         add_defaults(main, rules);
     }
+
     // Read probes after adding the default port, because a probe may refer to it by name.
     for (node, container) in container_nodes.iter().zip(&mut containers) {
         container.probes = probes::read(node, &container.ports, findings);
     }
+
     check_labels(&spec.field("nodeSelector"), findings);
     let mut pod = PodSpec {
         labels: metadata.field("labels").text_map(),

@@ -241,6 +241,7 @@ fn check_field(
         }
         Support::Refused(_) | Support::Ignored(_) => {}
     }
+
     check_type(value, field.kind, path, findings);
 }
 
@@ -300,6 +301,7 @@ fn check_type(value: &Value, kind: Type, path: &FieldPath, findings: &mut Findin
         Type::Number => "a number",
         Type::IntOrText => "an integer or a string",
     };
+
     findings.wrong_type(path, expected, value);
 }
 

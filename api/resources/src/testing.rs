@@ -78,6 +78,7 @@ fn set(manifest: &mut Value, path: &str, value: Value) {
         let is_list = first == "0";
         *manifest = if is_list { Value::Array(Vec::new()) } else { Value::Object(Map::new()) };
     }
+
     let slot = match manifest {
         Value::Array(items) => {
             let index: usize = first.parse().expect("an index");
@@ -96,6 +97,7 @@ fn set(manifest: &mut Value, path: &str, value: Value) {
         }
         other => panic!("{path} in {other}"),
     };
+
     match rest {
         None => *slot = value,
         Some(rest) => set(slot, rest, value),
@@ -166,6 +168,7 @@ pub(crate) fn check_table(
                 (other, _) => panic!("{other} is no word of a table"),
             }
         }
+
         if !changes.is_empty() {
             let changes: Vec<_> =
                 changes.iter().map(|(path, value)| (path.as_str(), value.clone())).collect();
@@ -179,6 +182,7 @@ pub(crate) fn check_table(
             cases += 1;
         }
     }
+
     assert!(mismatches.is_empty(), "these cases are answered otherwise:\n{mismatches}");
     cases
 }

@@ -192,6 +192,7 @@ impl PodSpec {
                 | VolumeSource::Claim { .. } => {}
             }
         }
+
         for container in self.init_containers.iter().chain(&self.containers) {
             references.extend(container.env_from.iter().map(|from| Reference {
                 source: from.source.clone(),
@@ -207,6 +208,7 @@ impl PodSpec {
                 EnvSource::Value(_) | EnvSource::Field(_) | EnvSource::Capacity { .. } => None,
             }));
         }
+
         // Optional: public images, and those that the node has, need no credentials.
         references.extend(self.pull_secrets.iter().flat_map(|name| {
             LOGIN_KEYS.map(|key| Reference {
@@ -215,6 +217,7 @@ impl PodSpec {
                 optional: true,
             })
         }));
+
         references
     }
 }

@@ -67,10 +67,12 @@ impl<'a> StorageUri<'a> {
         if text.contains(char::is_control) {
             return Err(StorageUriError::UnsafePath);
         }
+
         let (scheme, rest) = text.split_once("://").unwrap_or(("file", text));
         if scheme != "file" && rest.split('/').any(|part| part == "..") {
             return Err(StorageUriError::UnsafePath);
         }
+
         let (first, path) = rest.split_once('/').unwrap_or((rest, ""));
         let path = path.trim_matches('/');
         let (parsed, form) = match scheme {
@@ -97,6 +99,7 @@ impl<'a> StorageUri<'a> {
             }
             _ => return Err(StorageUriError::Scheme(scheme.to_owned())),
         };
+
         let is_complete = match parsed {
             Self::Path(path) => !path.is_empty(),
             Self::Http { host } => !host.is_empty() && !path.is_empty(),
@@ -110,6 +113,7 @@ impl<'a> StorageUri<'a> {
             Self::Artifact { run, task, .. } => !run.is_empty() && !task.is_empty(),
             Self::S3 | Self::Gcs | Self::Claim { .. } | Self::JobFile { .. } => !first.is_empty(),
         };
+
         if is_complete { Ok(parsed) } else { Err(StorageUriError::Form(form)) }
     }
 }

@@ -57,6 +57,7 @@ fn main() {
         hung.median(),
         hung.quantile(1.0)
     );
+
     let times = rounds(50);
     let ours = muster(times);
     let mut theirs = Samples::default();
@@ -72,6 +73,7 @@ fn main() {
             }
         }
     }
+
     compare("leader killed to the next acknowledged write", &ours, &version, &theirs);
     for (system, samples) in [("Muster", &ours), (&*version, &theirs)] {
         if !samples.is_empty() {

@@ -72,6 +72,7 @@ impl Agents {
             ends,
             barrier: Arc::default(),
         };
+
         for number in 0..count {
             let (messages, outbound) = mpsc::channel(64);
             let agent = Agent {
@@ -82,6 +83,7 @@ impl Agents {
                 barrier: Arc::clone(&agents.barrier),
                 saving: BTreeSet::new(),
             };
+
             let ends = agents.ends.subscribe();
             let hello = api::Hello {
                 node_name: format!("n{number}"),
@@ -93,10 +95,12 @@ impl Agents {
                 agent: format!("agent-{number}"),
                 ..api::Hello::default()
             };
+
             let server = server.to_owned();
             let token = token.to_owned();
             runtime.spawn(run(server, token, hello, agent, outbound, ends));
         }
+
         agents
     }
 
@@ -129,11 +133,13 @@ async fn run(
     let mut request = tonic::Request::new(ReceiverStream::new(outbound));
     let bearer = format!("Bearer {token}").parse().expect("a header");
     request.metadata_mut().insert("authorization", bearer);
+
     let endpoint = Endpoint::from_shared(server).expect("an address").tcp_nodelay(true);
     let mut client = AgentsClient::new(endpoint.connect_lazy());
     let permit = CONNECTING.acquire().await;
     let session = client.session(request).await.expect("the agent is welcome");
     drop(permit);
+
     let mut session = session.into_inner();
     let mut beat = tokio::time::interval(HEARTBEAT_INTERVAL);
     let mut number = 0;
@@ -200,6 +206,7 @@ impl Agent {
             {
                 self.barrier.heard.send_modify(|heard| *heard += 1);
             }
+
             let key = (replica.job, replica.rank);
             let what = match what {
                 Some(order::What::Prepare(_)) => {
@@ -215,8 +222,10 @@ impl Agent {
                 }
                 _ => continue,
             };
+
             reports.push(api::Report { replica: Some(replica), what: Some(what) });
         }
+
         self.report(reports).await;
     }
 

@@ -75,6 +75,7 @@ pub(super) async fn run(
         agent: format!("agent-{number}"),
         ..api::Hello::default()
     }));
+
     let mut request = tonic::Request::new(UnboundedReceiverStream::new(outbound));
     let bearer = format!("Bearer {token}").parse().expect("a header");
     request.metadata_mut().insert("authorization", bearer);
@@ -83,6 +84,7 @@ pub(super) async fn run(
     let mut session = client.session(request).await.expect("the agent is welcome").into_inner();
     let mut agent = Agent { record, replicas: BTreeMap::new(), exits: BTreeMap::new() };
     let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
+
     let mut number = 0;
     loop {
         let next_exit = agent.exits.first_key_value().map(|((at, _), _)| *at);
@@ -102,6 +104,7 @@ pub(super) async fn run(
                 continue;
             }
         };
+
         if !reports.is_empty() {
             send(FromAgent::Reports(api::Reports { reports }));
         }
@@ -142,6 +145,7 @@ impl Agent {
             }
             _ => return None,
         };
+
         Some(api::Report { replica: Some(replica), what: Some(what) })
     }
 

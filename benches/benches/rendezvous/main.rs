@@ -89,23 +89,27 @@ fn main() {
     if let Some((_, version)) = &peer {
         println!("beside: {version}");
     }
+
     println!("the times of loads are for a million answers");
     let files = Names::from_files();
     if let Err(reason) = &files {
         eprintln!("names resolve as on this machine, which slows torch's server down: {reason}");
     }
+
     let start = |command| {
         Server::start(match &files {
             Ok(files) => files.seen_by(&command),
             Err(_) => command,
         })
     };
+
     let workloads = [
         counters("ADD, 64 connections", 64),
         counters("ADD, 500 connections", 500),
         counters("ADD, 4000 connections", if is_measurement() { 4000 } else { 40 }),
         batches("MULTI_GET of 100 keys, 8 connections", 8),
     ];
+
     for workload in workloads.iter().filter(|workload| is_wanted(workload.name)) {
         let [mut our_rates, mut their_rates] = [(); 2].map(|()| Rates::default());
         for _ in 0..rounds(5) {
@@ -120,6 +124,7 @@ fn main() {
         let what = format!("{}: server's processor time", workload.name);
         compare(&what, &our_rates.cpu_time, "libuv", &their_rates.cpu_time);
     }
+
     storms("a new server and 64 clients at once", start, &peer);
     match Names::slow() {
         Ok(slow) => {

@@ -329,6 +329,7 @@ fn idle(serving: &mut Serving) {
     let megabytes = |serving: &Serving| resident_bytes(serving.cluster.pids()[0]) as f64 / 1e6;
     let before = megabytes(serving);
     serving.apply((0..count).map(|number| format!("s{number}")), &own_server(0, 0));
+
     // Each starts once, to show that it loads.
     until_within(Duration::from_secs(1800), "all services are on standby", || {
         pause(Duration::from_secs(rounds(5) as u64));
@@ -337,16 +338,19 @@ fn idle(serving: &mut Serving) {
         };
         serving.list("inferenceservices").iter().all(is_standby).then_some(())
     });
+
     serving.wait_for_zero();
     let pid = serving.cluster.pids()[0];
     pause(Duration::from_secs(rounds(6) as u64));
     let start = Instant::now();
     let used = cpu_time(pid);
     pause(Duration::from_secs(rounds(5) as u64));
+
     let share = 100.0 * (cpu_time(pid) - used) / start.elapsed().as_secs_f64();
     let after = megabytes(serving) - before;
     serving.cluster.recover();
     pause(Duration::from_secs(rounds(6) as u64));
+
     let restarted = megabytes(serving) - before;
     println!(
         "| {count} services at zero, coordinator | {after:.1} MB more; {restarted:.1} MB after a \

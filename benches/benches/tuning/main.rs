@@ -156,6 +156,7 @@ fn main() {
         let selected: Vec<&'static str> = names.iter().copied().filter(is_chosen).collect();
         if selected.is_empty() { names.to_vec() } else { selected }
     };
+
     let algorithms = select(&ALGORITHM_NAMES);
     let parts = select(&PART_NAMES);
     let mut optuna = Optuna::start();
@@ -171,6 +172,7 @@ fn main() {
             );
         }
     }
+
     for (part, functions) in [("mixed", functions::mixed()), ("failing", functions::failing())] {
         let budget = Budget { seeds: 30, trials: 50 };
         let names = select(&functions.iter().map(|function| function.name).collect::<Vec<_>>());
@@ -190,6 +192,7 @@ fn main() {
             }
         }
     }
+
     for algorithm in algorithms.iter().filter(|_| parts.contains(&"time")) {
         for known in if is_measurement() { [1000, 10_000] } else { [10, 100] } {
             time(algorithm, &classic[1], known);

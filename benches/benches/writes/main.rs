@@ -208,6 +208,7 @@ fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
         let credentials = owner(&members.instances[0], is_tls);
         Client::new(&leader.own_server(), credentials).expect("an address")
     };
+
     let (secure, dialer) = keys(folder.path());
     let (keys, dialer) = if is_tls { (Some(secure), dialer) } else { (None, Dialer::plain()) };
     let etcd = is_measurement().then(|| Etcd::start_with(keys)).and_then(|started| {
@@ -215,12 +216,14 @@ fn compare(runtime: &tokio::runtime::Runtime, is_tls: bool) {
             |reason| eprintln!("skipped: etcd: {reason} (apt install etcd-server etcd-client)");
         started.map_err(absent).ok()
     });
+
     let comparison = Comparison { runtime, transport, etcd, dialer };
     // Submit jobs last, because a hundred thousand of them would slow down the small changes.
     for load in Load::ALL {
         let label = || Label { client: client(), node: Arc::clone(&node) };
         comparison.run(load, "small changes", label);
     }
+
     for load in Load::ALL {
         let submit = || Submit { client: client(), manifest: Arc::clone(&manifest) };
         comparison.run(load, "submitted jobs", submit);

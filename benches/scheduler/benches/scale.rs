@@ -59,6 +59,7 @@ fn main() {
     if !fixtures::is_measurement() {
         return;
     }
+
     let has = |word: &str| std::env::args().any(|argument| argument == word);
     let mut bench = Bench {
         cluster: Cluster::default(),
@@ -70,6 +71,7 @@ fn main() {
         victims: Vec::new(),
         now: START,
     };
+
     let start = fixtures::cpu_time();
     bench.fill();
     println!("loading {} jobs: {:.2?}", bench.specs.len(), fixtures::cpu_time() - start);
@@ -77,10 +79,12 @@ fn main() {
     let mut times: Vec<Duration> =
         (0..DECISION_COUNT).map(|_| bench.decide(&mut actions)).collect();
     times.sort_unstable();
+
     let [median, p99, longest] =
         [DECISION_COUNT / 2, DECISION_COUNT * 99 / 100, DECISION_COUNT - 1].map(|at| times[at]);
     println!("decision: median {median:.2?}, p99 {p99:.2?}, longest {longest:.2?}; {actions:?}");
     println!("peak memory: {}", peak_memory());
+
     let start = fixtures::cpu_time();
     let explained = bench.cluster.outlook(bench.now).len();
     println!("outlook of {explained} jobs: {:.2?}", fixtures::cpu_time() - start);
@@ -121,6 +125,7 @@ impl Bench {
             let class = PriorityClass { value, ..PriorityClass::default() };
             config.priority_classes.insert(format!("class-{value}"), class);
         }
+
         for index in (0..QUEUE_COUNT).filter(|_| self.has_queues) {
             let name = format!("queue-{index}");
             let flavor = FlavorName("default".into());
@@ -146,6 +151,7 @@ impl Bench {
             let local = LocalQueue { queue: QueueName(name.clone()), stop: StopPolicy::None };
             config.local_queues.entry("default".into()).or_default().insert(name, local);
         }
+
         config
     }
 

@@ -40,6 +40,7 @@ fn main() {
             };
             (elapsed, victims.len())
         };
+
         let mut rounds: Vec<_> = (0..if is_measurement() { 21 } else { 1 }).map(decide).collect();
         rounds.sort();
         let (median, victims) = rounds[rounds.len() / 2];

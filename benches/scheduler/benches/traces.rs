@@ -14,10 +14,12 @@ fn main() {
     if !fixtures::is_measurement() || cases.is_empty() {
         return eprintln!("traces: skipped; pass PATH:GPUS[:TEAMS[:SPEED]] for each trace");
     }
+
     let is_preemptible = std::env::args().any(|argument| argument == "--preemptible");
     println!(
         "| case | jobs | mean h | p99 h | longest h | gangs h | used % | preemptions | CPU s |"
     );
+
     for case in cases {
         let mut parts = case.split(':');
         let bytes = std::fs::read(parts.next().unwrap_or_default()).expect("a readable trace");
@@ -27,6 +29,7 @@ fn main() {
         let mut trace = read_trace(&bytes).expect("a valid trace");
         trace.retain(|job| teams.is_empty() || teams.split(',').any(|team| team == job.team));
         trace.iter_mut().for_each(|job| job.submitted.0 /= speed);
+
         let setup = Setup { gpus, gpus_per_node: 8, config: Default::default(), is_preemptible };
         let start = fixtures::cpu_time();
         let report = replay(&trace, setup, &mut |_| ());

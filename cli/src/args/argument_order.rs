@@ -38,6 +38,7 @@ impl Run {
         let arguments: Vec<String> = std::env::args().skip(1).collect();
         let program = &self.program;
         let mut paths = self.files.clone();
+
         // In `muster run --resume FILE`, the file has been parsed as the name of a run.
         if let Some(Some(word)) = &self.resume
             && program.command.is_empty()
@@ -52,25 +53,30 @@ impl Run {
             }
             paths.insert(0, word.into());
         }
+
         let Some(first) = paths.first() else {
             let extension =
                 |word: &String| Path::new(word).extension()?.to_str().map(str::to_owned);
             let is_manifest = |word| {
                 extension(word).is_some_and(|suffix| MANIFEST_EXTENSIONS.contains(&&*suffix))
             };
+
             // `muster run -- FILE...`
             let all_are_manifests =
                 !program.command.is_empty() && program.command.iter().all(is_manifest);
             let files =
                 program.command.iter().filter(|_| all_are_manifests && program.module.is_none());
+
             if program.command.is_empty() && program.module.is_none() {
                 return Err(Failure::usage(
                     "there is nothing to run: name a program, as in `muster run -- python \
                      train.py`, or a manifest, as in `muster run job.yaml`",
                 ));
             }
+
             return Ok(files.map(PathBuf::from).collect());
         };
+
         if is_program(&first.to_string_lossy()) {
             let message = format!(
                 "{} is a program, not a manifest; type: {}",
@@ -79,6 +85,7 @@ impl Run {
             );
             return Err(Failure::usage(message));
         }
+
         if !program.command.is_empty() || program.module.is_some() {
             let message = format!(
                 "{} is a manifest, which already specifies what to run; pass either the manifest \
@@ -87,6 +94,7 @@ impl Run {
             );
             return Err(Failure::usage(message));
         }
+
         if let Some(option) = first_program_option(&arguments) {
             let message = format!(
                 "{option} is for a program after --; set it in the manifest {} instead",
@@ -94,6 +102,7 @@ impl Run {
             );
             return Err(Failure::usage(message));
         }
+
         Ok(paths)
     }
 }
@@ -112,15 +121,18 @@ pub(super) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Opti
     if error.kind() != ErrorKind::UnknownArgument || !is_run || !has_program {
         return None;
     }
+
     let normalized = option.split('=').next().unwrap_or_default().replace('_', "-");
     if TORCHRUN_RENDEZVOUS_OPTIONS.contains(&&*normalized) {
         let message = format!("{option} is not needed: Muster does that itself; leave it out\n");
         return Some(clap::Error::raw(ErrorKind::UnknownArgument, message));
     }
+
     if normalized == "-i" || normalized == "-t" {
         let message = "use --pty for a program in this terminal\n";
         return Some(clap::Error::raw(ErrorKind::UnknownArgument, message));
     }
+
     let suggestion = match error.get(ContextKind::SuggestedArg) {
         Some(ContextValue::String(other)) => format!(" (there is {other})"),
         _ => String::new(),
@@ -130,6 +142,7 @@ pub(super) fn explain_error(error: &clap::Error, arguments: &[OsString]) -> Opti
          it: {}\n",
         reorder(&arguments)
     );
+
     Some(clap::Error::raw(ErrorKind::UnknownArgument, message))
 }
 
@@ -187,6 +200,7 @@ fn reorder(arguments: &[String]) -> String {
     let mut muster_words = Vec::new();
     let mut program = Vec::new();
     let mut misplaced = Vec::new();
+
     let mut words = arguments.iter().map(String::as_str).peekable();
     while let Some(word) = words.next() {
         if word == "--" || is_program(word) {
@@ -204,11 +218,13 @@ fn reorder(arguments: &[String]) -> String {
         };
         list.extend(words.next_if(is_value));
     }
+
     if program.first().is_some_and(|first| first.ends_with(".py")) {
         program.insert(0, "python");
     } else if program.first().is_some_and(|first| first.ends_with(".sh")) {
         program.insert(0, "bash");
     }
+
     let reordered = [&["muster"], &muster_words[..], &["--"], &program, &misplaced].concat();
     crate::output::shell_line(&reordered)
 }

@@ -79,10 +79,12 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
     let Some(coordinator) = global.server.clone() else {
         return Err(Failure::usage("set the coordinator with --server https://HOST:PORT"));
     };
+
     let membership =
         Membership { access: access(global, &args, &data)?, coordinator, address: args.address };
     let is_shared = membership.coordinator.starts_with("https://");
     let user = run_as::target_user(args.run_as.as_deref())?;
+
     let isolates_users = run_as::isolates_users(&args, &data.join(AGENT_DIRECTORY), is_shared)?;
     if isolates_users {
         data =
@@ -94,6 +96,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
             tracing::warn!("--engine applies only to namespaces whose jobs may run as root");
         }
     }
+
     let mut config = agent_config(&data, &args.node, membership)?;
     config.isolates_users = isolates_users;
     // The default is root's own store, whose environments may use Pythons that only root can run.
@@ -102,10 +105,12 @@ pub(super) fn run(global: &Global, args: Args) -> Result<ExitCode, Failure> {
     {
         config.environments.root = data.join("environments");
     }
+
     if let Some(user) = &user {
         config.variables = run_as::variables_of(user, config.variables);
         run_as::become_user(user, &data)?;
     }
+
     run_daemon(async {
         let signals = Signals::listen()?;
         let supervisor = Supervisor::new();

@@ -20,12 +20,14 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
     if !args.dry_run {
         folder::attach(&client, global, &mut manifests, false).await?;
     }
+
     for manifest in manifests {
         let options = ApplyOptions { dry_run: args.dry_run, ..ApplyOptions::default() };
         let reply = submit(&client, &manifest, &global.namespace, options).await?;
         if !reply.refused.is_empty() {
             return Err(refused(&manifest, &reply.refused));
         }
+
         for applied in reply.applied {
             show_warnings(&applied);
             let outcome = outcome_word(&applied);
@@ -48,6 +50,7 @@ pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failu
             }
         }
     }
+
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         print_value(&Value::Array(results), args.output.output)?;
     }

@@ -82,6 +82,7 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
         unfinished_experiments,
         unfinished_runs,
     } = restored;
+
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let value = json!({
             "cluster": cluster, "appliedIndex": index, "takenMs": taken_ms, "jobs": jobs,
@@ -91,6 +92,7 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
         print_value(&value, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     line(format!("restored {jobs} jobs and {nodes} nodes into {}", data.display()));
     print_unfinished("jobs", &unfinished, "those that have ended since then run again");
     print_unfinished("experiments", &unfinished_experiments, "later trials run again");

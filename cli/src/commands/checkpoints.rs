@@ -41,6 +41,7 @@ pub(super) async fn save(global: &Global, args: &NamedObject) -> Result<ExitCode
             training = decode(&client.training(job.clone()).await?.json)?;
         }
     });
+
     let answer = answer.await?;
     let Some(name) = answer.checkpoint else {
         let reason = answer.error.unwrap_or_default();
@@ -49,6 +50,7 @@ pub(super) async fn save(global: &Global, args: &NamedObject) -> Result<ExitCode
             format!("no checkpoint was committed: {reason}"),
         ));
     };
+
     let path = training.folder.join(&name);
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
@@ -57,6 +59,7 @@ pub(super) async fn save(global: &Global, args: &NamedObject) -> Result<ExitCode
         Format::Name => line(name),
         Format::Table | Format::Wide => line(path.to_string_lossy()),
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -81,11 +84,13 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
             _ if training.latest.as_ref() == Some(&checkpoint.name) => "latest".into(),
             _ => String::new(),
         };
+
         let stored = match checkpoint.durability {
             Durability::Written => "written",
             Durability::Copied => "copied",
             Durability::Uploaded => "uploaded",
         };
+
         let size = indicatif::HumanBytes(checkpoint.bytes).to_string();
         vec![
             checkpoint.name.clone(),
@@ -98,6 +103,7 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
             note,
         ]
     };
+
     let uncommitted = files::uncommitted(&training.folder, &training.checkpoints);
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
@@ -121,6 +127,7 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
             print_rows(&TextTable { header, rows: training.checkpoints.iter().map(row).collect() });
         }
     }
+
     if matches!(args.output.output, Format::Table | Format::Wide) {
         if let Some(aborted) = &training.last_aborted {
             print_message(format!(
@@ -132,6 +139,7 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
             print_message(format!("not committed, and kept until a later checkpoint is: {folder}"));
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -216,12 +224,14 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
     }) {
         print_message(format!("{} is not uploaded", checkpoint.name));
     }
+
     if checkpoints.is_empty() {
         return Err(Failure::refused(
             ErrorCode::NOT_FOUND,
             format!("{} has no checkpoints to verify", selection.job),
         ));
     }
+
     if upload.is_none() && !folder.is_dir() {
         let message = format!(
             "this machine does not see {}; run the command on a node, or pass its path with \
@@ -230,6 +240,7 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
         );
         return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
+
     let is_structured = matches!(selection.output.output, Format::Json | Format::Yaml);
     let mut results = Vec::new();
     let mut exit = ExitCode::SUCCESS;
@@ -247,6 +258,7 @@ async fn verify(global: &Global, selection: &CheckpointSelection) -> Result<Exit
             None => line(format!("{} is whole", checkpoint.name)),
         }
     }
+
     if is_structured {
         print_value(&json!({"checkpoints": results}), selection.output.output)?;
     }

@@ -111,6 +111,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
     daemon::make_private(&data).map_err(|error| {
         Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, format!("{}: {error}", data.display()))
     })?;
+
     let lock = match daemon::lock(&data)? {
         Locked::Ours(lock) => lock,
         Locked::Other(endpoint) => {
@@ -122,6 +123,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
             return Err(Failure::unreachable(ErrorCode::DAEMON_START_FAILED, message));
         }
     };
+
     let mut config = config(data.clone(), &args.listeners);
     config.join = join(args)?;
     let result = run_daemon(async {
@@ -140,6 +142,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<ExitCode, Failure> {
         let withdraw = || Endpoint::withdraw(&data);
         supervise_until(supervisor, signals, std::future::pending(), withdraw).await
     });
+
     drop(lock);
     result
 }

@@ -57,6 +57,7 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
         Failure::usage(format!("{:?}: write JOB:PATH, or JOB/RANK:PATH", args.from))
     })?;
     let name = Path::new(&source.path).file_name().unwrap_or(OsStr::new(&source.job));
+
     // As with cp, copy into the destination if it is a directory, and otherwise use it as the new
     // name.
     let to = if args.to.is_dir() { args.to.join(name) } else { args.to.clone() };
@@ -64,11 +65,13 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
     let (Some(folder), Some(name)) = (to.parent(), to.file_name()) else {
         return Err(Failure::usage(format!("{} cannot be written", args.to.display())));
     };
+
     let files = api::FilesWanted {
         path: source.path,
         name: name.to_string_lossy().into_owned(),
         ..api::FilesWanted::default()
     };
+
     let request = api::GetFilesRequest {
         kind: source.kind,
         namespace: global.namespace.clone(),
@@ -76,6 +79,7 @@ pub(super) async fn run(global: &Global, args: &Copy) -> Result<ExitCode, Failur
         replica: source.replica,
         files: Some(files),
     };
+
     let client = connect(global)?;
     let message = format!("copying to {}", to.display());
     let folder = folder.to_owned();
@@ -163,20 +167,24 @@ impl<'a> WrittenFiles<'a> {
             namespace: namespace.clone(),
             name: name.clone(),
         };
+
         let object = client.get(get).await?;
         let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
         if JobOptions::of(&manifest).folder.is_none() {
             return Ok(None);
         }
+
         let summary = object.summary.unwrap_or_default();
         let has_condition = |kind: &str| {
             let mut conditions = manifest["status"]["conditions"].as_array().into_iter().flatten();
             conditions.any(|condition| condition["type"] == kind)
         };
+
         // Only the kinds that have the condition Created also have Running.
         let has_started =
             summary.generation > 0 && (has_condition("Running") || !has_condition("Created"));
         let known = client.explain(api::ExplainRequest { kind, namespace, name }).await?.replicas;
+
         // The coordinator forgets the replicas of a suspended job, and those that cleanPodPolicy
         // removes. In a batch Job, the replicas that it does not know are usually completions that
         // never started.
@@ -189,6 +197,7 @@ impl<'a> WrittenFiles<'a> {
             let known: BTreeSet<&String> = known.iter().map(|replica| &replica.name).collect();
             forgotten.retain(|name| !known.contains(name));
         }
+
         let mut nodes = BTreeSet::new();
         let first_on_node = known
             .into_iter()

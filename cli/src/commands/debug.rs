@@ -35,6 +35,7 @@ pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failu
             ),
         )
     })?;
+
     let mut bundle = Bundle { directory: directory.clone(), files: Vec::new() };
     let spinner = Spinner::start("collecting");
     bundle.add_json("version.json", Ok(version()))?;
@@ -42,11 +43,13 @@ pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failu
         Ok(client) => bundle.add_cluster_state(&client, &spinner).await?,
         Err(error) => bundle.add_json("coordinator.json", Err(error.to_string()))?,
     }
+
     let data = data_dir(global)?;
     bundle.add_json("files.json", Ok(files(&data)))?;
     for log in ["daemon.log", "daemon.log.1"] {
         bundle.add_log(&data.join(log), log)?;
     }
+
     spinner.finish(&format!("{} files in {}", bundle.files.len(), directory.display()));
     match output.output {
         format @ (Format::Json | Format::Yaml) => {
@@ -55,6 +58,7 @@ pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failu
         }
         _ => bundle.files.iter().for_each(line),
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

@@ -21,6 +21,7 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
     if args.all || args.selector.is_some() || args.older_than.is_some() || args.phase.is_some() {
         return bulk::run(global, args, options).await;
     }
+
     let client = connect(global)?;
     let named = Target::parse_all(&args.jobs).into_iter();
     let mut targets: Vec<_> = named.map(|target| (global.namespace.clone(), target)).collect();
@@ -34,21 +35,25 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
         {
             return Err(refused(&manifest, &reply.refused));
         }
+
         let named = reply.applied.into_iter().filter_map(|applied| applied.r#ref);
         // An object can be deleted even if its manifest would be refused.
         let others = reply.refused.into_iter().filter_map(|refused| refused.r#ref);
         let others = others.filter(|reference| !reference.name.is_empty());
+
         // A manifest may specify its own namespace.
         targets.extend(
             named.chain(others).map(|r| (r.namespace, Target { kind: r.kind, name: r.name })),
         );
     }
+
     if targets.is_empty() {
         return Err(Failure::refused(
             ErrorCode::UNREADABLE_MANIFEST,
             "these manifests contain no objects to delete",
         ));
     }
+
     let mut missing = None;
     for (namespace, target) in &targets {
         let deleted = match delete(&client, namespace, target, options).await {
@@ -67,8 +72,10 @@ pub(super) async fn run(global: &Global, args: &Delete) -> Result<ExitCode, Fail
         if !args.no_wait {
             wait_until_gone(&client, &deleted).await?;
         }
+
         line(format!("{}/{} deleted", deleted.kind.to_lowercase(), deleted.name));
     }
+
     missing.map_or(Ok(ExitCode::SUCCESS), |error| Err(error.into()))
 }
 

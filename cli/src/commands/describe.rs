@@ -23,6 +23,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     let found = client.get(api::GetRequest { kind: kind.clone(), namespace, name }).await?;
     let object: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
     let events = events(&client, &found, global).await?;
+
     let training = training::of(&client, &found).await?;
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events: Vec<Value> =
@@ -34,11 +35,13 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         print_value(&description, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     print_field("Name:", &text(&object["metadata"]["name"]));
     if let Some(namespace) = object["metadata"]["namespace"].as_str() {
         print_field("Namespace:", namespace);
     }
+
     print_field("Kind:", &format!("{} ({})", text(&object["kind"]), text(&object["apiVersion"])));
     print_field("UID:", &text(&object["metadata"]["uid"]));
     match &found.summary {
@@ -72,6 +75,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             }
         }
     }
+
     line("\nEvents:");
     if events.is_empty() {
         line("  none");
@@ -83,6 +87,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         }
         print_rows(&rows);
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -130,16 +135,19 @@ fn print_job(object: &Value, summary: &api::JobSummary, replicas: &[api::Replica
             print_field(name, value);
         }
     }
+
     let phase = if summary.deleting { "Deleting" } else { &summary.phase };
     print_field("Phase:", &format!("{phase} (gang: {})", summary.gang_phase));
     for text in [&summary.detail, &summary.outlook].into_iter().filter(|text| !text.is_empty()) {
         print_field("", text);
     }
+
     print_field("Attempt:", &summary.attempt.to_string());
     let restarts = counted(summary.restarts as usize, "restart");
     print_field("Generation:", &format!("{} ({restarts})", summary.generation));
     print_conditions(object);
     print_roles(summary);
+
     if !replicas.is_empty() {
         line("\nReplicas:");
         let rows = replicas.iter().map(|r| {

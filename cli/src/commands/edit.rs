@@ -58,6 +58,7 @@ async fn try_edit(
         namespace: namespace.to_owned(),
         name: target.name.clone(),
     };
+
     let object = client.get(request).await?;
     let mut job: Value = serde_json::from_slice(&object.json).map_err(|error| {
         Failure::refused(
@@ -65,16 +66,19 @@ async fn try_edit(
             format!("the coordinator sent invalid JSON: {error}"),
         )
     })?;
+
     let phase = object.summary.unwrap_or_default().phase;
     if !change(&mut job, &phase)? {
         return Ok(false);
     }
+
     let manifest = Manifest {
         name: target.name.clone(),
         bytes: job.to_string().into_bytes(),
         directory: std::env::current_dir()?,
         folder: None,
     };
+
     let mut reply = submit(
         client,
         &manifest,
@@ -82,6 +86,7 @@ async fn try_edit(
         ApplyOptions { update_only: true, ..ApplyOptions::default() },
     )
     .await?;
+
     // The user did not write this manifest, so a position in it would only confuse.
     reply.refused.iter_mut().for_each(|refusal| refusal.document.clear());
     if reply.refused.is_empty() { Ok(true) } else { Err(refused(&manifest, &reply.refused)) }

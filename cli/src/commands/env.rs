@@ -61,6 +61,7 @@ pub(super) fn run(global: &Global, command: EnvCommand) -> Result<ExitCode, Fail
             line(format!("{} removed ({})", removed.name, human_size(removed.size)));
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -145,6 +146,7 @@ fn build(
     if !packages.is_empty() {
         annotations.insert(PACKAGES.to_owned(), packages.to_owned());
     }
+
     let options =
         EnvironmentRequest::from_annotations(&annotations, Some(&std::env::current_dir()?))
             .map_err(environment_failure)?;
@@ -152,13 +154,16 @@ fn build(
     if let Some(warning) = &resolved.warning {
         print_message(format!("warning: {warning}"));
     }
+
     let Target::Environment(spec) = resolved.target else {
         line(format!("{image} runs in the machine's own environment ({})", resolved.origin));
         return Ok(());
     };
+
     let spinner = Spinner::start(&format!("environment of {image}"));
     let context = BuildContext { gpu, ..BuildContext::default() };
     let cancel = context.cancel.clone();
+
     // uv and pip do not receive Ctrl-C, so cancel the build explicitly.
     std::thread::spawn(move || {
         super::client(async move {
@@ -167,6 +172,7 @@ fn build(
             Ok(ExitCode::SUCCESS)
         })
     });
+
     let built = store
         .ensure(&spec, &context, &mut |progress| spinner.set_message(&progress.phase.to_string()))
         .map_err(|error| match error {

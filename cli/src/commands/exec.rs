@@ -28,6 +28,7 @@ pub(super) async fn run(global: &Global, args: &Exec) -> Result<ExitCode, Failur
     if args.tty && !has_terminal {
         print_message("standard input is not a terminal, so the program does not get one");
     }
+
     let tty = args.tty && has_terminal;
     let size = if tty { window() } else { None };
     let open = api::ExecOpen {
@@ -47,6 +48,7 @@ pub(super) async fn run(global: &Global, args: &Exec) -> Result<ExitCode, Failur
         linger_ms: u64::try_from(LINGER_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
         ..api::ExecOpen::default()
     };
+
     let raw = tty.then(RawMode::enter).transpose()?;
     let stdin = if args.stdin { program::standard_input() } else { mpsc::channel(1).1 };
     let input = Input { stdin, signals: Signals::take(tty)? };

@@ -42,16 +42,19 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             args.what
         )));
     }
+
     let client = connect(global)?;
     let target = inference::qualify(&client, global, Target::parse(&args.what)).await;
     if inference::can_explain(&target.kind) {
         return inference::explain(&client, global, &target, args.output.output).await;
     }
+
     let request = api::ExplainRequest {
         kind: target.kind,
         namespace: global.namespace.clone(),
         name: target.name,
     };
+
     let reply = client.explain(request).await?;
     let summary = reply.summary.unwrap_or_default();
     let reference = reply.r#ref.unwrap_or_default();
@@ -61,6 +64,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             .iter()
             .map(|r| json!({"name": r.name, "node": r.node, "phase": r.phase, "detail": r.detail}))
             .collect();
+
         let ahead = reply.ahead.iter().map(|ahead| {
             let job = ahead.job.as_ref()?;
             Some(json!({"kind": job.kind, "namespace": job.namespace, "name": job.name, "user": ahead.user}))
@@ -89,6 +93,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         print_value(&value, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     line(format!(
         "{} {} is {} (gang: {}, generation {}, {})",
         reference.kind,
@@ -98,15 +103,18 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         summary.generation,
         counted(summary.restarts as usize, "restart")
     ));
+
     if !summary.detail.is_empty() {
         line(format!("  {}", summary.detail));
     }
+
     print_outlook(&summary, &reply.ahead);
     for api::IdleNotebook { name, idle_ms } in &reply.idle_notebooks {
         let name = if name.is_empty() { "of another team" } else { name };
         let idle_for = crate::output::elapsed(std::time::Duration::from_millis(*idle_ms));
         line(format!("  Idle notebook:   {name} holds GPUs, and has not been used for {idle_for}"));
     }
+
     if !reply.replicas.is_empty() {
         let rows = reply
             .replicas
@@ -115,6 +123,7 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
         let header = vec!["REPLICA", "PHASE", "NODE", "DETAIL"];
         print_rows(&TextTable { header, rows: rows.collect() });
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -126,6 +135,7 @@ fn print_outlook(summary: &api::JobSummary, ahead: &[api::JobAhead]) {
     if !summary.queue.is_empty() {
         place.push_str(&format!(" in queue {}", summary.queue));
     }
+
     field("Position:", &place);
     let mut names: Vec<String> = ahead
         .iter()
@@ -138,9 +148,11 @@ fn print_outlook(summary: &api::JobSummary, ahead: &[api::JobAhead]) {
     if let unnamed @ 1.. = (position as usize).saturating_sub(names.len() + 1) {
         names.push(format!("{unnamed} more"));
     }
+
     for (index, name) in names.iter().enumerate() {
         field(if index == 0 { "Ahead:" } else { "" }, name);
     }
+
     let start = summary.estimated_start_ms.map(|at| at.div_ceil(1000)).map(|at| {
         let left = at.saturating_sub(jiff::Timestamp::now().as_second().unsigned_abs());
         format!(
@@ -149,6 +161,7 @@ fn print_outlook(summary: &api::JobSummary, ahead: &[api::JobAhead]) {
             age(left)
         )
     });
+
     let unknown =
         "unknown; an estimate needs nodes that fit, and time limits (--time) on the jobs before it";
     field("Estimated start:", start.as_deref().unwrap_or(unknown));

@@ -92,20 +92,25 @@ pub(super) async fn attach(
         if !is_requested && !is_needed {
             continue;
         }
+
         if let Some((_, folder)) = handled.iter().find(|(path, _)| *path == directory) {
             manifest.folder.clone_from(folder);
             continue;
         }
+
         if !is_requested {
             // If Muster has just started, wait for its node to join.
             nodes::of(client).await?;
         }
+
         let is_sent = is_requested || !is_shared(client, &global.namespace, &directory).await?;
         if is_sent {
             manifest.folder = Some(send(client, global, &directory).await?);
         }
+
         handled.push((directory, manifest.folder.clone()));
     }
+
     Ok(())
 }
 
@@ -199,6 +204,7 @@ async fn scan_and_send(
                 None => return Err(error.into()),
             },
         };
+
         if attempts == MAX_ATTEMPTS {
             return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
         }
@@ -231,6 +237,7 @@ async fn upload_missing(
     let namespace = global.namespace.clone();
     let name = api::FolderName { digest, namespace };
     let sent = Arc::new(AtomicUsize::new(0));
+
     let mut missing = client.missing_parts(name.clone()).await?;
     while !missing.is_empty() {
         let parts: Vec<Digest> =
@@ -238,6 +245,7 @@ async fn upload_missing(
         let (sender, messages) = mpsc::channel(CHANNEL_CAPACITY);
         let from = Arc::clone(scan);
         let first = name.clone();
+
         let count = Arc::clone(&sent);
         let reading = tokio::task::spawn_blocking(move || {
             let first = api::FolderPart { folder: Some(first), ..api::FolderPart::default() };
@@ -247,12 +255,14 @@ async fn upload_missing(
                 count.fetch_add(length, Ordering::Relaxed);
             })
         });
+
         missing = with_progress(client.send_folder(messages), scan, directory, &sent).await?;
         if let Ok(Err(error)) = reading.await {
             // The file was deleted after the scan; the next scan picks that up.
             tracing::debug!(%error, "a file could not be sent");
         }
     }
+
     Ok(sent.load(Ordering::Relaxed))
 }
 
@@ -296,6 +306,7 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
     } else {
         format!("{} sent", format_size(sent as u64))
     };
+
     let files = counted(scan.files, "file");
     let mut text = format!("folder: a copy of {directory}, {files}, {transfer}");
     if !scan.left_out.is_empty() {
@@ -307,6 +318,7 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
             scan.left_out.iter().take(MAX_NAMES_SHOWN).map(String::as_str).collect::<Vec<_>>();
         text.push_str(&format!("; without {}{more}", names.join(", ")));
     }
+
     print_message(text);
     if !scan.credentials.is_empty() {
         print_message(format!(
@@ -315,6 +327,7 @@ fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
             scan.credentials[..scan.credentials.len().min(MAX_NAMES_SHOWN)].join(", ")
         ));
     }
+
     for link in scan.links_out.iter().take(MAX_NAMES_SHOWN) {
         print_message(format!(
             "warning: {link} links out of the folder; the link is sent, but not its target"

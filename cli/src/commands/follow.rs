@@ -144,6 +144,7 @@ impl Follower {
             name: String::new(),
             job_uid: self.job.uid.clone(),
         };
+
         // A user who may read jobs may not be allowed to read events.
         let mut warnings = client.watch(request).await.ok();
         loop {
@@ -178,6 +179,7 @@ impl Follower {
                     self.interrupt(client).await?;
                 }
             }
+
             if let Some(ended) = self.ended(logs.is_none()) {
                 self.drain(&mut logs).await;
                 return Ok(ended);
@@ -402,6 +404,7 @@ fn status_line(summary: &api::JobSummary) -> String {
             .collect();
         roles.join(", ")
     };
+
     let mut line = match &*summary.gang_phase {
         "Preparing" => {
             format!("{}: {}", summary.phase, counts(|role| role.ready, " ready"))
@@ -413,15 +416,18 @@ fn status_line(summary: &api::JobSummary) -> String {
         }
         _ => summary.phase.clone(),
     };
+
     if let ("Running", [role]) = (&*summary.gang_phase, &summary.roles[..]) {
         let ended = [(role.succeeded, "succeeded"), (role.failed, "failed")];
         for (count, outcome) in ended.into_iter().filter(|(count, _)| *count > 0) {
             line.push_str(&format!(", {count} {outcome}"));
         }
     }
+
     if summary.generation > 1 {
         line.push_str(&format!(" [generation {}]", summary.generation));
     }
+
     let ended = matches!(&*summary.phase, "Succeeded" | "Failed");
     if !summary.detail.is_empty() && !ended {
         line.push_str(&format!(" - {}", summary.detail));
@@ -429,6 +435,7 @@ fn status_line(summary: &api::JobSummary) -> String {
     if !summary.outlook.is_empty() {
         line.push_str(&format!("; {}", summary.outlook));
     }
+
     line
 }
 

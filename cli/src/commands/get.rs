@@ -32,6 +32,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
         runs::print(&connect(global)?, global, format).await?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let selections = Selection::parse_all(&args.what)?;
     let client = connect(global)?;
     if args.watch {
@@ -40,6 +41,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
         };
         return watch(&client, global, args, selection).await;
     }
+
     let mut found = Vec::new();
     let mut missing = None;
     let mut omitted = 0;
@@ -58,6 +60,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
                 Err(error) => return Err(error.into()),
             }
         }
+
         if selection.names.is_empty() {
             let list = client.list(list_request(global, args, &selection.kind));
             let reply = Spinner::show_during("listing", list).await?;
@@ -65,6 +68,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
             found.extend(reply.items);
         }
     }
+
     let is_single_object = matches!(&selections[..], [selection] if selection.names.len() == 1);
     let has_filter = args.all_namespaces || !args.selector.is_empty() || !args.job.is_empty();
     if args.what.is_empty() && !has_filter && matches!(format, Format::Table | Format::Wide) {
@@ -72,6 +76,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
         print_omitted(omitted);
         return Ok(ExitCode::SUCCESS);
     }
+
     match &found[..] {
         [object] if is_single_object => print_one(object, format)?,
         [] if missing.is_some() => {}
@@ -83,6 +88,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
             )?;
         }
     }
+
     print_omitted(omitted);
     missing.map_or(Ok(ExitCode::SUCCESS), |error| Err(error.into()))
 }
@@ -126,6 +132,7 @@ async fn watch(
         [name] => name.clone(),
         _ => return Err(Failure::usage("only one object or all can be watched")),
     };
+
     let selector =
         LabelSelector::parse(&args.selector).map_err(|error| Failure::usage(error.to_string()))?;
     let kind = selection.kind.clone();
@@ -135,6 +142,7 @@ async fn watch(
         name,
         ..api::WatchRequest::default()
     };
+
     let mut events = client.watch(request.clone()).await?;
     let mut printer = WatchPrinter::new(args);
     loop {
@@ -151,6 +159,7 @@ async fn watch(
                 continue;
             }
         };
+
         match (event.r#type(), event.object) {
             (Type::Synced, _) => printer.synced()?,
             // The event for a deleted job carries only its name, so the filters cannot be applied.

@@ -175,12 +175,14 @@ pub(super) async fn describe(
     {
         print_field("Runtime:", runtime);
     }
+
     if let Some(condition) = shortage(&status) {
         print_field("Ready:", &format!("True ({})", condition.reason));
         print_message_of(condition, 13);
     } else if status.conditions.is_true(ConditionType::Ready) {
         print_field("Ready:", "True");
     }
+
     for (label, condition) in ["Ready:", "Update:"].into_iter().zip(unmet(&status)) {
         let Some(condition) = condition else { continue };
         let state = match condition.kind {
@@ -190,6 +192,7 @@ pub(super) async fn describe(
         print_field(label, &state);
         print_message_of(condition, 13);
     }
+
     print_revisions(&status);
     print_replicas(explain_replicas(client, global, object).await?);
     line("");
@@ -236,6 +239,7 @@ pub(super) async fn explain(
     let status = status_of(&object);
     let replicas = explain_replicas(client, global, &object).await?;
     let is_ready = status.conditions.is_true(ConditionType::Ready);
+
     let [ready, latest] = unmet(&status);
     if matches!(format, Format::Json | Format::Yaml) {
         let replicas = replicas.into_iter().map(|Replica { name, phase, node, restarts, detail }| {
@@ -255,6 +259,7 @@ pub(super) async fn explain(
         print_value(&value, format)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let subject = format!("{} {}", object["kind"].as_str().unwrap_or_default(), target.name);
     match ready {
         Some(condition) => {
@@ -266,6 +271,7 @@ pub(super) async fn explain(
         }
         None => line(format!("{subject} has just been created")),
     }
+
     if let Some(condition) = shortage(&status) {
         print_message_of(condition, 2);
     }
@@ -275,6 +281,7 @@ pub(super) async fn explain(
     } else if is_ready && replicas.is_empty() && !status.components.is_empty() {
         line("  It is scaled to zero; the next request starts a replica.");
     }
+
     print_replicas(replicas);
     Ok(ExitCode::SUCCESS)
 }
@@ -298,6 +305,7 @@ pub(super) async fn logs(
             if !is_selected || !seen.insert(pod.uid) {
                 continue;
             }
+
             let job = Target { kind: pod.kind, name: pod.name };
             let generation = match args.generation {
                 None if args.previous => {
@@ -305,6 +313,7 @@ pub(super) async fn logs(
                 }
                 given => given.or(Some(0)),
             };
+
             let Some(generation) = generation else { continue };
             let formatter = LogFormatter::new(args.timestamps, None).with_name(job.name.clone());
             let request = api::LogsRequest {
@@ -316,6 +325,7 @@ pub(super) async fn logs(
                 tail: args.tail,
                 generation,
             };
+
             let client = client.clone();
             readers.spawn(async move { logs::print(&client, request, formatter).await });
             // Without --follow, each log is printed whole before the next.
@@ -329,6 +339,7 @@ pub(super) async fn logs(
                 }
             }
         }
+
         if !args.follow {
             break;
         }
@@ -338,11 +349,13 @@ pub(super) async fn logs(
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
         }
     }
+
     if seen.is_empty() {
         let name = &target.name;
         print_message(format!("{name} has no such replica now; `muster explain {name}` says why"));
     } else if !has_output {
         print_message("no output");
     }
+
     Ok(ExitCode::SUCCESS)
 }

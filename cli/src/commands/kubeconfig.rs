@@ -23,6 +23,7 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
         print_value(&credential(&data)?, Format::Json)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let Some(endpoint) = Endpoint::find_running(&data) else {
         return Err(Failure::unreachable(
             ErrorCode::NO_COORDINATOR,
@@ -34,11 +35,13 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
             ),
         ));
     };
+
     let is_tls = endpoint.grpc.starts_with("https://");
     let server = match &args.server_address {
         Some(address) => address.clone(),
         None => endpoint.http.rsplit('/').next().unwrap_or_default().to_owned(),
     };
+
     let ca = CaCertificate::read(&muster_coordinator::https_authority_path(&data, is_tls))
         .map_err(|error| Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string()))?;
     let config = json!({
@@ -56,6 +59,7 @@ pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failur
         }}],
         "current-context": "muster",
     });
+
     let format = if args.json { Format::Json } else { Format::Yaml };
     print_value(&config, format)?;
     Ok(ExitCode::SUCCESS)
@@ -78,6 +82,7 @@ fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
             }}));
         }
     };
+
     let token = read_token(&file)?;
     let token = if UserToken::has_prefix(&token) {
         let token = UserToken::parse(&token)
@@ -91,6 +96,7 @@ fn user(global: &Global, data: &Path, is_tls: bool) -> Result<Value, Failure> {
     } else {
         token
     };
+
     Ok(json!({"token": token}))
 }
 

@@ -35,11 +35,13 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
     if inference::is_type(&target.kind, SERVICES) {
         return inference::logs(&client, global, &target, args).await;
     }
+
     let mut replicas = args.replicas.clone();
     if let Some((job, replica)) = resolve_pod(&client, &global.namespace, &target).await? {
         target = job;
         replicas.push(replica);
     }
+
     let generation = match (args.generation, args.previous) {
         (Some(generation), _) => generation,
         (None, true) => match previous_generation(&client, &global.namespace, &target).await? {
@@ -48,6 +50,7 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
         },
         (None, false) => 0,
     };
+
     let request = api::LogsRequest {
         kind: target.kind,
         namespace: global.namespace.clone(),
@@ -57,10 +60,12 @@ pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failur
         tail: args.tail,
         generation,
     };
+
     let formatter = LogFormatter::new(args.timestamps, None);
     if print(&client, request, formatter).await? == Printed::Nothing {
         print_message("no output");
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -106,6 +111,7 @@ pub(super) async fn print(
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(if reader.has_output { Printed::All } else { Printed::Nothing })
 }
 
@@ -182,6 +188,7 @@ async fn resolve_pod(
         let namespace = namespace.to_owned();
         client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
     };
+
     let is_pod = Resource::named(&target.kind)
         .first()
         .is_some_and(|resource| resource.source() == Source::Pods);
@@ -189,6 +196,7 @@ async fn resolve_pod(
     {
         return Ok(None);
     }
+
     let pod = match get("pod").await {
         // A pod that was submitted directly is itself a job.
         Ok(pod) if pod.summary.is_some() => return Ok(None),
@@ -196,6 +204,7 @@ async fn resolve_pod(
         Err(error) if error.is_not_found() => return Ok(None),
         Err(error) => return Err(error.into()),
     };
+
     let pod: Value = serde_json::from_slice(&pod.json).unwrap_or_default();
     let owner = &pod["metadata"]["ownerReferences"][0];
     let rank = &pod["metadata"]["annotations"];
@@ -206,6 +215,7 @@ async fn resolve_pod(
     let name = job.name.clone();
     let request = api::ExplainRequest { kind, namespace: namespace.to_owned(), name };
     let replica = client.explain(request).await?.replicas.into_iter().nth(rank);
+
     // The coordinator may no longer list a replica that has ended, so fall back to the pod's name.
     let suffix = target.name.strip_prefix(&format!("{}-", job.name)).map(str::to_owned);
     Ok(replica.map(|replica| replica.name).or(suffix).map(|replica| (job, replica)))

@@ -47,11 +47,13 @@ fn show(reply: &api::ListMembersReply, format: Format) -> Result<(), Failure> {
                     Some(false) => "no",
                     None => "-",
                 };
+
                 let disk = match member.disk_full {
                     Some(true) => "full",
                     Some(false) => "ok",
                     None => "-",
                 };
+
                 vec![
                     member.member.to_string(),
                     member.role.clone(),
@@ -62,6 +64,7 @@ fn show(reply: &api::ListMembersReply, format: Format) -> Result<(), Failure> {
                     member.version.clone(),
                 ]
             });
+
             let header = vec!["ID", "ROLE", "ADDRESS", "HEARD", "DISK", "BEHIND", "VERSION"];
             print_rows(&TextTable { header, rows: rows.collect() });
             Ok(())

@@ -33,12 +33,14 @@ pub(super) fn agent_config(
         None => default_node_name(),
     };
     let node_name = node_name.map_err(|error| Failure::usage(format!("--node-name: {error}")))?;
+
     let overrides = match &node.capacity {
         Some(text) => text
             .parse::<Overrides>()
             .map_err(|error| Failure::usage(format!("--capacity: {error}")))?,
         None => Overrides::default(),
     };
+
     Ok(Config {
         data: data.join(AGENT_DIRECTORY),
         coordinator: membership.coordinator,

@@ -63,10 +63,12 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
                 DeleteOptions::default(),
             )
             .await?;
+
             match args.output.output {
                 format @ (Format::Json | Format::Yaml) => print_value(&deleted, format)?,
                 _ => line(format!("notebook/{} deleted", args.name)),
             }
+
             if let Some(claim) = notebooks::NotebookPod::of(&deleted).implicit_claim {
                 print_message(format!(
                     "Its files stay in the claim {claim}; a notebook of the same name gets them \
@@ -85,6 +87,7 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
             report(&notebooks.client, object, &summary, output.output).await?;
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

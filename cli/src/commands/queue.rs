@@ -65,11 +65,13 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
         namespace: global.namespace.clone(),
         name: name.to_owned(),
     };
+
     let queue = serde_json::from_slice(&client.get(request).await?.json).unwrap_or_default();
     refuse_queue_of_team(&queue)?;
     let QueueRow { running, waiting, .. } = QueueRow::of(&queue);
     let mut locals = objects(&client, LOCAL_QUEUES, "").await?;
     locals.retain(|local| local["spec"]["clusterQueue"] == name);
+
     let locals = locals.iter().map(|local| (LOCAL_QUEUES, local));
     let mut results = Vec::new();
     // The ClusterQueue goes last, so that an interrupted command can be repeated.
@@ -80,6 +82,7 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
         let deleted = delete(&client, namespace, &target, DeleteOptions::default()).await?;
         results.push(result(&deleted, "deleted"));
     }
+
     if running + waiting > 0 {
         print_message(format!(
             "warning: the queue had {running} running and {waiting} waiting jobs. Running jobs \
@@ -87,6 +90,7 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
              queues exist"
         ));
     }
+
     print_results(results, format)
 }
 

@@ -28,11 +28,13 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
         ("runs", "pipeline runs, with their steps and artifacts", &args.runs),
         ("cachedResults", "cached results of steps", &args.cached_results),
     ];
+
     let settings = settings.map(|(field, description, period)| Setting {
         field,
         description,
         period: period.as_ref().or(args.all.as_ref()),
     });
+
     let mut policy = current_policy(&client).await?;
     if settings.iter().any(|setting| setting.period.is_some()) {
         let mut spec = policy["spec"].as_object().cloned().unwrap_or_default();
@@ -47,6 +49,7 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
         let policies = std::slice::from_ref(&policy);
         objects::write(&client, "the retention policy", policies, Default::default()).await?;
     }
+
     let spec = &policy["spec"];
     let format = args.output.output;
     if matches!(format, Format::Json | Format::Yaml) {
@@ -54,6 +57,7 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
         print_value(&periods.collect::<Value>(), format)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let row = |setting: &Setting<'_>| {
         let period = spec[setting.field].as_str().unwrap_or("forever");
         vec![setting.description.to_owned(), period.to_owned()]
@@ -65,6 +69,7 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
             "nothing expires; `muster retention 30d` deletes what ended more than 30 days ago",
         );
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

@@ -92,6 +92,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     if let Some(directory) = &args.fetch {
         cp::check_destination(directory)?;
     }
+
     if !manifests.is_empty() {
         if args.detach && args.rm {
             print_message(
@@ -101,11 +102,13 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         }
         return run_files(global, args, &manifests).await;
     }
+
     let search = search::SearchSpec::read(&args.program.search)?;
     if args.program.dry_run {
         script::print(global, args, search.as_ref()).await?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     let (cluster_nodes, known) = tokio::join!(
@@ -113,6 +116,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         scheduling::KnownNames::look_up(&client, &global.namespace, &args.program)
     );
     let cluster_nodes = cluster_nodes?;
+
     let training = match script::directory_to_send(&client, global, args).await? {
         None => script::training(args, &cluster_nodes, &known, true)?,
         Some(directory) => {
@@ -123,10 +127,12 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     if let Some(search) = search {
         return Box::pin(search.run(&client, global, args, &training)).await;
     }
+
     let name = args.program.name.as_deref();
     if args.program.pty {
         return pty::run(&client, global, training, name).await;
     }
+
     let submit = async {
         let attachments = training.attachments.clone();
         let Some(run) = &args.resume else {
@@ -140,6 +146,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         }
         Ok(jobs)
     };
+
     Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
 }
 
@@ -149,6 +156,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         let directory = std::fs::canonicalize(directory)?;
         manifests.iter_mut().for_each(|manifest| manifest.directory.clone_from(&directory));
     }
+
     let reconnect = Reconnect::new(global);
     let client = reconnect.client().await?;
     if let [manifest] = &manifests[..]
@@ -157,11 +165,13 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     {
         return pipeline::run_file(&client, global, manifest, args.detach, args.output).await;
     }
+
     check_all(&client, &global.namespace, &manifests).await?;
     folder::attach(&client, global, &mut manifests, true).await?;
     if args.resume.is_none() && experiment::should_follow(&manifests) {
         return Box::pin(experiment::run(&client, global, args, &manifests)).await;
     }
+
     let submit = async {
         if args.resume.is_some() {
             return resume::manifests(&client, global, &manifests).await;
@@ -172,6 +182,7 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         }
         Ok(jobs)
     };
+
     Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
 }
 
@@ -193,6 +204,7 @@ async fn submit_and_follow(
         );
         std::future::pending::<()>().await
     };
+
     let jobs = tokio::select! {
         biased;
         jobs = submit => jobs?,
@@ -202,18 +214,21 @@ async fn submit_and_follow(
         }
         () = first_interrupt => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
+
     if let Some(job) = jobs.first()
         && stderr_is_terminal()
     {
         let namespace = node_files::namespace_option(job);
         print_message(format!("in a browser: muster web {namespace}{}", job.name));
     }
+
     if args.detach {
         for job in &jobs {
             line(format!("{}/{}", job.kind.to_lowercase(), job.name));
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     let ended = follow(reconnect, &jobs, args, interrupts.clone()).await?;
     let mut aborted = vec![None; jobs.len()];
     let inspect = async {
@@ -229,16 +244,19 @@ async fn submit_and_follow(
             }
         }
     };
+
     tokio::select! {
         biased;
         () = interrupts.reached(2) => {}
         () = Box::pin(inspect) => {}
     }
+
     if let Some(to) = &args.fetch {
         for job in &jobs {
             cp::fetch(client, job, to).await?;
         }
     }
+
     if args.rm {
         for job in &jobs {
             let history = RunHistory::of(&reconnect.global, &job.namespace, &job.name)?;
@@ -252,6 +270,7 @@ async fn submit_and_follow(
             }
         }
     }
+
     report(&jobs, &ended, &aborted, args.output.output)?;
     let worst = ended.iter().map(|ended| ended.exit_code(args.exit_code)).max().unwrap_or(0);
     Ok(ExitCode::from(worst))
@@ -272,14 +291,17 @@ async fn create(
             reply.applied.iter().for_each(show_warnings);
             return Ok(jobs_of(reply.applied));
         }
+
         let existing: Option<Vec<api::Ref>> = reply
             .refused
             .iter()
             .map(|refusal| refusal.r#ref.clone().filter(|_| is_name_taken(&refusal.code)))
             .collect();
+
         let Some(existing) = existing else {
             return Err(refused(manifest, &reply.refused));
         };
+
         let mut any_deleted = false;
         let mut suspended = Vec::new();
         for job in existing {
@@ -289,6 +311,7 @@ async fn create(
                 Existing::Active => {}
             }
         }
+
         if !any_deleted && let Some(jobs) = attach(client, global, manifest, &suspended).await? {
             return Ok(jobs);
         }
@@ -387,6 +410,7 @@ async fn attach(
     if is_refused_with(ErrorCode::BEING_DELETED) {
         return Ok(None);
     }
+
     if is_refused_with(ErrorCode::IMMUTABLE_FIELD) && !suspended.is_empty() {
         for job in suspended {
             node_files::save(client, global, job).await?;
@@ -394,9 +418,11 @@ async fn attach(
         }
         return Ok(None);
     }
+
     if !reply.refused.is_empty() {
         return Err(refused(manifest, &reply.refused));
     }
+
     let jobs = jobs_of(reply.applied);
     for job in &jobs {
         if suspended.contains(job) {
@@ -405,6 +431,7 @@ async fn attach(
             print_message(format!("{} is already running; following it", job.name))
         }
     }
+
     Ok(Some(jobs))
 }
 
@@ -426,6 +453,7 @@ async fn follow(
         let reconnect = reconnect.clone();
         followers.spawn(async move { (position, follower.run(&reconnect).await) });
     }
+
     let mut ended = vec![Ended::Interrupted; jobs.len()];
     // The second interrupt exits, even if the coordinator does not respond. The suspend request of
     // the first one may still be in flight.

@@ -24,6 +24,7 @@ pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Resu
     if !is_root {
         return Err(Failure::usage("--isolate-users: only root can run jobs as other accounts"));
     }
+
     let is_required = is_shared || args.isolate_users;
     if !isolation::is_possible() {
         let problem = "root cannot isolate users here: it may not mount file systems, or is in a \
@@ -37,6 +38,7 @@ pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Resu
         tracing::warn!("{problem}; all jobs run as root");
         return Ok(false);
     }
+
     if !is_required && isolation::was_used_without(agent) {
         tracing::warn!(
             "all jobs run as root, as they have with this data directory before; start the agent \
@@ -44,6 +46,7 @@ pub(super) fn isolates_users(args: &Args, agent: &Path, is_shared: bool) -> Resu
         );
         return Ok(false);
     }
+
     Ok(true)
 }
 

@@ -69,12 +69,14 @@ pub(super) async fn last(client: &Client, global: &Global) -> Result<LastRun, Fa
     let request =
         api::ListRequest { max_ended: Some(100), skip_owned: true, ..jobs_request(global) };
     let mut jobs = client.list(request).await?.items;
+
     // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
     let is_owned = |job: &api::Object| {
         let job: Value = serde_json::from_slice(&job.json).unwrap_or_default();
         job["metadata"]["ownerReferences"].is_array()
     };
     jobs.retain(|job| !is_owned(job));
+
     let created = |job: &api::Object| job.summary.as_ref().map_or(0, |summary| summary.created_ms);
     let newest = jobs.iter().max_by_key(|job| created(job));
     let stored = RunHistory::all(global, &global.namespace)?.into_iter();

@@ -37,26 +37,31 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
         print_value(&service.manifest(&model.in_place()), format)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let client = Reconnect::new(global).client().await?;
     // If Muster has just started, wait for its node to join.
     nodes::of(&client).await?;
     apply(&client, global, &service.manifest(&model.in_place()), true).await?;
     let location = model.locate(&client, global).await?;
+
     // The service needs its Secret at once, and can own it only when it exists itself.
     if let Some(secret) = service.own_secret(None) {
         apply(&client, global, &secret, false).await?;
     }
+
     let applied = apply(&client, global, &service.manifest(&location), false).await?;
     show_warnings(&applied);
     let uid = applied.r#ref.unwrap_or_default().uid;
     if let Some(secret) = service.own_secret(Some(&uid)) {
         apply(&client, global, &secret, false).await?;
     }
+
     let status = follow(&client, &global.namespace, name, args.detach).await?;
     let Some(url) = status.url else {
         let text = "the coordinator has no gateway; its log says why";
         return Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, text));
     };
+
     // A notebook has neither a token nor the cluster's authority.
     let url = match std::env::var(GATEWAY_VARIABLE) {
         Ok(gateway) if url.starts_with("https:") => route_url(&gateway, &global.namespace, name),
@@ -77,6 +82,7 @@ pub(super) async fn run(global: &Global, args: &Serve) -> Result<ExitCode, Failu
             command.into_iter().for_each(line);
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -113,11 +119,13 @@ pub(super) async fn follow(
         namespace: namespace.to_owned(),
         name: name.to_owned(),
     };
+
     let bar = StatusBar::new();
     let mut last_step = String::new();
     // A watch of the service would miss the progress of downloads, which is not in its status.
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         ticks.tick().await;
         let object = client.get(request.clone()).await?;
@@ -127,6 +135,7 @@ pub(super) async fn follow(
         if !status.has_observed(object["metadata"]["generation"].as_u64().unwrap_or(0)) {
             continue;
         }
+
         let mut conditions = [ConditionType::LatestDeploymentReady, ConditionType::Ready]
             .into_iter()
             .filter_map(|kind| status.conditions.get(kind));
@@ -135,6 +144,7 @@ pub(super) async fn follow(
         if detach {
             return Ok(status);
         }
+
         if unmet.status == ConditionStatus::False {
             let rest = if status.conditions.is_true(ConditionType::Ready) {
                 "its previous version keeps serving".to_owned()
@@ -146,6 +156,7 @@ pub(super) async fn follow(
                 Failure::refused(ErrorCode::CONDITION_UNREACHABLE, text).with_exit(EXIT_JOB_FAILED)
             );
         }
+
         let text = preparation(client, namespace, name).await.unwrap_or(unmet.message);
         // A change of a byte count is not worth a line in a log file.
         let step: String = text.chars().filter(|c| c.is_alphabetic()).collect();

@@ -43,15 +43,18 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         );
         return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
     }
+
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         print_value(&decode(&json)?, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     for RankLocation { replica, node, .. } in missing {
         line(format!(
             "{replica} on {node}: no process has called muster.init(), or the node does not answer"
         ));
     }
+
     let total: usize = groups.iter().map(|group| group.count).sum();
     for Group { count, ranks, frames } in groups {
         let named =
@@ -63,5 +66,6 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         }
         frames.iter().for_each(|frame| line(format!("    {frame}")));
     }
+
     Ok(ExitCode::SUCCESS)
 }

@@ -49,5 +49,6 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
             line(format!("jobs         {}", status.jobs));
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }

@@ -37,6 +37,7 @@ pub(crate) async fn submit(
         folder: manifest.folder.clone().unwrap_or_default(),
         ..api::ApplyRequest::default()
     };
+
     match client.apply(request).await {
         // Turn the error into a refusal, so that the caller adds the file's name, which the
         // coordinator does not know.
@@ -82,6 +83,7 @@ pub(crate) async fn check_all(
     if manifests.len() < 2 {
         return Ok(());
     }
+
     let mut invalid = Vec::new();
     let check = async |manifest: &Manifest| {
         let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
@@ -89,6 +91,7 @@ pub(crate) async fn check_all(
         refused.retain(is_bad_manifest);
         Ok::<_, Failure>(refused)
     };
+
     for (index, manifest) in manifests.iter().enumerate() {
         let refused = check(manifest).await?;
         if refused.is_empty() {
@@ -99,6 +102,7 @@ pub(crate) async fn check_all(
             _ => invalid.push((manifest, refused)),
         }
     }
+
     let Some((_, first)) = invalid.first() else { return Ok(()) };
     let code = first.first().map_or(ErrorCode::INVALID_MANIFEST, code_of);
     let texts: Vec<String> =

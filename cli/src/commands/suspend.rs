@@ -29,11 +29,13 @@ pub(super) async fn run(
         name: target.name.clone(),
         ..api::Ref::default()
     };
+
     let changed = if !suspend && reopen::summary(&client, &job).await?.phase == "Failed" {
         resume_failed(&client, &job, &target).await?
     } else {
         set(&client, &global.namespace, &target, suspend).await?
     };
+
     let outcome = match (suspend, changed) {
         (true, true) => "suspended",
         (false, true) => "resumed",
@@ -41,6 +43,7 @@ pub(super) async fn run(
         (false, false) => "is not suspended",
     };
     line(format!("{} {outcome}", target.name));
+
     if suspend
         && reopen::summary(&client, &job)
             .await
@@ -48,6 +51,7 @@ pub(super) async fn run(
     {
         print_message("its ranks are still stopping, and may save a checkpoint first");
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

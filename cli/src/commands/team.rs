@@ -58,6 +58,7 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
         }
         TeamCommand::Remove(members) => members::set_role(&client, members, None).await?,
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

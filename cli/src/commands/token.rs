@@ -59,6 +59,7 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
             (Purpose::Join(join), seconds(create.ttl.unwrap_or(JOIN_TTL)))
         }
     };
+
     let client = connect(global)?;
     let request = api::CreateTokenRequest { ttl_s, purpose: Some(purpose), seed: Vec::new() };
     let created = client.create_token(request).await?;
@@ -95,6 +96,7 @@ async fn create_token(global: &Global, create: &TokenCreate) -> Result<(), Failu
                     client.address()
                 ),
             });
+
             Ok(())
         }
     }
@@ -127,6 +129,7 @@ fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
                     expires,
                 ]
             });
+
             let header = vec!["ID", "PURPOSE", "ROLE", "USED", "CREATED", "EXPIRES"];
             print_rows(&TextTable { header, rows: rows.collect() });
             Ok(())

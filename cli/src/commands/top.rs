@@ -67,6 +67,7 @@ async fn live(client: &Client, namespace: &str, mut snapshot: Snapshot) -> Resul
             }
         }
     };
+
     let quit = async {
         while let Some(typed) = keys.recv().await {
             // In raw mode, Ctrl-C arrives as a key. Empty input means that the terminal was closed.
@@ -75,6 +76,7 @@ async fn live(client: &Client, namespace: &str, mut snapshot: Snapshot) -> Resul
             }
         }
     };
+
     tokio::select! {
         ended = draw => ended,
         () = quit => Ok(()),

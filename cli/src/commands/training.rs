@@ -145,6 +145,7 @@ pub(super) fn show(training: Value) -> Result<(), Failure> {
         "  Step:        {}{values}",
         step(training.generations.iter().rev().find_map(|generation| generation.last_step))
     ));
+
     line(format!("  Checkpoint:  {}", latest.display()));
     line(format!("  Goodput:     {:.1} % ({productive} of {held})\n", training.goodput * 100.0));
     let row = |generation: Generation| {
@@ -158,6 +159,7 @@ pub(super) fn show(training: Value) -> Result<(), Failure> {
             generation.end.unwrap_or_default(),
         ]
     };
+
     let header = vec!["  GENERATION", "TIME", "STARTUP", "RESUMED", "SAVED", "REACHED", "END"];
     print_rows(&TextTable { header, rows: training.generations.into_iter().map(row).collect() });
     Ok(())

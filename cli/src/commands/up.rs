@@ -29,9 +29,11 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
     if args.background {
         daemon::leave_session();
     }
+
     daemon::make_private(&data).map_err(|error| {
         Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, format!("{}: {error}", data.display()))
     })?;
+
     // Held until the process exits, because a process that waits for the lock may start the next
     // daemon.
     let _lock = match daemon::lock(&data)? {
@@ -39,6 +41,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         Locked::Other(endpoint) => return already_running(&endpoint, args),
     };
     let _telemetry = start_logging(global);
+
     run_daemon(async {
         let signals = Signals::listen()?;
         let supervisor = Supervisor::new();
@@ -51,19 +54,23 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
             .start(supervisor.tasks(), &readiness)
             .await
             .map_err(|e| start_failure(&e))?;
+
         let endpoint = Endpoint {
             arguments: up_arguments(),
             ..endpoint(&addresses, args.listeners.advertise.as_deref())
         };
+
         let access = match (started.certifier(), addresses.token) {
             (Some(certifier), _) => {
                 Access::InProcess(Arc::new(move |subject| Ok(certifier.certify(subject)?)))
             }
             (None, token) => Access::OwnersToken(token.unwrap_or_default()),
         };
+
         let address = Some(addresses.grpc.ip()).filter(|address| !address.is_unspecified());
         let membership = Membership { coordinator: endpoint.grpc.clone(), access, address };
         let agent_config = agent_config(&data, &args.node, membership)?;
+
         // A restored state has this machine's node, but not the identity of its agent.
         let name = &agent_config.node_name;
         if let Some(agent) = started.agent_of_node(name.as_str())
@@ -74,6 +81,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
                  `muster coordinator` and free the name with `muster nodes remove {name}`"
             )));
         }
+
         let agent = Agent::open(agent_config, supervisor.tasks().clone())
             .await
             .map_err(|error| super::agent::start_failure(&error))?;
@@ -86,6 +94,7 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         } else {
             announce(&endpoint, &data, "Ctrl-C to stop");
         }
+
         // Once shutdown begins, clients must no longer find this daemon.
         let withdraw = || Endpoint::withdraw(&data);
         let idle = started.idle(args.exit_when_idle);
@@ -186,6 +195,7 @@ pub(super) async fn supervise_until(
         }
         failed = supervisor.failed() => failed,
     };
+
     stopping();
     tokio::select! {
         _ = supervisor.stop(SHUTDOWN_TIMEOUT) => {}
@@ -194,6 +204,7 @@ pub(super) async fn supervise_until(
             return Ok(ExitCode::FAILURE);
         }
     }
+
     match stopped {
         Stopped::Requested => Ok(ExitCode::SUCCESS),
         Stopped::TaskEnded { .. } => {

@@ -54,6 +54,7 @@ pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failu
     if args.until.is_some_and(|until| until <= args.since) {
         return Err(Failure::usage("--until must be later than --since, which is 30d by default"));
     }
+
     let request = api::LedgerRequest {
         namespace: if args.all_namespaces { String::new() } else { global.namespace.clone() },
         user: args.user.clone().unwrap_or_default(),
@@ -66,6 +67,7 @@ pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failu
         by_queue: args.by.contains(&UsageField::Queue),
         by_gpu_type: args.by.contains(&UsageField::GpuType),
     };
+
     let reply = match connect(global)?.ledger(request).await {
         Err(error) if error.is_unimplemented() => {
             return Err(Failure::usage(
@@ -74,6 +76,7 @@ pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failu
         }
         reply => reply?,
     };
+
     if reply.summarized_attempts > 0 {
         print_message(format!(
             "warning: {} older attempts in this time are kept only as sums; `muster usage` without \
@@ -81,6 +84,7 @@ pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failu
             reply.summarized_attempts
         ));
     }
+
     let report = if args.records { records(reply.records) } else { sums(reply.rows, args) };
     match args.output {
         UsageFormat::Table => report.print_table(),
@@ -88,6 +92,7 @@ pub(super) async fn run(global: &Global, args: &Usage) -> Result<ExitCode, Failu
         UsageFormat::Json => print_value(&report.into_value(args), Format::Json)?,
         UsageFormat::Yaml => print_value(&report.into_value(args), Format::Yaml)?,
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -117,6 +122,7 @@ fn sums(mut sums: Vec<api::LedgerRow>, args: &Usage) -> Report {
             UsageField::Month => ("month", start("%Y-%m")),
         }
     };
+
     let mut total = api::LedgerRow::default();
     let mut columns: Vec<_> = args.by.iter().map(|field| group(*field, &total).0).collect();
     columns.extend(["gpu_hours", "cpu_hours", "attempts", "mean_wait_seconds"]);
@@ -129,10 +135,12 @@ fn sums(mut sums: Vec<api::LedgerRow>, args: &Usage) -> Report {
         total.wait_ms = total.wait_ms.saturating_add(sum.wait_ms);
         total.attempts += sum.attempts;
     }
+
     if args.output == UsageFormat::Table && rows.len() > 1 {
         let labels = (0..args.by.len()).map(|index| json!(if index == 0 { "TOTAL" } else { " " }));
         rows.push(labels.chain(amounts(&total)).collect());
     }
+
     Report { columns, rows }
 }
 
@@ -152,6 +160,7 @@ fn records(mut records: Vec<api::LedgerRecord>) -> Report {
         } else {
             json!(record.milli_gpus as f64 / 1000.0)
         };
+
         vec![
             json!(job.name),
             json!(job.kind),
@@ -174,6 +183,7 @@ fn records(mut records: Vec<api::LedgerRecord>) -> Report {
             json!(record.reason),
         ]
     });
+
     Report { columns: RECORD_COLUMNS.to_vec(), rows: rows.collect() }
 }
 

@@ -147,6 +147,7 @@ async fn wait(
         name: target.name.clone(),
         ..api::WatchRequest::default()
     };
+
     let mut events = client.watch(request.clone()).await?;
     let mut seen = false;
     let mut spinner = None;
@@ -163,6 +164,7 @@ async fn wait(
             }
             Err(error) => return Err(error.into()),
         };
+
         let verdict = match (event.r#type(), &event.object) {
             (Type::Deleted, _) if *goal == Goal::Gone => Verdict::Reached,
             (Type::Deleted, _) => {
@@ -186,6 +188,7 @@ async fn wait(
             }
             (_, None) => Verdict::NotYet,
         };
+
         match verdict {
             Verdict::Reached => return Ok(()),
             Verdict::NotYet => {}
@@ -249,6 +252,7 @@ impl Goal {
                     "Failed" => &["Failed"],
                     _ => &[],
                 };
+
                 let is_implied_by_phase = value.eq_ignore_ascii_case("True")
                     && implied.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
                 is_implied_by_phase
@@ -258,11 +262,13 @@ impl Goal {
                                 .as_str()
                                 .is_some_and(|text| text.eq_ignore_ascii_case(wanted))
                         };
+
                         let is_success = |text: &str| {
                             SUCCESS_CONDITIONS
                                 .iter()
                                 .any(|candidate| candidate.eq_ignore_ascii_case(text))
                         };
+
                         let is_type = is("type", name)
                             || (is_success(name)
                                 && condition["type"].as_str().is_some_and(is_success));
@@ -273,6 +279,7 @@ impl Goal {
                     })
             }
         };
+
         let has_ended = matches!(&*summary.phase, "Succeeded" | "Failed")
             || terminal_condition(&json).is_some();
         match (reached, has_ended, self) {

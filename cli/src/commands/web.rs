@@ -31,6 +31,7 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
         None => global.data_dir.is_none(),
     });
     let server = global.server.clone().or_else(|| Some(login.as_ref()?.server.clone()));
+
     // The coordinator's own port always grants the rights of its owner, so other users need the
     // proxy.
     let is_owner = login.is_none() && global.token_file.is_none();
@@ -41,10 +42,12 @@ pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure
         show(&BrowserGuard::open(&data, address)?.link(&page), args)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let server = server.unwrap_or_else(|| client.address());
     let listener = listen(args.port).await?;
     let folder = data.join("web-proxy");
     make_private(&folder)?;
+
     let guard = BrowserGuard::open(&folder, listener.local_addr()?)?;
     let mut signals = Signals::listen()?;
     show(&guard.link(&page), args)?;

@@ -20,6 +20,7 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
             if items.is_empty() {
                 super::print_message("nothing found");
             }
+
             let mut tables: Vec<Vec<api::Object>> = Vec::new();
             for item in items {
                 match tables.iter_mut().find(|table| are_in_one_table(&table[0], item)) {
@@ -27,12 +28,14 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
                     None => tables.push(vec![item.clone()]),
                 }
             }
+
             for (index, table) in tables.iter().enumerate() {
                 if index > 0 {
                     super::line("");
                 }
                 print_rows(&table_of(table, options));
             }
+
             Ok(())
         }
         Format::Name => {

@@ -122,12 +122,14 @@ pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> TextTabl
         _ if is_job(&kind) => jobs(items, is_wide),
         _ => resource_table(&items.iter().map(parsed).collect::<Vec<_>>(), is_wide),
     };
+
     if options.is_mixed && rows.header.first().is_some_and(|name| name.eq_ignore_ascii_case("name"))
     {
         for (row, item) in rows.rows.iter_mut().zip(items) {
             row[0].insert_str(0, &format!("{}/", reference(item).kind.to_lowercase()));
         }
     }
+
     let is_in_namespaces = items.iter().any(|item| !reference(item).namespace.is_empty());
     if options.namespaces && is_in_namespaces {
         rows.header.insert(0, "NAMESPACE");
@@ -135,6 +137,7 @@ pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> TextTabl
             row.insert(0, reference(item).namespace);
         }
     }
+
     rows
 }
 
@@ -244,6 +247,7 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
     if node["metadata"]["labels"][CONTAINERS] == "false" {
         status.push_str(",NoContainers");
     }
+
     let capacity = &node["status"]["capacity"];
     let free = &node["status"]["free"];
     let share = |name: &str| match &capacity[name] {
@@ -267,6 +271,7 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
             format!("{available}/{}", text(total))
         }
     };
+
     let mut row = vec![
         text(&node["metadata"]["name"]),
         status,
@@ -284,10 +289,12 @@ fn node_row(node: &Value, format: Format) -> Vec<String> {
         }
         .into(),
     ];
+
     if format == Format::Wide {
         row.push(joined(taints(node)));
         row.push(joined(labels(node)));
     }
+
     row
 }
 

@@ -81,6 +81,7 @@ impl Transport {
                         path.display()
                     ))));
                 };
+
                 let stream = socket::connect(directory, name).and_then(|stream| {
                     stream.set_nonblocking(true)?;
                     UnixStream::from_std(stream)
@@ -94,6 +95,7 @@ impl Transport {
                         _ => Error::Transient(failure),
                     }
                 })?;
+
                 let (socket, write) = stream.into_split();
                 let chunk = vec![0; 16 << 10];
                 let mut connection = Connection {

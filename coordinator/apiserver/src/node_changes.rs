@@ -73,6 +73,7 @@ fn taint_change(
     if !is_label_key(&change.key) {
         errors.push(invalid(&field_path.field("key"), &change.key, LABEL_KEY));
     }
+
     let effect = match change.effect.as_str() {
         "" => None,
         text => match text.parse::<TaintEffect>() {
@@ -88,6 +89,7 @@ fn taint_change(
     if change.remove {
         return Some(TaintChange::Remove { key: change.key, effect });
     }
+
     if !is_label_value(&change.value) {
         errors.push(invalid(&field_path.field("value"), &change.value, LABEL_VALUE));
     }
@@ -96,6 +98,7 @@ fn taint_change(
         errors.push(FieldError::new(field_path.field("effect"), Problem::Required, advice));
         return None;
     };
+
     Some(TaintChange::Set(Taint { key: change.key, value: change.value, effect }))
 }
 

@@ -103,6 +103,7 @@ impl Writer {
         if let Some(done) = self.previous_result(request, writes).await? {
             return Ok(done);
         }
+
         // Reuse the suffixes in every attempt, so that generated names are stable.
         let suffixes: Vec<String> = writes.iter().map(|_| name_suffix()).collect();
         for attempt in 0..MAX_ATTEMPTS {
@@ -118,6 +119,7 @@ impl Writer {
                 state = self.driver.snapshot().await?;
                 planned = self.plan(&state, writes, options, &suffixes);
             }
+
             let plan = match planned {
                 Ok(plan) => plan,
                 // The conflict may come from an earlier try of this request that was committed
@@ -127,15 +129,18 @@ impl Writer {
                     return done.ok_or(WriteError::Refused(refusals));
                 }
             };
+
             let commands: Vec<Apply> =
                 plan.iter().filter_map(|item| item.command.clone()).collect();
             if commands.is_empty() {
                 return Ok(self.summarize(plan, state));
             }
+
             if options.dry_run {
                 let state = simulate(&state, Body::Apply(commands))?;
                 return Ok(self.summarize(plan, Arc::new(state)));
             }
+
             self.hub.submitted();
             match self.driver.submit(request, Body::Apply(commands)).await {
                 Ok(_) => return Ok(self.summarize(plan, self.driver.applied())),
@@ -143,6 +148,7 @@ impl Writer {
                 Err(error) => return Err(error.into()),
             }
         }
+
         Err(WriteError::Contended)
     }
 
@@ -203,6 +209,7 @@ fn plan(
     let services = has_experiment.then(|| served_algorithms(state));
     let mut refusals = BTreeMap::new();
     let mut planned = Vec::new();
+
     let mut index_by_key = BTreeMap::new();
     for (index, (write, suffix)) in writes.iter().zip(suffixes).enumerate() {
         let context = AdmitContext {
@@ -217,6 +224,7 @@ fn plan(
             ),
             services: services.clone().unwrap_or_default(),
         };
+
         match planner.plan(write, &context) {
             Ok(item) => {
                 let WrittenObject { resource, namespace, name, .. } = &item.written;
@@ -233,6 +241,7 @@ fn plan(
             Err(refusal) => drop(refusals.insert(index, refusal)),
         }
     }
+
     if refusals.is_empty() { Ok(planned) } else { Err(refusals) }
 }
 

@@ -145,6 +145,7 @@ impl Boot {
         if self.base.term > newest {
             return Err(Error::Terms { at: self.base, newest });
         }
+
         let mut previous = self.base;
         for entry in &self.entries {
             if entry.index != previous.index.next() {
@@ -155,12 +156,14 @@ impl Boot {
             }
             previous = entry.position();
         }
+
         let snapshot = self.snapshot.at;
         let base = self.base;
         let last = self.last();
         if self.position_at(snapshot.index) != Some(snapshot) {
             return Err(Error::SnapshotOutside { snapshot, base, last });
         }
+
         if self.applied < snapshot.index || self.applied > last.index {
             return Err(Error::AppliedOutside {
                 applied: self.applied,
@@ -168,6 +171,7 @@ impl Boot {
                 last: last.index,
             });
         }
+
         if self.hard_state.commit > last.index {
             return Err(Error::LogLost { commit: self.hard_state.commit, last: last.index });
         }

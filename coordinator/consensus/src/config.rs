@@ -68,6 +68,7 @@ impl Config {
         if self.heartbeat_ticks == 0 {
             return invalid("heartbeat_ticks", "must be at least 1".into());
         }
+
         if self.election_ticks <= self.heartbeat_ticks {
             return invalid(
                 "election_ticks",
@@ -77,6 +78,7 @@ impl Config {
                 ),
             );
         }
+
         if self.election_ticks > 1 << 20 {
             return invalid("election_ticks", "must be at most 1048576".into());
         }
@@ -90,12 +92,14 @@ impl Config {
                 return invalid(field, "must be at least 1".into());
             }
         }
+
         if self.max_uncommitted_bytes < self.max_message_bytes.max(self.max_entry_bytes) {
             return invalid(
                 "max_uncommitted_bytes",
                 "must be at least max_message_bytes and at least max_entry_bytes".into(),
             );
         }
+
         let needed = self.max_message_bytes.max(self.max_entry_bytes) + ENVELOPE_BYTES;
         if self.max_receive_bytes < needed {
             return invalid(
@@ -107,6 +111,7 @@ impl Config {
                 ),
             );
         }
+
         Ok(())
     }
 }

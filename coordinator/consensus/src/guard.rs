@@ -91,6 +91,7 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
     if message.to != raft.id || message.from == raft.id {
         return Err(Error::Misdelivered { to: MemberId(message.to), from });
     }
+
     let is_current = message.term >= raft.term;
     match message.get_msg_type() {
         MessageType::MsgHeartbeat if is_current => {
@@ -123,6 +124,7 @@ pub(crate) fn check(node: &RawNode<MemoryLog>, message: &pb::Message) -> Result<
         }
         _ => {}
     }
+
     Ok(())
 }
 
@@ -154,6 +156,7 @@ fn check_form(message: &pb::Message) -> Result<(), &'static str> {
     if message.from == 0 || message.term == 0 {
         return Err("no sender or no term");
     }
+
     if message.request_snapshot != 0 || message.priority != 0 || message.deprecated_priority != 0 {
         return Err("a feature that members do not use");
     }
@@ -163,6 +166,7 @@ fn check_form(message: &pb::Message) -> Result<(), &'static str> {
     if message.get_msg_type() != MessageType::MsgAppend && !message.entries.is_empty() {
         return Err("entries in a message that carries none");
     }
+
     match message.get_msg_type() {
         MessageType::MsgAppend => check_append(message),
         MessageType::MsgSnapshot => check_snapshot(message),

@@ -151,6 +151,7 @@ impl Membership {
         if *flags > 1 {
             return Err(Error::Bytes("unknown flags"));
         }
+
         let mut rest = rest;
         let mut set = || -> Result<BTreeSet<MemberId>, Error> {
             let (count, tail) = rest.split_first_chunk::<4>().ok_or(Error::Bytes("truncated"))?;
@@ -167,6 +168,7 @@ impl Membership {
                 .map(|raw| MemberId(u64::from_le_bytes(*raw)))
                 .collect())
         };
+
         let membership = Self {
             voters: set()?,
             learners: set()?,
@@ -174,6 +176,7 @@ impl Membership {
             learners_next: set()?,
             auto_leave: *flags == 1,
         };
+
         if !rest.is_empty() {
             return Err(Error::Bytes("trailing bytes"));
         }

@@ -94,6 +94,7 @@ impl Node {
         let raw = RawNode::new(&raft_config(&config, boot.applied), log, &logger)
             .map_err(|error| Error::Raft(error.to_string()))?;
         let reported_leadership = Leadership::of(&raw);
+
         let mut node = Self {
             raw,
             config,
@@ -105,6 +106,7 @@ impl Node {
             last_heard: BTreeMap::new(),
             failover: Failover::default(),
         };
+
         // The application has already applied the entries up to `applied`, but their membership
         // changes must be replayed.
         let applied = |entry: &&Entry| {
@@ -115,6 +117,7 @@ impl Node {
         for entry in boot.entries.iter().filter(applied) {
             node.change_membership(entry.index, &entry.data);
         }
+
         node.campaign_if_sole_voter();
         node.pin_timeout();
         Ok(node)

@@ -84,12 +84,14 @@ impl<'n> Ready<'n> {
         if write.hard_state.is_some() {
             node.written = hard_state;
         }
+
         let leadership = Leadership::of(&node.raw);
         let changed_leadership = (leadership != node.reported_leadership).then_some(leadership);
         node.reported_leadership = leadership;
         if leadership.role != Role::Leader {
             node.raw.mut_store().clear_snapshot_requests();
         }
+
         // Raft lets a leader send before writing, because its term is normally durable by then.
         // However, a sole voter with learners becomes leader in the same round that starts the
         // term. If it lost that term in a crash, it could use the term twice.
@@ -98,12 +100,14 @@ impl<'n> Ready<'n> {
         if new_vote {
             held.splice(..0, immediate.drain(..));
         }
+
         let mut deferred = round.take_committed_entries();
         let mut committed = Vec::new();
         let is_data = |entry: &pb::Entry| entry.get_entry_type() == pb::EntryType::EntryNormal;
         if deferred.iter().all(is_data) {
             committed = deferred.drain(..).map(data_entry).collect();
         }
+
         let reads = round
             .take_read_states()
             .iter()
@@ -112,6 +116,7 @@ impl<'n> Ready<'n> {
                 Some(ReadReady { id, index: Index(read.index) })
             })
             .collect();
+
         let messages = encode_all(immediate, node.config.max_message_bytes);
         Self {
             node,

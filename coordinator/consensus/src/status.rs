@@ -118,9 +118,11 @@ impl Status {
                     active: is_active(MemberId(*id)),
                 })
                 .collect();
+
             // Raft keeps its peers in a hash map.
             peers.sort_unstable_by_key(|peer| peer.id);
         }
+
         Self {
             id: MemberId(raft.id),
             leadership,

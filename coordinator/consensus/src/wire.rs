@@ -45,6 +45,7 @@ fn check(mut bytes: &[u8], shape: &Shape) -> Result<(), &'static str> {
                 return Err("too many entries in one message");
             }
         }
+
         match key & 7 {
             0 => {
                 varint(&mut bytes)?;
@@ -66,6 +67,7 @@ fn check(mut bytes: &[u8], shape: &Shape) -> Result<(), &'static str> {
             _ => return Err("an unknown wire type"),
         }
     }
+
     Ok(())
 }
 

@@ -54,6 +54,7 @@ impl Conditions {
             }
             return;
         }
+
         let old =
             position.map(|position| self.0.remove(position)).filter(|old| old.status == status);
         self.0.push(Condition {

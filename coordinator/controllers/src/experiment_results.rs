@@ -64,6 +64,7 @@ impl ExperimentResults {
                 });
                 let metrics: BTreeMap<String, String> = metrics.collect();
                 let value = metrics.get(&metric).and_then(|value| value.trim().parse().ok());
+
                 let last = trial["status"]["conditions"]
                     .as_array()
                     .and_then(|conditions| conditions.last());
@@ -78,6 +79,7 @@ impl ExperimentResults {
                 }
             })
             .collect();
+
         let names: BTreeSet<&String> =
             trials.iter().flat_map(|trial| trial.values.keys()).collect();
         let additional = objective["additionalMetricNames"].as_array().into_iter().flatten();

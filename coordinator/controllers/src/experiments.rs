@@ -103,6 +103,7 @@ impl Experiment<'_> {
         let tally = Tally::of(self.view.owned);
         let mut status = old.clone();
         status.mark_created(now);
+
         let mut outcome = Outcome::default();
         let beaten = self.collect_results(&mut status, &tally);
         outcome.step.delete = self.jobs_of_beaten(&beaten);
@@ -112,6 +113,7 @@ impl Experiment<'_> {
         if status.is_completed() && self.can_resume(&status, &tally) {
             status.restart(now);
         }
+
         let was_completed = status.is_completed();
         if !status.is_completed() {
             self.complete_if_done(&mut status, &tally);
@@ -119,12 +121,14 @@ impl Experiment<'_> {
                 outcome.step.delete.extend(self.active_jobs());
             }
         }
+
         if !status.is_completed() {
             self.scale(&mut status, &tally, &mut outcome);
         }
         if !was_completed {
             outcome.step.events.extend(status.final_event());
         }
+
         outcome.finished = status.is_completed();
         outcome.step.put.extend(self.suggestion(&status));
         let has_effects = outcome.step != Step::default();
@@ -139,6 +143,7 @@ impl Experiment<'_> {
                 outcome.step.phase = phase.into();
             }
         }
+
         outcome
     }
 
@@ -195,6 +200,7 @@ impl Experiment<'_> {
             }
             Scaling::Up(count) => count,
         };
+
         let mut wait_reason = self.refusal_message();
         if count > 0 {
             match self.new_trials(status, count) {
@@ -229,6 +235,7 @@ impl Experiment<'_> {
                 }
             }
         }
+
         status.mark_running(wait_reason.as_deref(), now);
     }
 

@@ -29,6 +29,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
     if !is_deleting(state, owner) || !manifest.contains(FINALIZER) {
         return None;
     }
+
     let mut object: Value = serde_json::from_str(manifest).ok()?;
     let finalizers = object["metadata"]["finalizers"].as_array_mut()?;
     let before = finalizers.len();
@@ -36,6 +37,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
     if finalizers.len() == before {
         return None;
     }
+
     let is_held = !finalizers.is_empty();
     let uid = match owner {
         Owned::Job(job) => state.job(*job)?.uid.clone(),
@@ -50,6 +52,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
             owners.any(|owner| owner["uid"] == *uid.0 && owner["blockOwnerDeletion"] == true)
         })
     };
+
     let mut dependents = state.owned(&uid).peekable();
     if dependents.peek().is_some() {
         let to_delete: Vec<Owned> = dependents
@@ -64,6 +67,7 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
             return None;
         }
     }
+
     let body = match owner {
         Owned::Job(id) => {
             let job = state.job(*id)?;
@@ -92,5 +96,6 @@ pub(crate) fn next_action(state: &State, owner: &Owned) -> Option<Action> {
             })
         }
     };
+
     Some(Action::RemoveFinalizer(Box::new(body)))
 }

@@ -234,6 +234,7 @@ impl Manager {
                 // The object is new, deleted, or replaced by another one of the same name.
                 _ => self.forget(key),
             }
+
             if self.controllers.contains_key(&*key.resource) {
                 self.due.insert(Concern::Object(key.clone()));
             }
@@ -242,6 +243,7 @@ impl Manager {
             self.namespace_changed(new, &key.namespace);
             self.dependency_changed(new, key);
         }
+
         let archived = after.archive.changed_since(&before.archive);
         for id in after.jobs.changed_since(&before.jobs).chain(archived) {
             let uid = |state: &State| Some(state.job(*id)?.uid.clone());
@@ -250,12 +252,14 @@ impl Manager {
                 self.namespace_changed(new, job.key.namespace.as_str());
             }
         }
+
         for id in after.statuses.changed_since(&before.statuses) {
             self.mark_owners(new, &Owned::Job(*id));
         }
         for id in new.services_changed_since(old) {
             self.mark_owners(new, &Owned::Job(id));
         }
+
         for uid in after.metrics.changed_since(&before.metrics) {
             if let Some(key) = new.object_by_uid(uid)
                 && self.controllers.contains_key(&*key.resource)
@@ -263,10 +267,12 @@ impl Manager {
                 self.due.insert(Concern::Object(key.clone()));
             }
         }
+
         self.due.extend(after.scales.changed_since(&before.scales).cloned().map(Concern::Object));
         if old.gateway_url() != new.gateway_url() {
             self.due.extend(after.routings.iter().map(|(key, _)| Concern::Object(key.clone())));
         }
+
         // Pods and nodes can be owners, too.
         for id in after.gangs.changed_since(&before.gangs) {
             self.replicas_changed(old, new, *id);
@@ -360,9 +366,11 @@ impl Manager {
             }
             self.due.insert(concern);
         }
+
         if !self.orphan_candidates.is_empty() {
             self.due.insert(Concern::Orphans);
         }
+
         let runnable: Vec<Concern> = self.due.difference(&self.in_flight).cloned().collect();
         let mut tasks = Vec::new();
         for concern in runnable {
@@ -378,6 +386,7 @@ impl Manager {
                 tasks.push(Task::Submit { concern, body: Box::new(body) });
             }
         }
+
         tasks
     }
 
@@ -395,6 +404,7 @@ impl Manager {
             self.forget(key);
             return None;
         };
+
         let tracked = self.objects.entry(key.clone()).or_default();
         let outcome = controller.reconcile(&View {
             state,
@@ -409,16 +419,19 @@ impl Manager {
         if outcome.finished {
             tracked.cache.clear();
         }
+
         let concern = Concern::Object(key.clone());
         self.wakes.cancel(&concern);
         if let Some(at) = outcome.wake {
             self.wakes.schedule(concern, at);
         }
+
         let mut step = outcome.step;
         step.routing.take_if(|routing| match state.routing(key) {
             Some(published) => *published == *routing,
             None => routing.is_empty(),
         });
+
         let body =
             if step != Step::default() && (step.status != object.status || has_effects(&step)) {
                 tracked.used = tracked.answers.keys().cloned().collect();
@@ -433,6 +446,7 @@ impl Manager {
                 }
                 None
             };
+
         if tracked.is_empty() {
             self.objects.remove(key);
         }

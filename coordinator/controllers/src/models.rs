@@ -133,15 +133,18 @@ pub fn resolve_model(
                     outputs::artifact(scope, run, task, output)?
                 }
             };
+
             let is_output = matches!(
                 parsed,
                 StorageUri::Checkpoint { .. }
                     | StorageUri::JobFile { .. }
                     | StorageUri::Artifact { .. }
             );
+
             (uri.to_owned(), place, is_output)
         }
     };
+
     let revision = request.revision.to_owned();
     Ok(ModelMount {
         source: ModelSource { uri, location: place.location, revision, is_copied },

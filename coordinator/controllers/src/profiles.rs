@@ -48,6 +48,7 @@ impl Controller for Profiles {
         if view.object.deleting.is_some() {
             return Outcome::finished();
         }
+
         let parts = parts::of_team(&namespace, &spec, is_older_than_profile(view, &namespace));
         let mut step = Step::default();
         let mut errors = Vec::new();
@@ -64,6 +65,7 @@ impl Controller for Profiles {
                 break;
             }
         }
+
         step.delete = obsolete(view, &parts);
         if !step.put.is_empty() {
             let name = |put: &PutOwned| {
@@ -78,6 +80,7 @@ impl Controller for Profiles {
                 message,
             });
         }
+
         step.status = Some(status(view, &errors).to_string());
         let wake = (!errors.is_empty()).then(|| view.now.plus(RETRY_INTERVAL));
         Outcome { step, wake, ..Outcome::default() }
@@ -108,6 +111,7 @@ fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<Put
         manifest["metadata"]["ownerReferences"] =
             view.owner_references("kubeflow.org/v1", "Profile");
     }
+
     let resource = Resource::of_manifest(&manifest).map_err(AdmissionError::from)?;
     let mut manifest = admit_in(view, namespace, &manifest)?.manifest().clone();
     let info = resource.info();
@@ -116,6 +120,7 @@ fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<Put
         namespace: if info.namespaced { namespace.to_string() } else { String::new() },
         name: part.name().to_owned(),
     };
+
     let objects = &view.state.tables().objects;
     if let Some(old) = objects.get(&key) {
         if old.deleting.is_some() {
@@ -127,15 +132,18 @@ fn put(view: &View<'_>, namespace: &Namespace, part: &Part) -> Result<Option<Put
         if !view.state.owners_of(&Owned::Object(key.clone())).contains(&view.object.uid) {
             return Err(Error::Foreign(key));
         }
+
         let mut stored: Value = serde_json::from_str(&old.json).unwrap_or_default();
         let wanted = part.managed_field.iter().fold(&manifest, |value, name| &value[*name]);
         let field = part.managed_field.iter().fold(&mut stored, |value, name| &mut value[*name]);
         if *field == *wanted {
             return Ok(None);
         }
+
         *field = wanted.clone();
         manifest = stored;
     }
+
     Ok(Some(PutObject {
         based_on: objects.version(&key),
         uid: view.new_uid(&key),

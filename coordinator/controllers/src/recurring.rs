@@ -36,16 +36,19 @@ impl Controller for Recurring {
         let (Ok(schedule), None) = (schedule, view.object.deleting) else {
             return Outcome::finished();
         };
+
         let delete = spec.history_limit.map(|limit| excess_runs(view, limit)).unwrap_or_default();
         if spec.disabled {
             return Outcome { step: Step { delete, ..Step::default() }, ..Outcome::finished() };
         }
+
         let window = Window::of(&spec, &schedule, view.object.created);
         let mut status = RecurringStatus::read(view.object.status.as_deref());
         let before = status.clone();
         let now = seconds(view.now);
         let mut put = Vec::new();
         let free_slots = spec.max_concurrency.clamp(1, MAX_CONCURRENCY) - count_active_runs(view);
+
         let mut next = window.next(&status, now);
         while let Some(at) = next.filter(|at| *at <= now && (put.len() as i64) < free_slots) {
             status.last_scheduled = format_time(at);
@@ -63,6 +66,7 @@ impl Controller for Recurring {
             }
             next = window.next(&status, now);
         }
+
         if let Some(reason) = view.refused {
             let reason = format!("the next run cannot start yet: {reason}");
             if reason != before.error {
@@ -70,6 +74,7 @@ impl Controller for Recurring {
                 put.clear();
             }
         }
+
         let text = if status != before { serde_json::to_string(&status).ok() } else { None };
         let wake = next.filter(|at| *at > now).and_then(|at| u64::try_from(at).ok());
         Outcome {
@@ -178,10 +183,12 @@ fn build_run(
         spec.pipeline_spec = version.spec.pipeline_spec;
         spec.platform_spec = version.spec.platform_spec;
     }
+
     let uid = StepId::new(&view.object.uid.0, &at.to_string(), Attempt::default()).0;
     let now = seconds(view.now);
     let macros = Macros { scheduled: Some(at), now, run: &uid, index: Some(number) };
     macros.apply_to(&mut spec.parameters);
+
     let pipeline = Pipeline::read(&spec.pipeline_spec)?;
     pipeline.parameters(&spec.parameters)?;
     let base_name = if spec.display_name.is_empty() { &view.key.name } else { &spec.display_name };
@@ -191,12 +198,14 @@ fn build_run(
         scheduled_time: format_time(at),
         ..spec
     };
+
     let name: String = view.key.name.chars().take(40).collect();
     let key = ObjectKey {
         resource: RUNS.into(),
         namespace: view.key.namespace.clone(),
         name: format!("{}-{}", name.trim_end_matches(['-', '.']), &uid[..8]),
     };
+
     let mut manifest = json!({
         "apiVersion": API_VERSION,
         "kind": "PipelineRun",
@@ -207,10 +216,12 @@ fn build_run(
         },
         "spec": spec,
     });
+
     muster_kinds::inherit_scheduling(
         &serde_json::from_str(&view.object.json).unwrap_or_default(),
         &mut manifest,
     );
+
     let object = PutObject {
         based_on: view.state.tables().objects.version(&key),
         uid: Uid(uid),
@@ -220,5 +231,6 @@ fn build_run(
         key,
         owner: None,
     };
+
     Ok(PutOwned { object, status: None })
 }

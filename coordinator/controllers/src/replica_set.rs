@@ -263,10 +263,12 @@ fn new_replica(
         }
         number += 1;
     };
+
     let mut metadata = set.template["metadata"].as_object().cloned().unwrap_or_default();
     metadata.insert("name".into(), key.name.as_str().into());
     metadata.insert("namespace".into(), namespace.as_str().into());
     metadata.insert("ownerReferences".into(), set.owner_references.clone());
+
     let manifest = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": set.template["spec"],
     });
@@ -275,6 +277,7 @@ fn new_replica(
         set.models.iter().for_each(|model| role.pod.add_model(model));
         role.pod.make_service(spec.clone());
     }
+
     let uid = view.new_uid(&key);
     let job = creation(admitted, uid, String::new(), Vec::new());
     Ok(CreateJob { owner: view.object.owner.clone(), ..job })
@@ -312,6 +315,7 @@ impl SetStatus {
             },
         };
         self.waiting.get_or_insert(waiting);
+
         let Some(failed) = replica.failure else { return };
         self.failing += 1;
         if self.failure.as_ref().is_none_or(|latest| latest.at < failed.at) {

@@ -128,18 +128,21 @@ impl Controller for Runs {
         if view.object.deleting.is_some() {
             return Outcome::finished();
         }
+
         let has_moved = !self.moved_roots.is_empty() && status.moved_roots != self.moved_roots;
         self.follow_moves(&mut status);
         if has_ended {
             let step = if has_moved { status_step(view, &status) } else { Step::default() };
             return Outcome { step, ..Outcome::finished() };
         }
+
         if status.retries != spec.retries {
             status.retries = spec.retries;
             status.impossible.clear();
             status.metrics.clear();
             status.overdue = false;
         }
+
         if spec.terminate {
             return terminate(view, status);
         }
@@ -151,16 +154,19 @@ impl Controller for Runs {
             status.warnings.extend(self.root_warning(view, &status.pipeline_root));
             status.warnings.extend(manifest_warnings(view));
         }
+
         // The deadline starts again when a run is retried.
         let running = status.history.last().filter(|last| last.state == state::RUNNING);
         let since = running.and_then(|last| timestamp(&last.since)).unwrap_or(view.now);
         let deadline = parsed.platform.deadline().map(|seconds| since.plus(Millis(seconds * 1000)));
         status.overdue |= deadline.is_some_and(|deadline| deadline <= view.now);
+
         // An exit task must not clean up while a stopped step is still at work.
         if status.overdue && has_exiting_jobs(view) {
             let wake = Some(view.now.plus(STOP_POLL_INTERVAL));
             return Outcome { wake, ..Outcome::default() };
         }
+
         let deadline = if status.overdue { None } else { deadline };
         let run = describe_run(view.key, view.object, &parsed, &status);
         let max_cache_age = spec.max_cache_age_seconds.map(|age| Millis(age.saturating_mul(1000)));
@@ -219,6 +225,7 @@ fn plan(
         let mut starts = Vec::new();
         let mut reused = Vec::new();
         let mut unstartable = Vec::new();
+
         let (due, later): (Vec<_>, Vec<_>) =
             progress.start.drain(..).partition(|step| step.not_before <= view.now.0);
         for step in due.into_iter().take(MAX_STEPS_PER_COMMAND) {
@@ -237,6 +244,7 @@ fn plan(
                 }
             }
         }
+
         if reused.is_empty() && unstartable.is_empty() {
             let new = status.cached.iter().filter(|(path, _)| !previously_cached.contains(*path));
             let found = existing::check(view, &progress, &new.collect());
@@ -252,6 +260,7 @@ fn plan(
             status.cached.retain(|path, _| previously_cached.contains(path));
             gone.extend(found.gone);
         }
+
         status.cached.extend(reused);
         status.impossible.extend(unstartable);
     }
@@ -273,6 +282,7 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
             let metrics = lineage.metrics().into_iter().take(MAX_STATUS_METRICS);
             status.metrics = metrics.map(|(name, value)| (name, value.clone())).collect();
         }
+
         let (state, error) = match progress.state {
             TaskState::Succeeded | TaskState::Cached | TaskState::Skipped => {
                 (state::SUCCEEDED, None)
@@ -283,6 +293,7 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
         };
         status.error = error.unwrap_or_default();
         status.enter(state, &now);
+
         for StepStart { step: started, job, claim } in starts {
             for new in step_result(view, &started).into_iter().chain(claim) {
                 // Iterations of a loop can have the same cache key. They start together, and one
@@ -301,6 +312,7 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
             step.create.push(job);
         }
     }
+
     let Step { status, phase, .. } = status_step(view, &status);
     Step { status, phase, ..step }
 }

@@ -158,6 +158,7 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
         } else {
             [None, None]
         };
+
     // A job that ended without meeting either condition is judged by its phase.
     let step = match (failed, succeeded, phase) {
         (Some(cause), _, _) => status.failed(&cause, view.now),
@@ -176,6 +177,7 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
     if !keeps_job(view, spec, &step.phase) {
         return Some(Step { delete: vec![Owned::Job(job)], ..step });
     }
+
     // As in Katib, a retained job that has met a condition may run on.
     if phase.is_final() || spec.retain_run && step.phase != phase::EARLY_STOPPED {
         return Some(step);

@@ -225,6 +225,7 @@ impl<A> LeaderServices<A> {
         if !self.leads {
             return tasks;
         }
+
         let is_due = |at: &mut Millis| *at <= now;
         if self.check_at.take_if(is_due).is_some() {
             tasks.extend(self.contacts.take_expired(now).into_iter().map(Task::DeclareUnreachable));
@@ -236,10 +237,12 @@ impl<A> LeaderServices<A> {
             }
             self.schedule_lease_check(now);
         }
+
         if self.confirming.is_none() && self.confirm_at.take_if(is_due).is_some() {
             self.confirming = Some(std::mem::take(&mut self.heartbeats));
             tasks.push(Task::ConfirmLeadership);
         }
+
         if self.wake_at.take_if(is_due).is_some() {
             self.request_plan(now);
         }
@@ -252,6 +255,7 @@ impl<A> LeaderServices<A> {
                 Err(pause) => self.plan_at = Some(Millis(now.0 + pause.0)),
             }
         }
+
         tasks
     }
 

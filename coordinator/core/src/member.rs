@@ -303,6 +303,7 @@ impl<R, W> Member<R, W> {
         host.send(ready.take_messages());
         let mut committed = ready.take_committed();
         self.reads.confirmed(&ready.take_reads());
+
         let leadership = ready.leadership();
         let write = ready.write();
         let mut installed = None;
@@ -317,6 +318,7 @@ impl<R, W> Member<R, W> {
                 host.persist(write).map_err(Fatal::Host)?;
             }
         }
+
         let persisted = ready.persisted();
         host.send(persisted.messages);
         committed.extend(persisted.committed);
@@ -326,6 +328,7 @@ impl<R, W> Member<R, W> {
                 in_flight.batch.fail(&self.undecided(), host);
             }
         }
+
         Ok(Some((committed, leadership)))
     }
 
@@ -374,6 +377,7 @@ impl<R, W> Member<R, W> {
         let position = Position::new(entry.index, entry.term);
         let in_flight = self.in_flight.take_if(|in_flight| in_flight.position == position);
         let ours = in_flight.is_some();
+
         if let Some(InFlightEntry { batch, .. }) = in_flight {
             host.applied(position, &batch.changes, &self.state);
             host.publish(&batch.effects);
@@ -393,6 +397,7 @@ impl<R, W> Member<R, W> {
             host.applied(position, &changes, &self.state);
             host.publish(&entry_effects);
         }
+
         self.applied = position;
         host.observe(HostEvent::Committed { index: entry.index, ours });
         Ok(())
@@ -409,10 +414,12 @@ impl<R, W> Member<R, W> {
             self.reject_queued(&error, host);
             return Ok(false);
         }
+
         let tick_is_due = self.state.next_due().is_some_and(|due| due <= now);
         if self.queue.is_empty() && !tick_is_due || !self.is_fully_applied() {
             return Ok(false);
         }
+
         let space = host.check_free_space();
         self.disk_full_until = space.is_err().then(|| Timestamp(now.0 + DISK_FULL_RETRY_MILLIS));
         if let Err(full) = space {
@@ -422,6 +429,7 @@ impl<R, W> Member<R, W> {
             self.ensure_leader_transfer();
             return Ok(false);
         }
+
         let index = Index(self.node.last().0 + 1);
         let before = self.state.clone();
         let batch = Batch::decide(&mut self.queue, &mut self.state, &self.policy, index, now);
@@ -430,6 +438,7 @@ impl<R, W> Member<R, W> {
             batch.answer(host);
             return Ok(true);
         }
+
         let data = Bytes::from(batch.changes.encode());
         match self.node.propose(data, Bytes::new()) {
             Ok(position) if position.index.0 == index.0 => {

@@ -54,6 +54,7 @@ fn next_action(state: &State, status: &Status) -> Option<Action> {
     {
         return None;
     }
+
     state.tables().members.iter().find_map(|(id, record)| {
         let id = MemberId(id.0);
         let leaves = record.phase == MemberPhase::Leaving;

@@ -134,23 +134,28 @@ fn members_that_join_at_the_same_time_hold_up_nobody() {
         member.tick();
         member.work(Timestamp(5), &mut host).expect("it works");
     }
+
     let ids: Vec<u32> = host.answers.iter().map(|(reply, _)| *reply).collect();
     assert_eq!(ids, [1, 2, 3, 4], "{:?}", host.answers);
     assert!(member.is_idle());
     let reads = host.reads.last().and_then(|(_, found)| *found);
     assert!(reads >= Some(2), "it saw what was acknowledged before: {:?}", host.reads);
+
     let learners = member.status().membership.learners;
     assert_eq!(learners, [MemberId(2), MemberId(3), MemberId(4)].into());
     assert!(host.sent.iter().any(|message| message.to == MemberId(2)), "the learner hears of it");
+
     // No learner has responded, so none has caught up. Remove them again.
     for id in 2..=4 {
         let body = Body::RemoveMember(RemoveMember { id: muster_model::MemberId(id) });
         member.command(None, body, 100);
     }
+
     for _ in 0..20 {
         member.tick();
         member.work(Timestamp(6), &mut host).expect("it works");
     }
+
     assert!(member.status().membership.learners.is_empty());
     assert_eq!(host.state.tables().members.iter().count(), 1, "their records went, too");
     let _ = member.step(&Bytes::from_static(b"not a message")).expect_err("it is none");

@@ -120,9 +120,11 @@ impl Autoscaler {
             samples.drain(..expired);
             !samples.is_empty()
         });
+
         if ready == 0 {
             self.last_unready = now;
         }
+
         let is_usage = matches!(scaling.metric, ScaleMetric::Cpu | ScaleMetric::Memory);
         let idle = now - self.last_load.unwrap_or(self.since);
         let is_unused = idle >= window.max(2.0 * REPORT_DELAY) + seconds(scaling.retention);
@@ -136,24 +138,29 @@ impl Autoscaler {
         } else {
             self.by_requests(situation, now)
         };
+
         let needed = decision.replicas;
         if decision.replicas > 0 {
             let most = desired.max(ready.max(1).saturating_mul(MAX_GROWTH));
             decision.replicas = decision.replicas.min(most).max(scaling.activation);
         }
+
         let default_delay = if is_usage { USAGE_SCALE_DOWN_DELAY } else { Millis(0) };
         let delay = seconds(scaling.scale_down_delay.unwrap_or(default_delay));
         let peak = self.peak(decision.replicas, delay, now);
+
         // A slow start, a wait for GPUs and a change of leader must not look like a lack of load.
         let is_settled = now - self.last_unready >= window && now - self.since >= delay;
         if decision.replicas < desired {
             decision.replicas = if is_settled { peak.min(desired) } else { desired };
         }
+
         let replicas = scaling.replicas(Some(decision.replicas));
         if replicas < needed && scaling.max == Some(replicas) {
             decision.reason +=
                 &format!("; {needed} would be needed, but {replicas} is the maximum");
         }
+
         (replicas != desired).then_some(Decision { replicas, reason: decision.reason })
     }
 
@@ -174,6 +181,7 @@ impl Autoscaler {
             let target = configured.or(limit).unwrap_or(DEFAULT_CONCURRENCY_TARGET);
             (target.min(limit.unwrap_or(f64::MAX)), "requests in flight")
         };
+
         let share = target * f64::from(scaling.utilization) / 100.0;
         let window = seconds(scaling.window);
         let burst_window = (window * f64::from(scaling.panic_window) / 100.0).max(MIN_SPAN);
@@ -183,10 +191,12 @@ impl Autoscaler {
         if f64::from(round_up(burst / share)) >= threshold {
             self.last_burst = Some(now);
         }
+
         let is_panicking = self.last_burst.is_some_and(|at| now - at < window);
         let (load, span) =
             if is_panicking && burst > stable { (burst, burst_window) } else { (stable, window) };
         let least = if is_panicking { desired } else { (ready.min(desired) / 2).max(1) };
+
         let span = span.min(now - self.since).max(MIN_SPAN);
         Decision {
             replicas: round_up(load / share).max(least),

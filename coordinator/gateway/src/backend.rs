@@ -108,6 +108,7 @@ impl Backend {
             );
             return false;
         };
+
         *self.settings.lock() = Arc::new(settings.clone());
         let old = self.balancer.replicas();
         let pool = |replica| {
@@ -124,6 +125,7 @@ impl Backend {
             let existing = old.iter().find(|pool| pool.destination == destination).cloned();
             existing.unwrap_or_else(|| Pool::new(destination, stop))
         };
+
         let ready = settings.jobs.iter().filter_map(|job| state.ready_replica(*job));
         let pools: Vec<Arc<Pool>> = ready.map(pool).collect();
         let failure = settings.failure.as_ref().map(|failure| {
@@ -158,6 +160,7 @@ impl Backend {
         if !call.purpose.is_load() {
             return self.check(gateway, call).await;
         }
+
         let measurement = self.meter.begin();
         let settings = self.settings();
         let outcome = async {
@@ -176,8 +179,10 @@ impl Backend {
             if let Some(response_log) = response_log {
                 response_log.attach(&mut response);
             }
+
             Ok::<_, Refusal>(response)
         };
+
         measurement.conclude(outcome.await)
     }
 
@@ -201,6 +206,7 @@ impl Backend {
                 }
                 Err(failure) => failure,
             };
+
             let failing_since = *first_failure.get_or_insert_with(Instant::now);
             let name = &self.id.name;
             match failure {
@@ -235,12 +241,14 @@ impl Backend {
             Admission::Granted(lease) => return Ok(lease),
             Admission::Queued { is_first, grant } => (is_first, grant),
         };
+
         // A member that is stopping neither learns of new replicas nor tries failed ones again.
         let stop = gateway.dialer.tasks.token();
         let is_starting = !self.balancer.has_replicas();
         if is_starting && is_first {
             gateway.meters.report_now();
         }
+
         let limit = if is_starting { limit.max(START_TIMEOUT) } else { limit };
         let waited = tokio::select! {
             waited = timeout(duration(limit), grant) => waited,
@@ -248,6 +256,7 @@ impl Backend {
                 return Err(Refusal::Unavailable("this member is stopping; try again".into()));
             }
         };
+
         match waited {
             Ok(grant) => grant.unwrap_or(Err(Refusal::Retired)),
             Err(_) if self.balancer.has_replicas() => Err(Refusal::Overloaded),

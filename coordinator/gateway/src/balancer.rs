@@ -213,10 +213,12 @@ impl<R> Balancer<R> {
             };
             grants.push((waiter.sender, grant));
         }
+
         if queue.slots.iter().all(|slot| slot.in_flight == 0) {
             queue.patience = Patience::default();
             queue.slots.iter_mut().for_each(|slot| slot.limit.reset());
         }
+
         // A lease that cannot be delivered is dropped, which takes the lock.
         drop(queue);
         for (sender, grant) in grants {

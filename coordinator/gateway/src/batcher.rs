@@ -113,6 +113,7 @@ fn add(
         });
         batch
     }));
+
     let mut members = batch.members.lock();
     members.push(member);
     let count: usize = members.iter().map(|member| member.instances.count).sum();
@@ -133,10 +134,12 @@ async fn run(
     if members.is_empty() {
         return;
     }
+
     let lists: Vec<&[u8]> = members.iter().map(|member| &*member.instances.json).collect();
     let body = [&b"{\"instances\":["[..], &lists.join(&b','), &b"]}"[..]].concat();
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+
     let mut call = Call::post(target, headers, body.into(), Lineage::default());
     let counts: Vec<usize> = members.iter().map(|member| member.instances.count).collect();
     let replies = match backend.send(gateway, &mut call).await {
@@ -147,6 +150,7 @@ async fn run(
         Ok(_) => Ok(None),
         Err(refusal) => Err(refusal),
     };
+
     let mut replies = replies.map(|replies| replies.unwrap_or_default().into_iter());
     for member in members {
         let reply = replies.as_mut().map(Iterator::next).map_err(|refusal| refusal.clone());

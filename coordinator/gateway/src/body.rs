@@ -104,6 +104,7 @@ impl Body {
         if self.rest.is_none() {
             return Ok(());
         }
+
         let mut read =
             Reserved { data: std::mem::take(&mut self.head).to_vec(), permits: Vec::new() };
         while self.rest.is_some() && !is_enough(&read.data) {
@@ -123,6 +124,7 @@ impl Body {
                 }
             }
         }
+
         self.head = Bytes::from_owner(read);
         Ok(())
     }

@@ -125,6 +125,7 @@ async fn serve_connection(
         .timer(TokioTimer::new())
         .keep_alive_interval(HEADER_TIMEOUT)
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS);
+
     if is_member {
         builder
             .http2()
@@ -132,12 +133,14 @@ async fn serve_connection(
             .max_pending_accept_reset_streams(MAX_RELAYED_STREAMS as usize)
             .initial_connection_window_size(SHARED_WINDOW_BYTES);
     }
+
     let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     let mut served = std::pin::pin!(served);
     if stop.run_until_cancelled(served.as_mut()).await.map(log_error).is_none() {
         served.as_mut().graceful_shutdown();
         log_error(served.await);
     }
+
     Ok(())
 }
 

@@ -236,6 +236,7 @@ pub(crate) async fn post(
     let failed = |cause| Refusal::Broken(format!("cannot call {host}: {cause}"));
     let namespace = &*object.namespace;
     let target = url.query().map_or(url.path().into(), |query| format!("{}?{query}", url.path()));
+
     let (is_gateway, is_operator) = {
         let state = gateway.state();
         let mut gateways = state.tables().members.iter().filter_map(|(_, m)| m.gateway.as_deref());
@@ -244,6 +245,7 @@ pub(crate) async fn post(
         let owner = state.tables().objects.get(object).and_then(|object| object.owner.as_ref());
         (is_gateway, owner.is_some_and(|owner| owner.0 == OPERATOR_USER))
     };
+
     if let Some(found) = address::in_path(&target)
         && is_gateway
     {
@@ -252,10 +254,12 @@ pub(crate) async fn post(
         }
         return post_to_route(gateway, found.address, Some(found.rest), post).await;
     }
+
     let local = address::in_cluster_host(&host, namespace).map(|name| Address { namespace, name });
     if let Some(address) = local.filter(|address| gateway.find(*address).is_ok()) {
         return post_to_route(gateway, address, Some(target), post).await;
     }
+
     let response = gateway.egress.post(url, post, is_operator).await;
     let response = response.map_err(|error| failed(root_cause(&error)))?;
     read_reply(gateway, response).await

@@ -74,6 +74,7 @@ impl Gateway {
             links,
             api_connections,
         } = parts;
+
         let gateway = Self {
             member,
             url,

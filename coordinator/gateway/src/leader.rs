@@ -81,10 +81,12 @@ impl Scaler {
         let mut states = driver.states();
         let mut term = Term::new(self.traffic.clone());
         term.observe(driver.snapshot().await?);
+
         let mut ticks = tokio::time::interval(REPORT_INTERVAL);
         let mut usage_ticks = tokio::time::interval(USAGE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         usage_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut silence_ticks = tokio::time::interval(SILENCE_CHECK_INTERVAL);
         silence_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut readings = JoinSet::new();
@@ -115,6 +117,7 @@ impl Scaler {
                 }
                 Some(Ok(read)) = readings.join_next() => term.usage.record(read),
             }
+
             for outcome in driver.submit_all(commands).await {
                 // Whatever is still needed is decided again at the next tick or report.
                 if let Err(error) = outcome {
@@ -205,12 +208,14 @@ impl Term {
         if state.member(member).is_some_and(|known| known.gateway.as_ref() != Some(&url)) {
             commands.push(Body::AnnounceGateway(AnnounceGateway { member, url }));
         }
+
         for load in backends {
             let object = ObjectKey {
                 resource: load.resource.clone(),
                 namespace: load.namespace.clone(),
                 name: load.name.clone(),
             };
+
             let id = BackendId { object, name: BackendName(load.backend.clone()) };
             if !load.log_error.is_empty() {
                 commands.extend(self.warn_of_lost_events(&id, &load.log_error));
@@ -218,16 +223,19 @@ impl Term {
             if !id.exists(&state) || load.requests == 0 && load.busy_micros == 0 {
                 continue;
             }
+
             self.traffic.record(&id, &load, Clock.now());
             if !id.published(&state).is_some_and(can_scale) {
                 continue;
             }
+
             let sample = Sample {
                 end: now,
                 span: load.span_micros.max(1) as f64 / 1e6,
                 busy: load.busy_micros as f64 / 1e6,
                 requests: f64::from(load.requests),
             };
+
             let autoscaler =
                 self.autoscalers.entry(id.clone()).or_insert_with(|| Autoscaler::new(now));
             autoscaler.record(member, sample);
@@ -235,6 +243,7 @@ impl Term {
                 commands.extend(decide(&id, autoscaler, &state, &self.usage, now));
             }
         }
+
         commands
     }
 

@@ -124,6 +124,7 @@ fn encode_requests(encoder: &mut DescriptorEncoder<'_>, all: &[(Labels, Totals)]
             family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(count, None)?;
         }
     }
+
     let name = "gateway_request_duration";
     let help = "Time until the start of a response";
     let mut family =
@@ -135,12 +136,14 @@ fn encode_requests(encoder: &mut DescriptorEncoder<'_>, all: &[(Labels, Totals)]
         let count = totals.latencies.iter().sum();
         family.encode_family(labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
     }
+
     let name = "gateway_requests_in_flight";
     let help = "Requests that wait or are being handled";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for (labels, totals) in all {
         family.encode_family(labels)?.encode_gauge(&totals.in_flight)?;
     }
+
     let name = "gateway_lost_log_events";
     let help = "Events that a logger could not deliver";
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -149,5 +152,6 @@ fn encode_requests(encoder: &mut DescriptorEncoder<'_>, all: &[(Labels, Totals)]
             .encode_family(labels)?
             .encode_counter::<NoLabelSet, _, u64>(&totals.lost_events, None)?;
     }
+
     Ok(())
 }

@@ -119,6 +119,7 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
             address.namespace, address.name
         )
     };
+
     let notebook = Notebook::find(&gateway.state(), address);
     let prefix = muster_model::routes::notebook::path(address.namespace, address.name);
     let credentials = match entrance {
@@ -135,6 +136,7 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
                     login()
                 ))
             };
+
             let credentials = browser_of(entrance).await.ok_or_else(not_logged_in)?;
             let user = credentials.caller(gateway)?.to_string();
             let host = text(&call.headers, "host").split(':').next().unwrap_or_default();
@@ -144,6 +146,7 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
             let mut cookies = cookies(&call.headers).filter_map(session_in);
             let has_session =
                 cookies.any(|cookie| gateway.links.is_session(cookie, notebook, &user, now));
+
             if let Some(code) = target.query().and_then(|query| query.strip_prefix(CODE_PARAMETER))
             {
                 let session = gateway.links.redeem(code, notebook, &user, now);
@@ -153,9 +156,11 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
                 }
                 return Ok(logged_in(&prefix, session));
             }
+
             has_session.then_some(credentials).ok_or_else(not_logged_in)?
         }
     };
+
     let caller = credentials.caller(gateway)?;
     links::authorize(&gateway.state(), &caller, address)?;
     let query = target.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -166,6 +171,7 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
         start(gateway, caller, address).await?;
         return Ok(redirect(&format!("{prefix}/")));
     }
+
     let wants_page = wants_page(&call.headers);
     prepare(call, &route, &format!("{rest}{query}"))?;
     let Some(mut response) = send(gateway, address, call).await? else {
@@ -176,11 +182,13 @@ async fn handle(gateway: &Arc<Gateway>, entrance: Entrance<'_>, call: &mut Call)
             Err(Refusal::Unavailable(page::status_of(&route).to_owned()))
         };
     };
+
     let policy = HeaderValue::from_static("frame-ancestors 'self'");
     response.headers_mut().append(header::CONTENT_SECURITY_POLICY, policy);
     if let Some(Draining(connection)) = response.extensions().get::<Draining>() {
         close_with_access(gateway, credentials, address, connection.clone());
     }
+
     Ok(response)
 }
 
@@ -313,6 +321,7 @@ async fn send(
         let Some(pool) = job.and_then(|job| gateway.table.write().notebook(job, stop)) else {
             return Ok(None);
         };
+
         let cause = match pool.send(&gateway.dialer, call).await {
             Ok(response) => return Ok(Some(response)),
             Err(Failure::Refused(refusal)) => return Err(refusal),
@@ -324,11 +333,13 @@ async fn send(
                 )));
             }
         };
+
         if started.elapsed() > RESTART_TIMEOUT {
             let message =
                 format!("the notebook's server cannot be reached ({cause}); try again shortly");
             return Err(Refusal::Unavailable(message));
         }
+
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
@@ -347,6 +358,7 @@ async fn start(gateway: &Gateway, caller: Caller, address: Address<'_>) -> Resul
     let entry = Entry::http(gateway.api.guard.audit_log(), &Method::PATCH, &target, None);
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/merge-patch+json"));
+
     let bytes =
         json!({"metadata": {"annotations": {STOPPED_ANNOTATION: null}}}).to_string().into_bytes();
     let request = ReceivedRequest {
@@ -357,6 +369,7 @@ async fn start(gateway: &Gateway, caller: Caller, address: Address<'_>) -> Resul
         bytes,
         is_forwarded: false,
     };
+
     let patch = async move {
         audit::caller(&request.caller);
         let response = muster_apiserver::respond(&gateway.api, request).await;
@@ -365,6 +378,7 @@ async fn start(gateway: &Gateway, caller: Caller, address: Address<'_>) -> Resul
         audit::conclude_http(status);
         status
     };
+
     let status = entry.record(Box::pin(patch)).await;
     if status != StatusCode::OK.as_u16() {
         return Err(Refusal::Unavailable(format!(
@@ -372,11 +386,13 @@ async fn start(gateway: &Gateway, caller: Caller, address: Address<'_>) -> Resul
              {name}` says why"
         )));
     }
+
     // Otherwise the next page would offer to start it again.
     let started = Instant::now();
     while route_of(gateway, address)?.is_stopped && started.elapsed() < RESTART_TIMEOUT {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+
     Ok(())
 }
 

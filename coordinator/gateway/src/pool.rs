@@ -176,6 +176,7 @@ impl Pool {
             // them.
             Destination::Member(_) => true,
         };
+
         let has_body = call.body.bytes().is_some();
         if call.is_grpc || is_http2 && !call.is_upgrade() {
             let mut sender = self.shared_connection(dialer, call.is_grpc, !call.was_lost).await?;
@@ -183,6 +184,7 @@ impl Pool {
             let response = sent.map_err(|error| failure(error, call, has_body))?;
             return receive(response, call, has_body).await;
         }
+
         let mut sender = self.exclusive_connection(dialer, !call.was_lost).await?;
         let sent = sender.try_send_request(http1_request(call)).await;
         let response = sent.map_err(|error| failure(error, call, has_body))?;
@@ -193,6 +195,7 @@ impl Pool {
             response.extensions_mut().insert(Draining(self.closed.child_token()));
             return Ok(response);
         }
+
         let mut response = receive(response, call, has_body).await?;
         response.body_mut().observe(Box::new(Reuse { pool: Arc::clone(self), sender }));
         Ok(response)

@@ -101,11 +101,13 @@ pub(crate) async fn pass_on(gateway: &Gateway, id: &BackendId, call: &mut Call) 
         if call.lineage.is_event {
             call.headers.insert(EVENT_HEADER, HeaderValue::from_static("true"));
         }
+
         let started = Instant::now();
         let has_body = call.body.bytes().is_some();
         let sent = pool.send(&gateway.dialer, call).await;
         call.headers.remove(BACKEND_HEADER);
         call.headers.remove(EVENT_HEADER);
+
         match sent {
             Ok(response) if has_body && response.headers().contains_key(RETIRED_HEADER) => break,
             Ok(response) => return Some(Ok(response)),
@@ -121,6 +123,7 @@ pub(crate) async fn pass_on(gateway: &Gateway, id: &BackendId, call: &mut Call) 
             }
         }
     }
+
     None
 }
 

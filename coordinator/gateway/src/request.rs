@@ -89,6 +89,7 @@ pub(crate) fn handle(
             }
             Client::Member => Box::pin(relay::receive(&gateway, &mut call)).await,
         };
+
         Ok(match (outcome, upgrade) {
             (Ok(response), upgrade) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
                 switch_protocols(&gateway, upgrade, response)
@@ -152,17 +153,20 @@ async fn serve_external(
     if call.target.path() == HEALTH_PATH {
         return Ok(healthy(call));
     }
+
     let caller = authenticate(gateway, peer, is_local, call).await?;
     let Some(Destination { namespace, name, prefix }) = resolve(gateway, &caller, call).await?
     else {
         return describe_gateway(call);
     };
+
     let role = required_role(call);
     let is_allowed =
         Namespace::new(&*namespace).is_ok_and(|held| caller.has_role(role, Some(&held)));
     if !is_allowed && !caller.has_role(role, None) {
         return Err(Refusal::Forbidden { role, namespace });
     }
+
     withhold_headers(call);
     let scheme = if peer.is_tls { "https" } else { "http" };
     call.headers.insert("x-forwarded-proto", HeaderValue::from_static(scheme));
@@ -172,11 +176,13 @@ async fn serve_external(
     if let Some(prefix) = prefix.clone() {
         call.headers.insert("x-forwarded-prefix", prefix);
     }
+
     let host = call.headers.get(header::HOST).cloned();
     let mut response = serve(gateway, Address { namespace: &namespace, name: &name }, call).await?;
     if let Some(prefix) = prefix {
         restore_prefix(&mut response, &prefix, host.as_ref());
     }
+
     Ok(response)
 }
 
@@ -222,6 +228,7 @@ async fn authenticate(
             .iter()
             .any(|none| value.as_bytes().eq_ignore_ascii_case(none.as_bytes()))
     });
+
     if has_token || peer.subject.is_some() {
         let admitted =
             gateway.api.guard.admit(Some(peer), bearer_of(&call.headers).as_deref(), GUARD_PATH);
@@ -233,6 +240,7 @@ async fn authenticate(
             ))
         });
     }
+
     let refusal = |reason: &str| {
         Refusal::Unauthenticated(format!(
             "send a token as `Authorization: Bearer TOKEN`; `muster token create --user NAME` \
@@ -243,6 +251,7 @@ async fn authenticate(
     if peer.is_tls {
         return Err(refusal("uses TLS"));
     }
+
     match check_headers(&call.headers) {
         Ok(()) => {}
         // A browser would have added `Origin` to a POST.
@@ -250,6 +259,7 @@ async fn authenticate(
             if call.method == Method::POST || is_reserved(&host) => {}
         Err(origin) => return Err(refusal(&origin.to_string())),
     }
+
     let from = peer.address;
     let at = peer.at;
     let check = is_local.get_or_init(|| async move {
@@ -301,16 +311,19 @@ async fn resolve(
         call.purpose = Purpose::of(&call.method, call.target.path(), call.is_grpc);
         return Ok(Some(destination));
     }
+
     let text = |name: &str| call.headers.get(name).and_then(|value| value.to_str().ok());
     if let Some(value) = text(SERVICE_HEADER) {
         return Ok(Some(address::in_header(value).into()));
     }
+
     let host = text("host").unwrap_or_default().to_ascii_lowercase();
     // Of several readings of a host, one that the caller may use comes first.
     let named = address::in_host(&host).filter(|address| gateway.find(*address).is_ok());
     if let Some(address) = named.min_by_key(|address| !caller.views(address.namespace)) {
         return Ok(Some(address.into()));
     }
+
     let method = call.target.path().strip_prefix(grpc::INFERENCE_SERVICE);
     let model = if call.is_grpc && method.is_some_and(|method| method.starts_with("Model")) {
         call.body.read_ahead(&gateway.budget, grpc::has_model_name).await?;
@@ -318,6 +331,7 @@ async fn resolve(
     } else {
         address::model_in_path(call.target.path())
     };
+
     let Some(name) = model else { return Ok(None) };
     let table = gateway.table.read();
     let mut visible = table.namespaces_with(name).into_iter().filter(|found| caller.views(found));

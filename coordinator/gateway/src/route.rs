@@ -42,6 +42,7 @@ impl Gateway {
         {
             found = self.find(Address { namespace: address.namespace, name })?;
         }
+
         let route = found.route().ok_or(Refusal::Retired)?;
         let served = route.predict_path.as_deref().and_then(model_in_path);
         if let Some((served, asked)) = served.zip(model_in_path(call.target.path()))
@@ -51,6 +52,7 @@ impl Gateway {
             // Only the server knows whether it has another model.
             call.purpose = Purpose::Other;
         }
+
         let name = match &route.target {
             Target::Backends(weights) => {
                 let weights = weights.iter().filter(|(_, weight)| **weight > 0);
@@ -72,6 +74,7 @@ impl Gateway {
             }
             Target::Unavailable(reason) => return Err(Refusal::Unavailable(reason.clone())),
         };
+
         let id = BackendId { object: (*found.object).clone(), name };
         // A request may wait for minutes, and must not keep an old state in memory.
         drop(found);
@@ -82,6 +85,7 @@ impl Gateway {
         {
             return outcome;
         }
+
         backend.serve(self, call).await
     }
 }

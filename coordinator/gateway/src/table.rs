@@ -105,10 +105,12 @@ impl Table {
         if self.backends.is_empty() && self.notebooks.is_empty() {
             return;
         }
+
         let jobs: BTreeSet<JobId> = new.services_changed_since(&old);
         if changed.is_empty() && jobs.is_empty() {
             return;
         }
+
         for job in &jobs {
             let current = new.ready_replica(*job).map(notebook::destination);
             if self
@@ -120,6 +122,7 @@ impl Table {
                 pool.close();
             }
         }
+
         self.backends.retain(|id, backend| {
             let is_affected = changed.contains(&id.object)
                 || backend.settings().jobs.iter().any(|job| jobs.contains(job));

@@ -29,6 +29,7 @@ pub(crate) fn suggest(
     let search = search(&experiment)?;
     let objective = experiment.spec.and_then(|spec| spec.objective).unwrap_or_default();
     let mut trials = request.trials;
+
     // Sort by start time, with the trials that have not started last.
     let start_time =
         |trial: &wire::Trial| trial.status.as_ref().map(|status| status.start_time.clone());
@@ -36,12 +37,14 @@ pub(crate) fn suggest(
         let start_time = start_time(trial).unwrap_or_default();
         (start_time.is_empty(), start_time)
     });
+
     let trials: Vec<Trial> = trials
         .into_iter()
         .map(|message| trial(message, &objective.objective_metric_name))
         .collect();
     let mut seed = DefaultHasher::new();
     experiment.name.hash(&mut seed);
+
     let count = usize::try_from(request.current_request_number).unwrap_or_default();
     let suggestions = search.suggest(seed.finish(), &trials, count).trials;
     let assignments = suggestions.into_iter().map(|suggestion| ParameterAssignments {
@@ -56,6 +59,7 @@ pub(crate) fn suggest(
             .unwrap_or_default(),
         labels: suggestion.labels.into_iter().collect(),
     });
+
     let parameter_assignments = assignments.collect();
     Ok(wire::GetSuggestionsReply { parameter_assignments, ..Default::default() })
 }
@@ -94,6 +98,7 @@ fn description(spec: wire::ExperimentSpec) -> Description {
         kind: operation.operation_type,
         parameters: convert_parameters(operation.parameter_specs.unwrap_or_default().parameters),
     };
+
     let count = |count: i32| u32::try_from(count).unwrap_or_default();
     let architecture = spec.nas_config.map(|nas| {
         let graph = nas.graph_config.unwrap_or_default();
@@ -110,6 +115,7 @@ fn description(spec: wire::ExperimentSpec) -> Description {
                 .collect(),
         }
     });
+
     Description {
         algorithm: algorithm.algorithm_name,
         settings: settings.map(|setting| Setting::new(setting.name, setting.value)).collect(),

@@ -94,12 +94,14 @@ impl DbManager for TrialMetrics {
             Error::Refused { kind, message, .. } => Status::new(kind, message),
             error => Status::unavailable(error.to_string()),
         })?;
+
         let bound = |text: &str| match text {
             "" => Ok(None),
             text => text.parse::<Timestamp>().map(Some).map_err(|error| {
                 Status::invalid_argument(format!("the time {text:?} is not RFC 3339: {error}"))
             }),
         };
+
         let start = bound(&start_time)?;
         let end = bound(&end_time)?;
         let mut logs = Vec::new();
@@ -116,6 +118,7 @@ impl DbManager for TrialMetrics {
                 }
             }
         }
+
         logs.sort_by_key(|(at, _)| *at);
         let log = |(at, metric): (Timestamp, _)| MetricLog {
             time_stamp: at.to_string(),

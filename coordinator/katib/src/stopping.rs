@@ -52,6 +52,7 @@ impl EarlyStopping for EarlyStoppingService {
         let mut metrics = DbManagerClient::new(
             endpoint.connect_timeout(DB_MANAGER_TIMEOUT).timeout(DB_MANAGER_TIMEOUT).connect_lazy(),
         );
+
         let trials = request
             .trials
             .into_iter()
@@ -59,6 +60,7 @@ impl EarlyStopping for EarlyStoppingService {
         let ended = trials.filter(|(_, condition)| {
             [Condition::Succeeded, Condition::Earlystopped].contains(condition)
         });
+
         let mut histories = Vec::new();
         for (trial_name, condition) in ended.rev().take(MAX_TRIALS) {
             let log_request = wire::GetObservationLogRequest {
@@ -77,6 +79,7 @@ impl EarlyStopping for EarlyStoppingService {
                 (1..).zip(values).map(|(number, value)| Report { number, value }).collect();
             histories.push((reports, condition));
         }
+
         let curves = histories.iter().map(|(reports, condition)| Curve {
             reports,
             is_complete: *condition == Condition::Succeeded,
@@ -89,6 +92,7 @@ impl EarlyStopping for EarlyStoppingService {
                 start_step: i32::try_from(bound.number).unwrap_or(i32::MAX),
             }
         });
+
         let early_stopping_rules = Vec::from_iter(rule);
         Ok(Response::new(wire::GetEarlyStoppingRulesReply { early_stopping_rules }))
     }

@@ -78,6 +78,7 @@ impl ArtifactIndex {
             Direction::Output => "OUTPUT",
         };
         let id = &artifact.id;
+
         let task_id = StepId::new(&run.uid, &step.path, Attempt::default()).0;
         self.links.push(json!({
             "id": StepId::new(&task_id, &format!("{kind}/{key}/{id}"), Attempt::default()).0,
@@ -88,6 +89,7 @@ impl ArtifactIndex {
             "key": key,
             "created_at": run.created,
         }));
+
         let ObjectKey { namespace, .. } = &run.key;
         self.artifacts.entry(id.clone()).or_insert_with(|| {
             let title = artifact.r#type["schemaTitle"].as_str().unwrap_or_default();

@@ -60,6 +60,7 @@ pub(super) fn page(
         Some(token) => Some(read_token(token)?),
     };
     let mut sort = given("sort_by");
+
     let mut filter = given("filter");
     if let Some(token) = &token {
         for (name, given, in_token) in
@@ -73,12 +74,14 @@ pub(super) fn page(
             }
         }
     }
+
     let (sort_field, descending) = parse_sort(schema, &sort)?;
     for predicate in predicates(&filter)? {
         let name = resolve_field(schema, &text(&predicate, "key"))?;
         let matches = matcher(&predicate)?;
         rows.retain(|row| matches(&row[name]));
     }
+
     let total = rows.len();
     let id = |row: &Value| text(row, schema.id);
     let order = |row: &Value, value: &Value, other: &str| {
@@ -89,9 +92,11 @@ pub(super) fn page(
         if descending { order.reverse() } else { order }
     };
     rows.sort_by(|a, b| order(a, &b[sort_field], &id(b)));
+
     if let Some(token) = &token {
         rows.retain(|row| order(row, &token.value, &token.id).is_gt());
     }
+
     let size = size(query)?;
     let has_more = rows.len() > size;
     rows.truncate(size);
@@ -103,6 +108,7 @@ pub(super) fn page(
         let token = serde_json::to_vec(&token).unwrap_or_default();
         response["next_page_token"] = URL_SAFE_NO_PAD.encode(token).into();
     }
+
     if !rows.is_empty() {
         response[schema.key] = rows.into_iter().map(complete).collect();
     }
@@ -185,6 +191,7 @@ fn matcher(predicate: &Value) -> Result<Matcher> {
         );
         return Err(ApiStatus::bad_request(message));
     };
+
     let scalar_fields = ["string_value", "int_value", "long_value", "timestamp_value"];
     let list_fields = ["string_values", "int_values", "long_values"];
     let value =
@@ -198,9 +205,11 @@ fn matcher(predicate: &Value) -> Result<Matcher> {
             values.iter().any(|value| compare(actual, value).is_eq())
         }));
     }
+
     let Some(value) = value.cloned() else {
         return Err(ApiStatus::bad_request("a predicate of the filter has no value"));
     };
+
     Ok(match operation {
         "IS_SUBSTRING" => {
             let part = value.as_str().unwrap_or_default().to_owned();
@@ -301,6 +310,7 @@ mod tests {
             let response = page(&RUNS, rows(), &query(&[("filter", &filter)]), |row| row);
             response.map(|response| response["total_size"].clone()).map_err(|status| status.message)
         };
+
         for (predicate, expected) in [
             (json!({"operation": 1, "key": "display_name", "stringValue": "run 1"}), 8),
             (json!({"operation": "EQUALS", "key": "name", "string_value": "run 1"}), 8),
@@ -320,6 +330,7 @@ mod tests {
         ] {
             assert_eq!(count(json!([predicate])), Ok(json!(expected)), "{predicate}");
         }
+
         for invalid in [
             json!({"operation": 4, "key": "name", "string_value": "x"}),
             json!({"operation": 1, "key": "color", "string_value": "x"}),

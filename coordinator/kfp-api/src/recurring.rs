@@ -33,18 +33,21 @@ fn render(recurring: &StoredObject<RecurringSpec>) -> Value {
         "status": if spec.disabled { "DISABLED" } else { "ENABLED" },
     });
     set_if_not_empty(&mut row, "description", &spec.run.description);
+
     if spec.no_catchup {
         row["no_catchup"] = true.into();
     }
     if !status.error.is_empty() {
         row["error"] = json!({"code": 3, "message": status.error});
     }
+
     let mut schedule = match &*spec.cron {
         "" => json!({"interval_second": spec.interval_seconds.to_string()}),
         cron => json!({"cron": cron}),
     };
     set_if_not_empty(&mut schedule, "start_time", &spec.start_time);
     set_if_not_empty(&mut schedule, "end_time", &spec.end_time);
+
     let kind = if spec.cron.is_empty() { "periodic_schedule" } else { "cron_schedule" };
     row["trigger"] = json!({kind: schedule});
     with_pipeline(row, spec.run.clone())
@@ -69,6 +72,7 @@ pub(super) async fn create(request: &Request<'_>) -> Result {
     let mut spec = common_spec(request, &body, &experiment).await?;
     let name = spec["pipelineSpec"]["pipelineInfo"]["name"].as_str().unwrap_or("run");
     let name = format!("{}-", object_name(name));
+
     let reference = field(&body, "pipeline_version_reference");
     if reference.is_object() && text(reference, "pipeline_version_id").is_empty() {
         // Without a version id, each run uses the latest version at the time it starts.
@@ -76,6 +80,7 @@ pub(super) async fn create(request: &Request<'_>) -> Result {
         spec["platformSpec"] = Value::Null;
         spec["pipelineVersion"]["pipelineVersionId"] = "".into();
     }
+
     let trigger = field(&body, "trigger");
     let cron = field(trigger, "cron_schedule");
     let periodic = field(trigger, "periodic_schedule");
@@ -95,10 +100,12 @@ pub(super) async fn create(request: &Request<'_>) -> Result {
         }
     };
     set_if_not_empty(&mut spec, "startTime", &text(schedule, "start_time"));
+
     set_if_not_empty(&mut spec, "endTime", &text(schedule, "end_time"));
     if let Some(max) = number(&body, "max_concurrency") {
         spec["maxConcurrency"] = max.clamp(1, 10).into();
     }
+
     spec["noCatchup"] = field(&body, "no_catchup").as_bool().unwrap_or_default().into();
     let mode = &body["mode"];
     spec["disabled"] = (mode == "DISABLE" || mode == 2).into();

@@ -41,6 +41,7 @@ fn row(run: &StoredObject<RunSummary>) -> Value {
         archived,
         retries,
     } = &run.spec;
+
     let non_empty_or =
         |text: &str, other: &str| if text.is_empty() { other.to_owned() } else { text.to_owned() };
     let mut row = json!({
@@ -54,10 +55,12 @@ fn row(run: &StoredObject<RunSummary>) -> Value {
         "experiment_id": experiment,
     });
     set_if_not_empty(&mut row, "description", description);
+
     set_if_not_empty(&mut row, "recurring_run_id", recurring_run);
     if status.state == state::FAILED {
         row["error"] = json!({"code": 2, "message": status.error});
     }
+
     let history = status.history.iter();
     let history = history.map(|entry| json!({"update_time": entry.since, "state": entry.state}));
     row["state_history"] = history.collect();
@@ -118,10 +121,12 @@ pub(super) async fn common_spec(request: &Request<'_>, body: &Value, experiment:
             &text(body, name),
         );
     }
+
     let config = field(body, "runtime_config");
     if let Some(parameters) = field(config, "parameters").as_object() {
         spec["parameters"] = parameters.clone().into();
     }
+
     set_if_not_empty(&mut spec, "pipelineRoot", &text(config, "pipeline_root"));
     let reference = field(body, "pipeline_version_reference");
     let given = field(body, "pipeline_spec");
@@ -144,6 +149,7 @@ pub(super) async fn common_spec(request: &Request<'_>, body: &Value, experiment:
         return Err(ApiStatus::bad_request(message));
     };
     spec["pipelineSpec"] = pipeline;
+
     if platform.is_object() {
         spec["platformSpec"] = platform;
     }

@@ -215,6 +215,7 @@ impl Request<'_> {
             virtual_environment: String::new(),
             folder: String::new(),
         };
+
         let write = Write { resource, namespace: namespace.clone(), name: name.into(), change };
         let object_name = write.namespace_and_name().1.unwrap_or_default().to_owned();
         let result = self.context.writer.write(None, &[write], &options).await;
@@ -232,6 +233,7 @@ impl Request<'_> {
             }
             status
         })?;
+
         let written = result.written.into_iter().next();
         let written = written
             .ok_or_else(|| ApiStatus::new(StatusReason::InternalError, "nothing was written"))?;

@@ -26,6 +26,7 @@ pub(super) fn details(
             let children: Vec<Value> = children
                 .map(|child| json!({"task_id": id(&child.path), "pod_name": child.name}))
                 .collect();
+
             let mut row = json!({
                 "run_id": run,
                 "task_id": id(&task.path),
@@ -38,6 +39,7 @@ pub(super) fn details(
             if !children.is_empty() {
                 row["child_tasks"] = children.into();
             }
+
             if let Some(message) = &task.error {
                 row["error"] = json!({"code": 2, "message": message});
             }
@@ -49,20 +51,24 @@ pub(super) fn details(
                     row[name] = ids.into();
                 }
             }
+
             if let Some(times) = times(state, task) {
                 for (name, time) in times {
                     set_if_not_empty(&mut row, name, &time);
                 }
             }
+
             set_if_not_empty(
                 &mut row,
                 "execution_id",
                 task.step.as_ref().map_or("", |step| &step.0),
             );
+
             if row["create_time"].is_null() {
                 let created = state.tables().objects.get(key).map(|run| rfc3339(run.created));
                 set_if_not_empty(&mut row, "create_time", &created.unwrap_or_default());
             }
+
             row
         })
         .collect()

@@ -147,12 +147,14 @@ impl Disk {
         let state = snapshot::from_snapshot(Index(at.index.0), &bytes)
             .map_err(|problem| DiskError::Snapshot { at: at.index.0, problem })?;
         self.append(write, Some(at))?;
+
         // A snapshot that is still being written is older, and therefore obsolete.
         self.writing = None;
         self.applied = snapshot.meta.at;
         self.newest = snapshot.meta.clone();
         self.snapshot_at = at.index.0;
         self.bytes_since_snapshot = 0;
+
         let records = state.export().map(|(version, write)| snapshot::record(version, &write));
         let applied = Applied { index: at.index, digest: Bytes::from(state.digest().to_string()) };
         let rebuild_target = match self.records.take().and_then(Recorder::finish) {
@@ -165,6 +167,7 @@ impl Disk {
                 }
             }
         };
+
         let records = rebuild_target.rebuild(records.collect::<Vec<Record>>(), &applied)?;
         self.records = Some(start_recorder(&self.dir, records, RequestBatches::default())?);
         Ok(state)
@@ -256,6 +259,7 @@ impl Disk {
         if self.writing.is_some() {
             return;
         }
+
         let tail = if self.is_idle_with_long_log() { 0 } else { TAIL_ENTRIES };
         // Reset the counters now, so that a failed snapshot is not retried immediately.
         self.snapshot_at = self.applied.index.0;
@@ -265,6 +269,7 @@ impl Disk {
             meta: raft_meta.membership.to_bytes().into(),
         };
         let snapshots = self.log.snapshots();
+
         let state = state.clone();
         let write = move || {
             let mut writer = snapshots.begin(&meta)?;
@@ -276,6 +281,7 @@ impl Disk {
             writer.finish()?;
             Ok(bytes)
         };
+
         match std::thread::Builder::new().name("snapshot".into()).spawn(write) {
             Ok(thread) => {
                 self.writing = Some(PendingSnapshot { raft_meta: raft_meta.clone(), tail, thread })

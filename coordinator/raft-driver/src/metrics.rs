@@ -40,6 +40,7 @@ impl Metrics {
             log_bytes: Gauge::default(),
             snapshots: Counter::default(),
         };
+
         let m = &metrics;
         registry.register_with_unit(
             "commit_latency",
@@ -47,12 +48,14 @@ impl Metrics {
             Unit::Seconds,
             m.commit_seconds.clone(),
         );
+
         registry.register_with_unit(
             "log_fsync_latency",
             "Time of one write and fsync of the log",
             Unit::Seconds,
             m.fsync_seconds.clone(),
         );
+
         registry.register("entry_commands", "Commands in one entry", m.batch_commands.clone());
         registry.register("entries_committed", "Entries committed", m.entries.clone());
         registry.register("commands_refused", "Commands refused", m.refused.clone());
@@ -61,12 +64,14 @@ impl Metrics {
         registry.register("applied_index", "Index applied last", m.applied_index.clone());
         registry.register("queue_depth", "Commands that wait", m.queue_depth.clone());
         registry.register("snapshots_written", "Snapshots written", m.snapshots.clone());
+
         registry.register_with_unit(
             "log_size",
             "Size of the log on disk",
             Unit::Bytes,
             m.log_bytes.clone(),
         );
+
         metrics
     }
 }

@@ -68,6 +68,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
     if let Some(cut) = &recovered.cut {
         info!(?cut, "a torn write was cut off the end of the log; it was never acknowledged");
     }
+
     let log_range = LogRange { snapshot: recovered.snapshot.at.index, last: log.last().index };
     let (records, batches, state) =
         match RecordStore::open(&dir.join("records"), cluster, log_range)? {
@@ -88,6 +89,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
                 rebuild(&log, &recovered, rebuild_target, &reason.to_string())?
             }
         };
+
     let boot = boot(recovered, &state)?;
     let applied = position_of(&boot, state.applied());
     let disk = Disk {
@@ -104,6 +106,7 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
         snapshot_bytes: 0,
         logged_disk_full: false,
     };
+
     Ok(Recovery { disk, boot, state, cluster: uuid.to_string(), member, applied })
 }
 

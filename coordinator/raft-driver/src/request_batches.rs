@@ -59,6 +59,7 @@ impl RequestBatches {
                 records.push(self.finish_batch(&mut batch));
             }
         }
+
         if !batch.is_empty() {
             records.push(self.finish_batch(&mut batch));
         }
@@ -71,6 +72,7 @@ impl RequestBatches {
             });
             self.oldest += 1;
         }
+
         records
     }
 
@@ -143,12 +145,14 @@ impl BatchReader {
         if number != self.batches.oldest + self.batches.counts.len() as u64 {
             return false;
         }
+
         self.batches.counts.push_back(0);
         let mut rest = batch.value.clone();
         while !rest.is_empty() {
             if rest.len() < size_of::<Key>() + 4 {
                 return false;
             }
+
             let mut id = Key::default();
             rest.copy_to_slice(&mut id);
             let length = rest.get_u32();
@@ -157,12 +161,15 @@ impl BatchReader {
                 self.found.remove(&id);
                 continue;
             }
+
             let length = usize::try_from(length).unwrap_or(usize::MAX);
             if length > rest.len() {
                 return false;
             }
+
             self.found.insert(id, rest.split_to(length));
         }
+
         true
     }
 
@@ -221,6 +228,7 @@ mod tests {
                 .wrapping_add(1_442_695_040_888_963_407);
             usize::try_from(seed >> 33).expect("31 bits") % below
         };
+
         let key = |number: u64| Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
         // Some outcomes have their own records.
         let mut expected: BTreeMap<Bytes, Bytes> =
@@ -231,6 +239,7 @@ mod tests {
             .collect();
         let mut batches = RequestBatches::default();
         let mut next = 50;
+
         let mut max_rows = 0;
         for round in 0..400 {
             let mut writes = Vec::new();
@@ -240,6 +249,7 @@ mod tests {
                 writes.push((key(next), Some(value)));
                 next += 1;
             }
+
             // Outcomes expire roughly, but not exactly, oldest first.
             while expected.len() > 500 {
                 let place = roll(20);
@@ -247,6 +257,7 @@ mod tests {
                 expected.remove(&gone);
                 writes.push((gone, None));
             }
+
             write(&mut rows, batches.batch(writes));
             max_rows = max_rows.max(rows.len());
             if round % 7 == 0 {
@@ -256,6 +267,7 @@ mod tests {
                 batches = recovered;
             }
         }
+
         assert!(max_rows < 150, "{max_rows} records for 500 outcomes");
         let removals = expected.into_keys().map(|key| (key, None)).collect();
         write(&mut rows, batches.batch(removals));

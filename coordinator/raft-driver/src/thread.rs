@@ -122,6 +122,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     consensus.max_entry_bytes = MAX_ENTRY_BYTES;
     consensus.max_receive_bytes = muster_proto::MAX_MESSAGE_BYTES;
     (consensus.election_ticks, consensus.heartbeat_ticks) = ELECTION_AND_HEARTBEAT_TICKS;
+
     let node = Node::new(consensus, boot)?;
     info!(member, applied = %state.applied(), jobs = state.job_count(), "state recovered");
     let snapshots = disk.snapshots();
@@ -129,6 +130,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     let (peer_inputs, peer_queue) = mpsc::channel(PEER_QUEUE_CAPACITY);
     let (role, roles) = watch::channel(RoleView { member, ..RoleView::default() });
     let (members, members_rx) = watch::channel(config.known.clone());
+
     let (state_tx, states) = watch::channel(Arc::new(state.clone()));
     let machine = Machine {
         disk,
@@ -142,6 +144,7 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
         latency: DiskLatency::default(),
     };
     machine.publish_members(&state);
+
     let core: Core = Member::new(MemberParts { node, state, applied, policy: Policy::default() });
     let event_loop = EventLoop { core, machine, ready: Some(ready), leaderless: 0 };
     let (done, ended) = oneshot::channel();
@@ -150,11 +153,13 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
         .on_thread_park(on_idle)
         .build()
         .map_err(OpenError::Thread)?;
+
     let work = move || {
         let result = runtime.block_on(event_loop.run(queue, peer_queue, stop));
         let _ = done.send(result);
     };
     std::thread::Builder::new().name("raft".into()).spawn(work).map_err(OpenError::Thread)?;
+
     Ok(Opened {
         driver: Driver { inputs, role: roles, members: members_rx, state: states },
         peers: PeerInbox { inputs: peer_inputs },
@@ -191,17 +196,20 @@ impl EventLoop {
         let mut from_peers = Vec::with_capacity(MAX_INPUT_BATCH);
         let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut stop_deadline: Option<Instant> = None;
         loop {
             if let Err(fatal) = self.work() {
                 self.core.stop(&mut self.machine);
                 return Err(fatal);
             }
+
             if stop_deadline
                 .is_some_and(|deadline| deadline <= Instant::now() || !self.core.retire())
             {
                 break;
             }
+
             let due = self.core.next_due().map(|at| {
                 let wait = at.since(Clock.now());
                 Instant::now() + Duration::from_millis(wait.0)
@@ -235,10 +243,12 @@ impl EventLoop {
                 }
             }
         }
+
         queue.close();
         while let Ok(input) = queue.try_recv() {
             self.handle_input(input);
         }
+
         self.core.stop(&mut self.machine);
         self.machine.disk.close();
         Ok(())

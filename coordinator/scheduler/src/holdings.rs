@@ -193,6 +193,7 @@ impl Job {
         let replicas = self.replicas(part);
         let first = replicas.first()?;
         let terms = &self.held.as_ref()?.terms;
+
         let grip = if matches!(view.demand, Demand::Repair { .. }) {
             Grip::Changing
         } else if view.is_releasing || first.is_releasing {
@@ -204,6 +205,7 @@ impl Job {
         } else {
             Grip::Firm
         };
+
         let since = first.since;
         Some(Holding {
             id: HoldingId { job: view.id, part },

@@ -87,6 +87,7 @@ impl Job {
                 Need::Resize(Box::new(Resize { claim, shape }))
             }
         };
+
         if !matches!(view.demand, Demand::Repair { .. }) {
             view.placed.sort_by_key(|replica| (replica.is_releasing, replica.rank));
         }
@@ -232,11 +233,13 @@ fn position(
     } else {
         Seniority::New
     };
+
     // An array waits anew after each start, or a large one would be overdue for good.
     let last_start = view.placed.iter().map(|replica| replica.since).max();
     let waiting_since = last_start.unwrap_or(view.submitted.plus(view.earlier_run_time));
     let priority = quotas.config().priority(&view.policy, &view.namespace, &view.user);
     let used = if is_array { Millis(0) } else { view.earlier_run_time };
+
     let had_turn = seniority == Seniority::HadTurn && !terms.is_strict_fifo;
     Position {
         class: Class {

@@ -30,6 +30,7 @@ pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, 
     round.run();
     let starts = estimate::starts(&mut round, &lines);
     let mut examiner = Examiner { round, misfits: BTreeMap::new(), examined_nodes: 0 };
+
     let mut outlook = BTreeMap::new();
     for (queue, line) in &lines {
         let mut first_blocked = None;
@@ -51,6 +52,7 @@ pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, 
             outlook.insert(id, pending);
         }
     }
+
     let round = examiner.round;
     for job in round.records.jobs.values() {
         let cause = match &job.need {
@@ -66,6 +68,7 @@ pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, 
             Pending { cause, position: None, ahead, estimated_start: None, queue, priority };
         outlook.insert(job.view.id, pending);
     }
+
     round.finish();
     outlook
 }
@@ -115,6 +118,7 @@ impl<'c> Examiner<'c> {
         if self.round.awaits_room(job.view.id) {
             return Wait::Preempting;
         }
+
         let ranked = self.round.quotas.ranked(&waiter.claims);
         let possible = ranked
             .iter()
@@ -122,6 +126,7 @@ impl<'c> Examiner<'c> {
         let Some(&(choice, fit)) = possible.min_by_key(|(_, fit)| !fit.fits()) else {
             return self.misfit(&waiter.shapes[0]);
         };
+
         let shape = &waiter.shapes[choice];
         let is_costly =
             self.examined_nodes > MAX_EXAMINED_NODES && !self.misfits.contains_key(&shape.id());
@@ -132,6 +137,7 @@ impl<'c> Examiner<'c> {
         {
             return behind;
         }
+
         if let Some(wait) = self.round.quotas.explain(&waiter.claims[choice]) {
             return wait;
         }

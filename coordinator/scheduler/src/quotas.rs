@@ -210,6 +210,7 @@ impl Quotas {
         let admission = if job.placed.is_empty() { None } else { job.admission.as_ref() };
         let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
         let local = local.map(|(_, local)| local);
+
         // A job that started before its queue existed counts toward the queue that it would get
         // now.
         let admitted = admission.and_then(|admission| self.queue_id(admission.queue.as_ref()?));
@@ -219,6 +220,7 @@ impl Quotas {
         let admitted_priority = admission.map(|admission| admission.priority);
         let mut stops =
             local.map(|local| local.stop).into_iter().chain(definition.map(|queue| queue.stop));
+
         let name = queue.map(|id| self.queue_name(id));
         QueueAssignment {
             queue,

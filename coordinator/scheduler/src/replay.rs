@@ -152,6 +152,7 @@ impl Run<'_> {
         if config.has_queues() && matches!(config.local_queue(&policy, &namespace), Ok(None)) {
             self.teams_without_queue.insert(&job.team);
         }
+
         let mut view = JobView {
             id,
             attempt: Attempt(0),
@@ -171,11 +172,13 @@ impl Run<'_> {
             saving: Saving::OnRequest,
             nomination: None,
         };
+
         // Users ask for no more than their queue allows.
         let queue = config.open_queue(&view.policy, &view.namespace).ok().flatten();
         if config.time_limit(queue, view.time_limit).is_err() {
             view.time_limit = config.time_limit(queue, Some(Millis(0))).ok().flatten();
         }
+
         self.cluster.set_job(view.clone());
         self.active.insert(id, Active { view, stop: Timestamp(0) });
     }

@@ -283,11 +283,13 @@ impl<'c> Round<'c> {
         if self.is_satisfied(job) {
             return order.pass(turn);
         }
+
         let outcome = if self.awaits_room(turn.job) {
             Outcome::AwaitsRoom
         } else {
             self.try_job(job, waiter, turn)
         };
+
         match outcome {
             Outcome::Started => {
                 order.count_start(turn, job.user, job.min_weight());
@@ -313,18 +315,22 @@ impl<'c> Round<'c> {
         if let Some(Served { choice, .. }) = served {
             choices = vec![(choice, self.quotas.fit(&self.claim_to_charge(job, waiter, choice)))];
         }
+
         choices.retain(|(choice, _)| self.nodes.could_fit_empty(&waiter.shapes[*choice]));
         if choices.is_empty() {
             return Outcome::Impossible;
         }
+
         choices.retain(|(_, fit)| *fit != Fit::UserLimit);
         let Some(&(first, _)) = choices.first() else { return Outcome::UserLimit };
         let candidate = |choice| Candidate { job, waiter, choice };
+
         // The queue may prefer a flavor that needs preemption to one that is free.
         let early = choices.iter().take_while(|(_, fit)| !fit.fits()).count();
         if choices[..early].iter().any(|(choice, _)| self.preempt(candidate(*choice), turn)) {
             return Outcome::AwaitsRoom;
         }
+
         let mut outcome = Outcome::NoRoom;
         for &(choice, fit) in &choices[early..] {
             if fit.fits()
@@ -338,6 +344,7 @@ impl<'c> Round<'c> {
                 outcome = Outcome::TooLong;
             }
         }
+
         if choices[early..].iter().any(|(choice, _)| self.preempt(candidate(*choice), turn)) {
             return Outcome::AwaitsRoom;
         }

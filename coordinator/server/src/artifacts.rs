@@ -90,6 +90,7 @@ impl Artifacts {
                     continue;
                 }
             };
+
             if !is_ours {
                 if !std::mem::replace(&mut warned, true) {
                     warn!(root = %self.root.display(), "artifacts are not cleaned up, because the \
@@ -97,6 +98,7 @@ impl Artifacts {
                 }
                 continue;
             }
+
             // Read the state after listing the folders, so that a run missing from it has really
             // been deleted.
             let Ok(state) = driver.snapshot().await else { continue };

@@ -144,6 +144,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
     let unfinished = statuses.filter(|(_, status)| !status.phase.is_final());
     let unfinished = unfinished.filter_map(|(id, _)| Some(state.job(*id)?.key.to_string()));
     let unfinished = unfinished.collect();
+
     let [unfinished_experiments, unfinished_runs] =
         [EXPERIMENTS, RUNS].map(|resource| unfinished_objects(&state, resource));
     let body = Body::Restore(Timestamp(header.taken_ms));
@@ -151,10 +152,12 @@ pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
     let changes = decide(&state, &Policy::default(), &command).changes;
     let at = Position::new(LogIndex(header.index + 1), Term(header.term));
     state.apply(Index(at.index.0), &changes);
+
     let dir = data.join("coordinator");
     if muster_driver::is_member(&dir) {
         return Err(Error::InUse(dir));
     }
+
     create_private_dir(data).map_err(|source| Error::File { path: data.to_path_buf(), source })?;
     muster_driver::create_from_state(&dir, &header.cluster, at, &state)
         .map_err(|error| Error::Store(error.to_string()))?;

@@ -92,6 +92,7 @@ impl Check {
             }
             _ => None,
         };
+
         // Pairs are compared with the historical bandwidth of the whole ring.
         let expected = measurement.and_then(|measurement| {
             let histories = nodes.iter().filter_map(|node| self.state.node(*node));
@@ -104,6 +105,7 @@ impl Check {
             }
             _ => outcome,
         };
+
         let findings =
             search::search(&nodes, judge(outcome), move |pair: Vec<NodeId>| async move {
                 let ring = Ring::listen(self, evidence, &pair).await;
@@ -112,6 +114,7 @@ impl Check {
                 if is_whole { outcome } else { Outcome::Unknown("a GPU has failed".into()) }
             })
             .await;
+
         if let Some(measurement) = measurement
             && findings.nodes.is_empty()
         {
@@ -119,6 +122,7 @@ impl Check {
             // The findings are valid even if the measurement cannot be stored.
             let _ = driver.submit(None, Body::NodesMeasured(measured)).await;
         }
+
         Part { nodes, nccl_version: nccl.filter(|_| transport == Transport::Nccl), findings }
     }
 

@@ -83,6 +83,7 @@ async fn lead(
     let mut manager = Manager::new(controllers(runs.clone()));
     let mut states = driver.states();
     let mut state = driver.snapshot().await?;
+
     // These are dropped with the leadership. A command in flight is either committed or computed
     // again by the next leader.
     let mut commands: JoinSet<CommandResult> = JoinSet::new();
@@ -94,6 +95,7 @@ async fn lead(
         if tasks.is_empty() && commands.is_empty() && elapsed > SLOW_PASS_THRESHOLD {
             tokio::time::sleep((elapsed * PAUSE_FACTOR).min(MAX_PAUSE)).await;
         }
+
         for task in tasks {
             match task {
                 Task::Submit { concern, body } => {
@@ -114,6 +116,7 @@ async fn lead(
                 }
             }
         }
+
         tokio::select! {
             changed = states.changed() => changed.map_err(|_| DriverError::Stopping)?,
             Some(done) = commands.join_next() => {
@@ -128,11 +131,13 @@ async fn lead(
             () = sleep_until(manager.wakes_at()) => {}
             deposed = driver.deposed() => return Err(deposed),
         }
+
         // The commands of one commit end together, and need only one pass.
         while let Some(done) = commands.try_join_next() {
             let (concern, outcome) = done.map_err(|_| DriverError::Stopping)?;
             manager.done(concern, classify_outcome(outcome)?, Clock.now());
         }
+
         state = Arc::clone(&states.borrow_and_update());
     }
 }

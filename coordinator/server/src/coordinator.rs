@@ -288,11 +288,13 @@ impl Coordinator {
                 and does not join again");
             return Ok((Origin::NewCluster, AddressBook::new()));
         }
+
         let failed = |status: tonic::Status| Error::Join {
             through: join.through.clone(),
             reason: status.message().to_owned(),
             answered: status.code() != tonic::Code::Unavailable,
         };
+
         let joined = match (&join.with, self.token_credentials()?) {
             (JoinCredential::Token(token), None) => {
                 let enrolled = peers::enrol(token, &join.through, &self.address).await;
@@ -320,6 +322,7 @@ impl Coordinator {
                 ));
             }
         };
+
         let Joined { cluster, member, known } = joined;
         Ok((Origin::Joined { cluster, member }, known))
     }
@@ -351,6 +354,7 @@ impl Coordinator {
         let metrics = Metrics::new();
         let config = DriverConfig { data: member_dir(&self.config), origin, known };
         let outbox = Outbox::default();
+
         let (auth_changes, changes) = watch::channel(0);
         let parts = Parts {
             subscriber: Box::new(CommitSubscriber {
@@ -364,6 +368,7 @@ impl Coordinator {
             ready: readiness.latch(),
             on_idle: self.config.on_idle,
         };
+
         let Opened { driver, peers: inbox, cluster, member, snapshots, ended } =
             muster_driver::open(&config, parts).map_err(|error| Error::Store(error.to_string()))?;
         let authorities = AuthCache::new(driver.states(), changes);
@@ -374,23 +379,27 @@ impl Coordinator {
             // The sender is dropped without a result only if the thread panicked.
             ended.await.unwrap_or(Err(Fatal::Panicked))
         });
+
         let trust = self.trust(&driver, &cluster, member).await?;
         let credentials = match &trust {
             Some(trust) => Some(Credentials::identity(trust.identity())),
             None => self.token_credentials()?,
         };
         let dialer = PeerDialer::new(credentials.ok_or(Error::Token)?);
+
         // If gRPC runs without TLS, the HTTP API has a certificate authority of its own.
         let https = match &trust {
             Some(trust) => trust.clone(),
             None => Trust::open_https(&self.config.data, &cluster, member, &self.gateway.hosts)
                 .map_err(|error: TrustError| Error::Trust(error.to_string()))?,
         };
+
         let renewer = https.clone();
         tasks.spawn(RENEW_TASK, async move {
             let never: Result<(), Infallible> = Err(renewer.renew().await);
             never
         });
+
         let peers = PeerContext {
             cluster: cluster.clone(),
             member,
@@ -404,6 +413,7 @@ impl Coordinator {
             driver_stopped: driver_stopped.clone(),
         };
         tasks.spawn(PEERS_TASK, run_with_driver(peers::run(peers.clone(), driver.clone())));
+
         let announce =
             peers::announce(driver.clone(), dialer.clone(), member, self.address.clone());
         tasks.spawn(ANNOUNCE_TASK, run_with_driver(announce));
@@ -414,6 +424,7 @@ impl Coordinator {
             Leader::new(driver.clone(), Arc::clone(&hub), Arc::clone(&pending_reasons), lease);
         let leader = Arc::new(leader);
         tasks.spawn(LEADER_TASK, run_with_driver(Arc::clone(&leader).run()));
+
         let calls = Arc::new(AgentCalls::new(Arc::clone(&hub), tasks.token().clone()));
         let tunnels = Tunnels::default();
         let feed = Feed::new(
@@ -422,6 +433,7 @@ impl Coordinator {
             Arc::clone(&pending_reasons),
             cluster.clone(),
         );
+
         let feed = Arc::new(feed);
         let feed_task = Arc::clone(&feed);
         tasks.spawn(FEED_TASK, async move { run_with_driver(feed_task.run()).await });
@@ -431,6 +443,7 @@ impl Coordinator {
                 .with_private_root(true)
                 .with_former_roots(former_roots(&self.config.data, &self.config.pipeline_root())),
         };
+
         tasks.spawn(
             CONTROLLERS_TASK,
             run_with_driver(controllers::run(
@@ -440,12 +453,14 @@ impl Coordinator {
                 runs,
             )),
         );
+
         let artifacts = Artifacts {
             root: self.config.pipeline_root().into(),
             limit: self.config.artifact_limit,
             cluster: cluster.clone(),
         };
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(artifacts.collect_garbage(driver.clone())));
+
         let sweep = sweep_claims(driver.clone(), Arc::clone(&calls), cluster.clone());
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(sweep));
         caches::save_settings(&self.config);
@@ -455,6 +470,7 @@ impl Coordinator {
         let replicate =
             folders::replicate(driver.clone(), dialer.clone(), folders.clone(), arrivals.clone());
         tasks.spawn(FOLDERS_TASK, run_with_driver(replicate));
+
         let writer = Writer::new(driver.clone(), Arc::clone(&hub), cluster.clone());
         let traffic = Traffic::default();
         let streams = Arc::new(WebStreams::new(
@@ -462,6 +478,7 @@ impl Coordinator {
             Arc::clone(&preparation),
             traffic.clone(),
         ));
+
         let api = ApiContext {
             driver: driver.clone(),
             writer: writer.clone(),
@@ -473,6 +490,7 @@ impl Coordinator {
             tasks: tasks.clone(),
             cluster: cluster.clone(),
         };
+
         let sessions = SessionContext {
             driver: driver.clone(),
             authorities: authorities.clone(),
@@ -483,6 +501,7 @@ impl Coordinator {
             tasks: tasks.clone(),
             cluster: Uid(cluster.clone()),
         };
+
         let activity = Activity::new();
         let started = Started { driver, hub: Arc::clone(&hub), activity, trust };
         let driver = started.driver.clone();
@@ -491,6 +510,7 @@ impl Coordinator {
         })?;
         let guard =
             Guard::new(self.token.clone(), authorities, started.activity.clone(), audit_log);
+
         let context = RestContext {
             driver: driver.clone(),
             feed,
@@ -501,6 +521,7 @@ impl Coordinator {
             dial: dialer,
             tasks: tasks.clone(),
         };
+
         // Only members have these secrets, and all of them have the same.
         let secret = self.token.as_deref().unwrap_or(https.authority().key_pem());
         let used_links = self.config.data.join("notebook-links");
@@ -517,11 +538,13 @@ impl Coordinator {
             links: links.clone(),
             api_connections,
         };
+
         let browsers = Arc::clone(&self.browsers);
         let web = WebService { context: context.clone(), browsers, streams, notebook_links: links };
         tasks.spawn(UTILIZATION_TASK, run_with_driver(web.clone().record_utilization()));
         let rest = HttpApis { context, web };
         tasks.spawn(NOTEBOOKS_TASK, notebooks::serve_apis(rest.clone(), notebook_connections));
+
         let peers = PeerService::new(peers, driver.clone(), rest.clone());
         metrics.track_certificate(https.identity().clone());
         metrics.track_disk(self.config.data.join("coordinator"));
@@ -533,6 +556,7 @@ impl Coordinator {
             calls,
             pending_reasons,
         };
+
         let https = https.identity().clone();
         let apis = Apis {
             native: api,
@@ -570,10 +594,12 @@ impl Coordinator {
             tunnels,
             gateway,
         } = apis;
+
         let gateway = self.gateway.start(gateway, &https, &http.metrics);
         let guard = Arc::clone(&rest.context.guard);
         let trust = TrustApi::new(started.driver.clone(), started.trust.clone());
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
+
         let driver = started.driver.clone();
         let acceptor = TunnelAcceptor {
             tunnels,
@@ -581,6 +607,7 @@ impl Coordinator {
             driver: driver.clone(),
             tasks: tasks.clone(),
         };
+
         let limit = muster_proto::MAX_MESSAGE_BYTES;
         let members =
             MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.disk_status());
@@ -589,6 +616,7 @@ impl Coordinator {
             images: None,
             models: None,
         };
+
         let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
         let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders));
         let native = MusterServer::new(Api::new(native))
@@ -596,6 +624,7 @@ impl Coordinator {
             .max_encoding_message_size(limit);
         let agents =
             AgentsServer::new(AgentService::new(sessions)).max_decoding_message_size(limit);
+
         let peers = PeersServer::new(peers)
             .max_decoding_message_size(limit)
             .max_encoding_message_size(limit);
@@ -616,6 +645,7 @@ impl Coordinator {
             .add_service(WitnessServer::new(WitnessService(started.driver.clone())))
             .add_service(MembersServer::new(members))
             .add_service(TrustServer::new(trust));
+
         let is_joining = self.config.join.is_some();
         let metrics = http.metrics.clone();
         let stop = tasks.token().clone();
@@ -627,6 +657,7 @@ impl Coordinator {
             if is_only_member && !is_joining && driver.leads().await.is_err() {
                 return Ok(());
             }
+
             let limits = ListenerLimits::grpc();
             let listener = match &identity {
                 Some(identity) => Listener::tls(self.grpc, identity, limits),
@@ -634,6 +665,7 @@ impl Coordinator {
             };
             let (incoming, accept_loop) = listener.open();
             metrics.track_listener("grpc", incoming.counts());
+
             let incoming = acceptor.divert(incoming);
             tokio::select! {
                 served = server.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()) => served,
@@ -641,6 +673,7 @@ impl Coordinator {
                 () = linger_after(&driver_stopped) => Ok(()),
             }
         });
+
         let connections = tasks.clone();
         tasks.spawn(HTTP_TASK, async move {
             let address = self.http.local_addr()?;

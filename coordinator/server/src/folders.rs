@@ -66,10 +66,12 @@ pub(crate) async fn replicate(
         if sources.is_empty() {
             continue;
         }
+
         let applied = driver.read_applied(State::applied);
         if last_applied.replace(applied) == Some(applied) && failed.is_empty() {
             continue;
         }
+
         let needed = driver.read_applied(in_use);
         present.retain(|folder| needed.contains(folder));
         failed.retain(|folder| needed.contains(folder));

@@ -146,6 +146,7 @@ impl Leader {
             let mut services = self.lock();
             services.start_leading(nodes, self.hub.connected(), self.now());
         }
+
         // These tasks are dropped when leadership is lost. The next leader derives them again.
         let mut running = JoinSet::new();
         let planner = SharedPlanner::default();
@@ -235,6 +236,7 @@ impl Leader {
                 self.round_ended.notify_one();
             }
         }
+
         Ok(Vec::new())
     }
 }

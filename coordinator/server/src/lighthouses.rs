@@ -90,17 +90,20 @@ impl Lighthouses {
         if !state.can_step(host) {
             return None;
         }
+
         if let Caller::Agent { node, .. } = caller
             && state.node_id(node) != Some(replica.node)
         {
             return None;
         }
+
         let job = state.job(host.id.job)?;
         let LighthouseSpec { name, settings } =
             job.gang.role(replica.role).pod.options().lighthouse().ok()??;
         let key = format!("{}/{name}", job.key.namespace);
         let mut running = self.running.lock();
         running.retain(|_, lighthouse| lighthouse.latest.has_changed().is_ok());
+
         if let Some(lighthouse) = running.get(&key)
             && let Some(inputs) = lighthouse.inputs.upgrade()
         {
@@ -111,6 +114,7 @@ impl Lighthouses {
                 latest: lighthouse.latest.clone(),
             });
         }
+
         let (inputs, inbox) = mpsc::channel(CHANNEL_CAPACITY);
         let (publish, latest) = watch::channel(Round::default());
         running.insert(

@@ -106,6 +106,7 @@ impl Metrics {
             full_nodes: Gauge::default(),
             sources: Arc::default(),
         };
+
         let m = &metrics;
         registry.register("agent_sessions", "Agents with a session", m.sessions.clone());
         registry.register("watchers", "Open watches", m.watchers.clone());
@@ -115,30 +116,35 @@ impl Metrics {
         registry.register("door_connections", "Open connections", m.connections.clone());
         registry.register("door_accepted", "Connections accepted", m.accepted.clone());
         registry.register("door_refused", "Connections refused", m.rejected.clone());
+
         registry.register_with_unit(
             "certificate_expiry_timestamp",
             "Expiry of this member's certificate, in Unix time",
             Unit::Seconds,
             m.expiry.clone(),
         );
+
         registry.register_with_unit(
             "disk_free",
             "Free space on the file system of the Raft log",
             Unit::Bytes,
             m.disk_free.clone(),
         );
+
         registry.register_with_unit(
             "training_productive",
             "Time spent on steps that were not lost, summed over the replicas of unfinished jobs",
             Unit::Seconds,
             m.productive.clone(),
         );
+
         registry.register_with_unit(
             "training_held",
             "Time spent on nodes, summed over the replicas of unfinished jobs",
             Unit::Seconds,
             m.held.clone(),
         );
+
         Self { registry: Arc::new(registry), ..metrics }
     }
 
@@ -165,6 +171,7 @@ impl Metrics {
         let full = nodes
             .filter(|(_, node)| node.taints.iter().any(|mark| mark.taint.key == DISK_PRESSURE));
         self.full_nodes.set(i64::try_from(full.count()).unwrap_or(i64::MAX));
+
         let mut counts: BTreeMap<&'static str, i64> = PHASES.map(|phase| (phase, 0)).into();
         for (_, status) in state.tables().statuses.iter() {
             *counts.entry(status.phase.as_str()).or_default() += 1;
@@ -175,6 +182,7 @@ impl Metrics {
         for (phase, count) in counts {
             self.jobs.get_or_create(&PhaseLabel { phase }).set(count);
         }
+
         let mut productive = 0;
         let mut held = 0;
         for (id, timeline) in state.tables().timelines.iter() {
@@ -187,6 +195,7 @@ impl Metrics {
                 held += goodput.held.0 * size;
             }
         }
+
         self.productive.set(i64::try_from(productive / 1000).unwrap_or(i64::MAX));
         self.held.set(i64::try_from(held / 1000).unwrap_or(i64::MAX));
     }

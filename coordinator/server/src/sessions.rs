@@ -185,6 +185,7 @@ impl AgentService {
             context.leader.attached(node);
             attached
         };
+
         info!(node.name = %hello.node_name, "agent connected");
         let ended = tokio::select! {
             Err(status) = self.ensure_registered(node, &hello) => Err(status),
@@ -197,6 +198,7 @@ impl AgentService {
             Err(_) = replaced => Err(Status::aborted("the node has another session or needs one; \
                 connect again")),
         };
+
         // Detach only if no newer session has taken over the node.
         {
             let mut instances = self.instances();
@@ -205,6 +207,7 @@ impl AgentService {
                 context.leader.detached(node);
             }
         }
+
         context.calls.session_ended(&inbox);
         // A killed agent or a network failure is not an error of the coordinator.
         let ended = match ended {
@@ -214,11 +217,13 @@ impl AgentService {
             }
             ended => ended,
         };
+
         info!(node.name = %hello.node_name, "agent disconnected");
         if let Err(status) = &ended {
             // Send the reason, so that the agent can log it before it reconnects.
             let _ = outbound.try_send(Err(status.clone()));
         }
+
         ended
     }
 }
@@ -245,10 +250,12 @@ impl wire::agents_server::Agents for AgentService {
         let Some(FromAgent::Hello(hello)) = first.and_then(|message| message.body) else {
             return Err(Status::invalid_argument("a session starts with Hello"));
         };
+
         let certificate = verify_identity(&caller, &hello)?.map(|subject| (subject, since));
         let (outbound, stream) = mpsc::channel(CHANNEL_CAPACITY);
         let (admitted, answer) = oneshot::channel();
         let service = self.clone();
+
         // Run in a separate task: this call is dropped with its connection, but the registration
         // may still commit.
         let session = async move {
@@ -405,6 +412,7 @@ async fn run_writer(
         })
         .await
         .map_err(|error| status_of(&error))?;
+
     // The read above has confirmed this member's leadership with a majority, which the agent
     // relies on.
     let welcome = wire::Welcome {
@@ -417,9 +425,11 @@ async fn run_writer(
     };
     send(outbound, ToAgent::Welcome(welcome)).await?;
     send_orders(outbound, true, orders).await?;
+
     if !forgotten.is_empty() {
         send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids: forgotten })).await?;
     }
+
     let mut address_book = context.driver.members();
     address_book.mark_changed();
     loop {
@@ -461,15 +471,18 @@ async fn send_changes(
             .map_err(|error| status_of(&error))?;
         send_orders(outbound, false, orders).await?;
     }
+
     if !changes.gone.is_empty() {
         let uids = changes.gone.into_iter().map(|uid| uid.0).collect();
         send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids })).await?;
     }
+
     for order in changes.calls {
         if let Some(body) = order.into_message(hello) {
             send(outbound, body).await?;
         }
     }
+
     Ok(())
 }
 
@@ -488,6 +501,7 @@ async fn run_reader(
                 |_| Status::deadline_exceeded("the agent sent nothing for a whole lease"),
             )?,
         };
+
         let Some(message) = next? else { return Ok(()) };
         match message.body {
             Some(FromAgent::Reports(mut reports)) => {

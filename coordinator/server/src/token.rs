@@ -78,12 +78,14 @@ fn read(path: &Path) -> io::Result<String> {
             ),
         ));
     }
+
     let mode = metadata.permissions().mode();
     if mode & 0o077 != 0 {
         tracing::warn!(path = %path.display(), "the token file was accessible to other users; its \
             mode is now 0600");
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
     }
+
     let mut token = String::new();
     file.read_to_string(&mut token)?;
     let token = token.trim();
@@ -93,6 +95,7 @@ fn read(path: &Path) -> io::Result<String> {
             format!("{} is empty; delete it to get a new token", path.display()),
         ));
     }
+
     Ok(token.to_owned())
 }
 

@@ -156,6 +156,7 @@ impl AgentCalls {
         let until_closed =
             || stream::pending().take_until(closed.clone().cancelled_owned()).boxed();
         let inputs = inputs.unwrap_or_else(until_closed);
+
         let (outputs, response) = oneshot::channel();
         {
             // The lookup happens under the lock, so that `session_ended` cannot miss this call.
@@ -166,6 +167,7 @@ impl AgentCalls {
             let _close = closed.clone().drop_guard();
             pending.insert(id, PendingCall { session, is_download, caller, _close });
         }
+
         let registration = Registration { calls: Arc::clone(self), id };
         let response = if is_interactive {
             timeout(CONNECT_TIMEOUT, response).await.map_err(|_| CallError::NotConnected)?
@@ -173,10 +175,12 @@ impl AgentCalls {
             // An old agent responds with the first line of a log, which may take any time.
             response.await
         };
+
         let outputs = response.map_err(|_| CallError::Disconnected)?;
         if !is_download {
             return Ok(outputs);
         }
+
         let download = stream::unfold(Some((outputs, closed, registration)), |state| async {
             let (mut outputs, closed, registration) = state?;
             match closed.run_until_cancelled(outputs.next()).await {
@@ -184,6 +188,7 @@ impl AgentCalls {
                 None => Some((Err(CallError::Disconnected), None)),
             }
         });
+
         Ok(download.fuse().boxed())
     }
 

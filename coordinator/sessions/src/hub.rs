@@ -123,6 +123,7 @@ impl Hub {
                 });
             }
         };
+
         for effect in effects {
             match effect {
                 Effect::Order(node, replica) | Effect::Clear(node, replica) => {

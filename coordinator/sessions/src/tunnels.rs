@@ -146,6 +146,7 @@ impl Tunnels {
             Purpose::Control(_) | Purpose::Answer(_) => None,
         };
         drop(state);
+
         match purpose {
             Purpose::Control(_) => self.run_control(node, connection).await,
             Purpose::Answer(id) => {

@@ -50,6 +50,7 @@ impl ArchivedJob {
         if !state.may_archive(id) {
             return None;
         }
+
         let status = tables.statuses.row(&id)?;
         let gang = tables.gangs.row(&id)?;
         let mut rows = vec![
@@ -57,15 +58,18 @@ impl ArchivedJob {
             (status.version, Change::Status(id, Some(Arc::clone(&status.value))).write()),
             (gang.version, Change::Gang(id, Some(Arc::clone(&gang.value))).write()),
         ];
+
         for (key, _) in state.replicas_of(id) {
             let row = tables.replicas.row(&key)?;
             rows.push((row.version, Change::Replica(key, Some(Arc::clone(&row.value))).write()));
         }
+
         for event in state.events_of(id) {
             let key = (id, event.id);
             let row = tables.events.row(&key)?;
             rows.push((row.version, Change::Event(key, Some(Arc::clone(&row.value))).write()));
         }
+
         let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(&codec::encode(&rows)).ok()?;
         let manifest: Value = serde_json::from_str(&job.value.manifest).unwrap_or_default();

@@ -81,6 +81,7 @@ pub(crate) fn missing_refs<'s>(
         let required = || references.iter().filter(|reference| !reference.optional);
         let keys = key_cache.entry(key).or_insert_with(|| found.map(keys));
         let namespace = namespace.clone();
+
         let source = source.clone();
         let Some(keys) = keys else {
             if required().next().is_some() {
@@ -88,6 +89,7 @@ pub(crate) fn missing_refs<'s>(
             }
             continue;
         };
+
         let wanted: BTreeSet<&String> =
             required().filter_map(|reference| reference.key.as_ref()).collect();
         missing.extend(wanted.into_iter().filter(|key| !keys.contains(*key)).map(|key| {
@@ -97,8 +99,10 @@ pub(crate) fn missing_refs<'s>(
                 key: key.clone(),
             }
         }));
+
         bytes += found.map_or(0, |object| object.json.len());
     }
+
     if bytes > MAX_TOTAL_BYTES {
         missing.push(MissingRef::TooLarge { bytes, limit: MAX_TOTAL_BYTES });
     }

@@ -225,16 +225,19 @@ impl State {
         if replica.phase.is_exited() {
             return Some(Order::Clear);
         }
+
         if should_pause(gang, replica) {
             // The agent treats a paused replica as running. It was started earlier and needs no
             // context.
             return Some(Order::Run(GenerationContext::default()));
         }
+
         if let Some(IndexPhase::Stopping { grace, .. }) = replica.index_phase() {
             let pod_grace = job.gang.role(replica.role).pod.termination_grace;
             let grace = grace.into_iter().chain(gang.stop_grace).min().unwrap_or(pod_grace);
             return Some(Order::Stop { grace });
         }
+
         Some(match gang.phase {
             GangPhase::Preparing => Order::Prepare(Box::new(self.launch_spec(id, replica, job))),
             // With limited parallelism, replicas start while others run.
@@ -266,6 +269,7 @@ impl State {
         let peer_address =
             |node| self.node(node).map(|node| node.peer_address.clone()).unwrap_or_default();
         let stored = self.tables().contents.get(&id.job).map(|stored| &stored.objects);
+
         // A replica that starts while others run reads the current data.
         let current = (stored.is_none() && spec.parallelism.is_some())
             .then(|| contents(job, |key| self.tables().objects.get(key)).unwrap_or_default());
@@ -277,11 +281,13 @@ impl State {
             .replicas_on(replica.node)
             .filter(|other| other.job == id.job && holds_resources(other));
         let timer = self.tables().timers.get(&TimerKey { job: id.job, kind: TimerKind::Deadline });
+
         let index_deadline =
             replica.index.as_ref().and_then(|index| index.deadline(job, self.gang(id.job)?));
         let mut launch_role = role.clone();
         let training = self.tables().trainings.get(&id.job);
         launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));
+
         if let Some(index) = role.pod.options().array_index(index_in_role) {
             launch_role.env.extend(["MUSTER_ARRAY_INDEX", "SLURM_ARRAY_TASK_ID"].map(|name| {
                 EnvTemplate {
@@ -291,6 +297,7 @@ impl State {
                 }
             }));
         }
+
         LaunchSpec {
             id,
             fence: replica.fence,

@@ -161,12 +161,14 @@ impl<'a> Draft<'a> {
         let mut puts = accounting::changes(&self);
         let mut deletes = Vec::new();
         self.unarchive_changed_jobs();
+
         // The indexes require that a job is never in the archive and in the other tables at once.
         let mut archived = Vec::new();
         for (id, job) in self.archive.differences() {
             let list = if job.is_some() { &mut archived } else { &mut puts };
             list.push(Change::Archived(id, job));
         }
+
         macro_rules! collect {
             ($($table:ident => $variant:ident),*) => {$(
                 for (key, value) in self.$table.differences() {
@@ -175,6 +177,7 @@ impl<'a> Draft<'a> {
                 }
             )*};
         }
+
         collect!(
             nodes => Node, jobs => Job, statuses => Status, gangs => Gang, replicas => Replica,
             timers => Timer, requests => Request, events => Event, members => Member,
@@ -183,6 +186,7 @@ impl<'a> Draft<'a> {
             timelines => Timeline, quorums => Quorum, routings => Routing, scales => Scales,
             namespace_accounts => NamespaceAccount, outputs => Outputs
         );
+
         deletes.reverse();
         puts.append(&mut deletes);
         puts.append(&mut archived);
@@ -190,6 +194,7 @@ impl<'a> Draft<'a> {
         if !puts.is_empty() && self.meta != old || self.meta.restored != old.restored {
             puts.insert(0, Change::Meta((), Some(Arc::new(self.meta))));
         }
+
         Changes::new(puts)
     }
 
@@ -328,6 +333,7 @@ impl<'a> Draft<'a> {
         if !self.supports(Feature::ResourceEvents) {
             return;
         }
+
         let Notice { severity, reason, message } = notice.clone();
         let range = (key.clone(), EventId(0))..=(key.clone(), EventId(u64::MAX));
         let stored = self.object_events.base.range(range.clone());
@@ -340,17 +346,20 @@ impl<'a> Draft<'a> {
         let repeated = last.filter(|(_, last)| {
             (last.severity, &last.reason, &last.message) == (severity, &reason, &message)
         });
+
         if let Some((id, last)) = repeated {
             let updated = ObjectEvent { last: self.now, count: last.count + 1, ..last.clone() };
             let id = id.clone();
             self.object_events.set(id, Some(updated));
             return;
         }
+
         if let Some(oldest) = oldest
             && is_full
         {
             self.object_events.set(oldest, None);
         }
+
         let id = self.meta.next_event;
         self.meta.next_event = id.next();
         let uid = uid.clone();
@@ -673,12 +682,14 @@ impl<'a> Draft<'a> {
         ] {
             self.cancel_timer(job, kind);
         }
+
         let range = (job, EventId(0))..=(job, EventId(u64::MAX));
         let stored: Vec<_> = self.base.events_of(job).map(|event| (job, event.id)).collect();
         let drafted: Vec<_> = self.events.changed.range(range).map(|(key, _)| *key).collect();
         for key in stored.into_iter().chain(drafted) {
             self.events.set(key, None);
         }
+
         self.set_contents(job, None);
         self.set_outputs(job, None);
         self.set_training(job, None);
@@ -690,6 +701,7 @@ impl<'a> Draft<'a> {
         {
             self.set_metrics(job.uid.clone(), None);
         }
+
         self.set_job(job, None);
         for (lighthouse, quorum) in self.quorums.base.iter() {
             if quorum.groups.values().all(|host| self.job(host.id.job).is_none()) {

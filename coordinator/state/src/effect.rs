@@ -98,15 +98,18 @@ pub fn effects(before: &State, changes: &Changes) -> Vec<Effect> {
             _ => {}
         }
     }
+
     for job in gone.into_iter().filter_map(|id| before.job(id)) {
         effects.insert(Effect::JobGone(job.id, job.key.clone(), job.uid.clone()));
     }
+
     // A gang's transition changes the orders of all its replicas, including those whose records are
     // unchanged.
     for job in moved_gangs {
         let replicas = before.replicas_of(job);
         effects.extend(replicas.map(|(id, replica)| Effect::Order(replica.node, id)));
     }
+
     effects.into_iter().collect()
 }
 

@@ -154,6 +154,7 @@ impl Indexes {
                 self.change_shares(old, job, SharedGpus::remove);
             }
         }
+
         if let Some(new) = new {
             // A node may run thousands of an array's indexes, one after another.
             if new.index.is_none() || !new.phase.is_exited() {

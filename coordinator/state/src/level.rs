@@ -67,6 +67,7 @@ impl Level {
         self.clear(Feature::LimitedParallelism, &mut gang.parallelism, &mut removed);
         self.clear(Feature::Metrics, &mut gang.metrics, &mut removed);
         self.clear(Feature::Arrays, &mut gang.scheduling.array, &mut removed);
+
         if !self.supports(Feature::SchedulingRequests) {
             let requested = std::mem::take(&mut gang.scheduling);
             gang.scheduling = SchedulingPolicy {
@@ -78,6 +79,7 @@ impl Level {
                 removed.push(Feature::SchedulingRequests);
             }
         }
+
         for pod in gang.roles.iter_mut().map(|role| &mut role.pod) {
             if pod.gpu_share.is_some() && !self.supports(Feature::SharedGpus) {
                 let main = &mut pod.containers[pod.main];
@@ -89,6 +91,7 @@ impl Level {
                 self.clear(Feature::TerminationMessages, &mut container.message_path, &mut removed);
             }
         }
+
         removed
     }
 

@@ -60,11 +60,13 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[Slot]) {
     for slot in places {
         *counts.entry(slot.node).or_default() += 1;
     }
+
     let shown: Vec<String> = counts
         .iter()
         .take(8)
         .filter_map(|(id, count)| Some(format!("{} ({count})", draft.node(*id)?.name)))
         .collect();
+
     let more = match counts.len() {
         0..=8 => String::new(),
         total => format!(" and {} more", total - 8),
@@ -77,6 +79,7 @@ pub(crate) fn placed(draft: &mut Draft<'_>, job: JobId, places: &[Slot]) {
         _ => format!("Placed {} replicas on {}{more}.", places.len(), shown.join(", ")),
     };
     draft.event(job, Severity::Normal, "Scheduled".into(), message);
+
     let replicas = places.len();
     if draft.expect_job(job).gang.roles.iter().any(|role| role.pod.options().spread())
         && counts.len() < replicas

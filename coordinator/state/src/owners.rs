@@ -165,6 +165,7 @@ impl Owners {
             (Some((before, _)), Some((now, _))) if before.json == now.json => Arc::clone(&old),
             (_, now) => now.map(|(now, _)| owners_in(&now.json)).unwrap_or_default().into(),
         };
+
         let group = |object: &Object| GroupKey {
             resource: key.resource.clone(),
             phase: object.phase.clone(),
@@ -181,12 +182,14 @@ impl Owners {
                 }
             });
         }
+
         for owner in &*owners {
             let Some((now, index)) = now else { continue };
             self.change(owner, |owned| {
                 owned.objects.entry(group(now)).or_default().insert((index, Arc::clone(key)));
             });
         }
+
         if owners.is_empty() {
             self.of_objects.remove(key);
         } else {

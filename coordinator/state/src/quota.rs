@@ -206,6 +206,7 @@ impl Quota {
                 over.push(text);
             }
         };
+
         for (resource, limit) in &self.requests {
             let is_gpu = *resource == ResourceName::nvidia_gpu();
             let amounts = (new.requests.get(resource), used.requests.get(resource), *limit);
@@ -220,17 +221,20 @@ impl Quota {
                 compare(label, amounts, &|amount| resource.quantity(amount));
             }
         }
+
         if let Some(limit) = self.replicas {
             compare("pods".into(), (new.replicas, used.replicas, limit), &|amount| {
                 amount.to_string()
             });
         }
+
         for (kind, limit) in &self.jobs {
             let jobs_in = |usage: &Usage| usage.jobs.get(kind).copied().unwrap_or(0);
             compare(kind.to_string(), (jobs_in(new), jobs_in(used), *limit), &|amount| {
                 amount.to_string()
             });
         }
+
         if over.is_empty() {
             return Ok(());
         }

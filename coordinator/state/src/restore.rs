@@ -67,6 +67,7 @@ pub(crate) fn evict_if_outdated(
     let Some(replica) = draft.replica(id) else { return phase };
     let gang = draft.expect_gang(id.job);
     let is_live = matches!(gang.phase, GangPhase::Preparing | GangPhase::Running);
+
     // A lost index of an array runs again anyway.
     if !is_live
         || replica.index.is_some()
@@ -74,6 +75,7 @@ pub(crate) fn evict_if_outdated(
     {
         return phase;
     }
+
     let is_outdated = match &mut phase {
         ReplicaPhase::Exited { exit, .. } if exit.after_stop || exit.status == ExitStatus::Lost => {
             exit.after_stop = true;
@@ -84,6 +86,7 @@ pub(crate) fn evict_if_outdated(
         }
         _ => false,
     };
+
     if is_outdated {
         let rank = draft.expect_job(id.job).gang.rank_name(id.rank);
         let reason = format!(
@@ -92,5 +95,6 @@ pub(crate) fn evict_if_outdated(
         );
         lifecycle::evict(draft, id.job, reason, None);
     }
+
     phase
 }

@@ -70,6 +70,7 @@ impl State {
                 old
             }};
         }
+
         match change {
             Change::Meta(key, new) => {
                 replace!(meta, key, new);

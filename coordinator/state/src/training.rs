@@ -67,6 +67,7 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
     if !draft.base.has_barriers(id.job) || !is_current {
         return;
     }
+
     let mut settings = report.settings.clone();
     settings.replicate =
         settings.replicate && draft.supports_or_warn(id.job, Feature::CheckpointReplication);
@@ -74,30 +75,36 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         let settings = settings.clone();
         draft.set_training(id.job, Some(Training { settings, ..Training::default() }));
     }
+
     timeline::on_reported(draft, id, report);
     edit(draft, id.job, |edit| {
         if id.rank == Rank(0) {
             edit.training.configure(&settings);
         }
+
         edit.on_joined(id.rank);
         if let Some(ack) = &report.verified {
             edit.on_verified(id.rank, ack);
         }
+
         if edit.draft.supports(Feature::ExtendedCheckpoints) {
             edit.on_deferred(report.deferred);
             edit.on_pins_requested(&report.pins);
         }
+
         if let Some(ack) = &report.saved {
             edit.on_saved(id.rank, ack);
         }
         if let Some(offer) = report.offer {
             edit.on_offered(id.rank, offer);
         }
+
         if let Some(checkpoint) = report.missed {
             let reason = "it went on without saving; the program has to save when \
                 muster.should_save() says so";
             edit.on_saved(id.rank, &Ack { checkpoint, shards: Err(reason.into()) });
         }
+
         if report.step.is_some() && edit.training.scheduled.is_none() {
             edit.schedule();
         }
@@ -105,6 +112,7 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         edit.record_holders();
         edit.collect_stacks(id.rank, &report.stacks);
     });
+
     hang::restart_if_hung(draft, id.job);
     lifecycle::apply_survival_report(draft, id, report.survival);
 }

@@ -116,11 +116,13 @@ impl JobViews<'_> {
         if gang.phase == GangPhase::Released {
             return None;
         }
+
         let policy = Policy::default();
         let draft = Draft::new(state, &policy, Timestamp::default());
         let (demand, placed) = self.demand_and_placed(&draft, job, gang);
         let spec = &job.gang;
         let min_size = min_size(&draft, job, gang);
+
         let fixed_replicas: u32 = spec.roles.iter().rev().skip(1).map(|role| role.replicas).sum();
         let role_view = |(index, role): (usize, &RoleSpec)| RoleView {
             name: role.name.clone(),
@@ -135,6 +137,7 @@ impl JobViews<'_> {
             spread: role.pod.options().spread(),
             topology: spec.scheduling.role_topology.get(&role.name).cloned(),
         };
+
         Some(JobView {
             id,
             attempt: gang.attempt,
@@ -172,6 +175,7 @@ impl JobViews<'_> {
         if is_waiting && let Some(wait) = state.blocker(id).or_else(|| self.missing_refs(job)) {
             return (Demand::Blocked(wait), Vec::new());
         }
+
         if spec.scheduling.array.is_some() {
             let demand = match state.array_demand(id) {
                 Demand::Satisfied => Demand::Satisfied,
@@ -179,9 +183,11 @@ impl JobViews<'_> {
             };
             return (demand, state.array_placed(id));
         }
+
         if is_waiting {
             return (Demand::Gang, Vec::new());
         }
+
         let since = gang.placed_at.or(gang.opened).unwrap_or(gang.since);
         if gang.is_under_repair()
             && let Some(kept) = lifecycle::kept_slots(draft, id)
@@ -196,6 +202,7 @@ impl JobViews<'_> {
             });
             return (Demand::Repair { min_size, max_size, replaceable }, placed.collect());
         }
+
         let keeps_all = state.keeps_slots_until_stopped(id, gang);
         let holders =
             state.replicas_of(id).filter(|(_, replica)| replica.holds_resources || keeps_all);
@@ -206,6 +213,7 @@ impl JobViews<'_> {
             since,
             is_releasing: gang.releases(rank),
         });
+
         (if gang.may_grow(spec) { Demand::Growth } else { Demand::Satisfied }, placed.collect())
     }
 

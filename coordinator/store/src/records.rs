@@ -190,16 +190,19 @@ impl RecordStore {
         if !dir.exists() {
             return vacant(Rebuild::Missing);
         }
+
         let store = match Self::open_db(dir, cluster) {
             Ok(store) => store,
             Err(SledError::Damage(what)) => return vacant(Rebuild::Damaged(what)),
             Err(error) => return Err(error.during("open", dir)),
         };
+
         let stamp = match catch_sled(|| store.db.get(keys::STAMP_KEY)) {
             Ok(Some(bytes)) => Stamp::read(&bytes),
             Ok(None) => return vacant(Rebuild::Damaged("a rebuild was not finished".into())),
             Err(error) => return vacant(Rebuild::Damaged(error.text())),
         };
+
         let Some(stamp) = stamp else {
             return vacant(Rebuild::Damaged("its stamp is invalid".into()));
         };
@@ -209,6 +212,7 @@ impl RecordStore {
         if stamp.cluster != cluster {
             return vacant(Rebuild::Cluster(stamp.cluster));
         }
+
         let applied = stamp.applied.index;
         let LogRange { snapshot, last } = log_range;
         if applied > last {
@@ -217,6 +221,7 @@ impl RecordStore {
         if applied < snapshot {
             return vacant(Rebuild::Behind { applied, snapshot });
         }
+
         Ok(Opened::Ready(store, stamp.applied))
     }
 
@@ -327,6 +332,7 @@ impl RebuildTarget {
         if let Some(parent) = dir.parent().filter(|parent| parent.is_dir()) {
             sync_dir(parent).map_err(|error| failed("replace", &dir, error.to_string()))?;
         }
+
         let store =
             RecordStore::open_db(&dir, cluster).map_err(|error| error.during("create", &dir))?;
         let mut records = records.into_iter().peekable();
@@ -338,6 +344,7 @@ impl RebuildTarget {
             catch_sled(|| store.db.apply_batch(batch))
                 .map_err(|error| error.during("rebuild", &dir))?;
         }
+
         // The stamp is written last: without it the rebuild counts as unfinished.
         store.apply(&[], applied)?;
         store.flush()?;

@@ -96,17 +96,20 @@ impl LogStore {
         if !wal_dir.exists() && !snapshots.positions().is_empty() {
             return Err(Error::LogMissing { dir: dir.to_owned() });
         }
+
         let (wal, found) = Wal::open(&wal_dir, cluster, options.segment_bytes)?;
         let store = Self { dir: dir.to_owned(), wal, snapshots, _lock: lock };
         if !found.is_initialized {
             return Ok((store, None));
         }
+
         let snapshot = store.snapshots.anchor(|at| store.is_in_log(at))?;
         let snapshot = snapshot.ok_or_else(|| Error::NoSnapshot {
             dir: dir.to_owned(),
             base: store.wal.base().index,
             last: store.wal.last().index,
         })?;
+
         let recovered = Recovered {
             hard_state: found.hard_state,
             base: store.wal.base(),
@@ -114,6 +117,7 @@ impl LogStore {
             snapshot,
             cut: found.cut,
         };
+
         Ok((store, Some(recovered)))
     }
 

@@ -118,6 +118,7 @@ impl Wal {
                 replay::replay(dir, cluster)?.expect("the first segment was just created")
             }
         };
+
         let mut full: VecDeque<_> = replayed.segments.into();
         let segment = full.pop_back().expect("a log has at least one segment");
         let file = File::options()
@@ -125,12 +126,14 @@ impl Wal {
             .write(true)
             .open(&segment.path)
             .map_err(Error::io("open", &segment.path))?;
+
         // If the process that wrote it was killed, the data may only be in the page cache so far.
         file.sync_all().map_err(Error::sync(&segment.path))?;
         sync_dir(dir)?;
         let image = replayed.image;
         let terms = Terms::of(&image);
         let last = image.last().index;
+
         let active = Active { file, segment, offset: replayed.offset, dirty: replayed.offset };
         let mut wal = Self {
             dir: dir.to_owned(),
@@ -150,6 +153,7 @@ impl Wal {
             buffer: Vec::new(),
             stopped: false,
         };
+
         // Finish the deletions, in case the process crashed after writing a compaction mark.
         wal.delete_compacted();
         let contents = Contents {
@@ -158,6 +162,7 @@ impl Wal {
             entries: image.entries,
             cut: replayed.cut,
         };
+
         Ok((wal, contents))
     }
 
@@ -236,6 +241,7 @@ impl Wal {
         if !self.is_initialized && batch.reset.is_none() {
             return Err(Error::Refused("the log is not initialised".to_owned()));
         }
+
         let Some(first) = batch.entries.first() else { return Ok(()) };
         if first.index <= base || first.index > last.next() {
             let index = first.index;
@@ -243,6 +249,7 @@ impl Wal {
                 "entry {index} does not fit a log from {base} to {last}"
             )));
         }
+
         let mut bytes = 0;
         for (entry, expected) in batch.entries.iter().zip(first.index.0..) {
             if entry.index.0 != expected {
@@ -251,11 +258,13 @@ impl Wal {
             }
             bytes += record::ENTRY_BYTES + entry.data.len() + entry.context.len();
         }
+
         if bytes > MAX_BATCH_BYTES {
             return Err(Error::Refused(format!(
                 "a batch of {bytes} bytes is over the limit of {MAX_BATCH_BYTES}"
             )));
         }
+
         Ok(())
     }
 
@@ -325,6 +334,7 @@ impl Wal {
         if self.durable < self.next_batch - 1 {
             self.sync()?;
         }
+
         let content = frame::length_of(self.buffer.len() + record::CHECKPOINT_BYTES);
         let needed = (segment::HEAD_BYTES + content) as u64;
         let capacity = self.segment_bytes.max(needed.next_multiple_of(MIN_SEGMENT_BYTES));
@@ -333,6 +343,7 @@ impl Wal {
         } else {
             self.pool.take(reserved)
         };
+
         let spare = spare.map_err(|error| self.failed("create a segment in", error, capacity))?;
         let number = self.active.segment.head.number + 1;
         let head = segment::Head {
@@ -342,17 +353,20 @@ impl Wal {
             capacity,
             first_batch: self.next_batch,
         };
+
         if let Err(error) = spare.file.write_all_at(&head.to_bytes(), 0) {
             let error = self.failed("write to", error, capacity);
             self.pool.put_back(spare);
             return Err(error);
         }
+
         let path = segment::path(&self.dir, number);
         if let Err(error) = rename_segment(&self.dir, &spare, &path) {
             // The segment may or may not have its new name, now and after a crash.
             self.stopped = true;
             return Err(error);
         }
+
         let segment = Segment { path, head, highest: Index(0) };
         let offset = segment::HEAD_BYTES as u64;
         let active = Active { file: spare.file, segment, offset, dirty: offset };

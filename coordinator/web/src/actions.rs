@@ -20,6 +20,7 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
     if matches!(action, "cordon" | "uncordon" | "drain") {
         return perform_on_node(context, caller, action, query).await;
     }
+
     let subject = Subject::from_query(query)?;
     subject.require(caller, if action == "delete" { "delete" } else { "patch" })?;
     // The uid ensures that the action applies to the object the user saw, not to a later one of the
@@ -28,6 +29,7 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
     if action == "checkpoint" {
         return request_checkpoint(context, &subject, uid).await;
     }
+
     let resource = subject.resource;
     let name = subject.name.clone();
     let result = if action == "delete" {
@@ -49,6 +51,7 @@ pub(super) async fn perform(context: &RestContext, caller: &Caller, query: &Quer
         let write = Write { resource, namespace: subject.namespace.clone(), name, change };
         context.writer.write(None, &[write], &submit::options(caller, false)).await.map(drop)
     };
+
     result
         .map(|()| json!({}))
         .map_err(|error| write_error_status(resource.info(), &subject.name, error))
@@ -94,12 +97,14 @@ async fn perform_on_node(
         nodes::require_eviction(caller)?;
         audit::object("nodes", "", name);
     }
+
     let cordon = CordonNode { name: name.to_owned(), cordon: action != "uncordon" };
     context
         .driver
         .submit(None, Body::CordonNode(cordon))
         .await
         .map_err(|error| driver_status(&error))?;
+
     if action == "drain" {
         let state = context.driver.snapshot().await.map_err(|error| driver_status(&error))?;
         let replicas = state.node_id(name).into_iter().flat_map(|node| state.replicas_on(node));
@@ -116,5 +121,6 @@ async fn perform_on_node(
                 .map_err(|error| driver_status(&error))?;
         }
     }
+
     Ok(json!({}))
 }

@@ -69,6 +69,7 @@ pub(super) async fn open(
         has_content(task, artifact).then_some((task, &artifact.uri))
     });
     let (task, uri) = found.ok_or_else(|| not_found("The run has no such artifact."))?;
+
     let content = if in_bucket(uri) {
         let setting = |name: &str| Runs::storage_setting(&state, run.namespace.as_str(), name);
         let location = Location::new(uri, setting).map_err(|error| not_found(error.to_string()))?;
@@ -83,6 +84,7 @@ pub(super) async fn open(
             .map_err(|status| ApiStatus::new(StatusReason::Forbidden, status.message()))?;
         unpack_single_file(read_node(context, &state, job, uri)).await
     };
+
     let content = content.map_err(|error| not_found(format!("{uri} cannot be read: {error}")))?;
     Ok(respond(content))
 }

@@ -39,9 +39,11 @@ pub(super) fn compare(
         let progress = run_progress(view.state, &other.key()).ok_or_else(|| other.missing())?;
         others.push((other, progress));
     }
+
     if others.is_empty() {
         return Ok(None);
     }
+
     let others = others.iter().map(|(other, progress)| (other, progress));
     let runs: Vec<(&Subject, &RunProgress)> = [(subject, ours)].into_iter().chain(others).collect();
     let values: Vec<_> = runs.iter().map(|(_, run)| compared_values(run)).collect();
@@ -51,6 +53,7 @@ pub(super) fn compare(
         names.map(|name| Row { name, values: values.iter().map(|run| run.get(name)).collect() });
     let (equal, different): (Vec<Row<'_>>, Vec<Row<'_>>) =
         rows.partition(|row| row.values.iter().all(|value| *value == row.values[0]));
+
     let rows = runs.iter().map(|(run, _)| run::row(view, &run.key(), run.object(view.state).ok()?));
     Ok(Some(json!({
         "runs": rows.collect::<Vec<_>>(),
@@ -72,12 +75,14 @@ fn compared_values(run: &RunProgress) -> Map<String, Value> {
             TaskState::Cached => TaskState::Succeeded,
             state => state,
         };
+
         // Several tasks may have one display name.
         let label = if values.contains_key(&label) { task.path.clone() } else { label };
         values.insert(label.clone(), format!("{state:?}").into());
         for (name, value) in &task.outputs.parameters {
             values.insert(format!("{label}: {name}"), display_value(value));
         }
+
         for (name, artifacts) in &task.outputs.artifacts {
             let metadata = artifacts.iter().take(1).flat_map(|artifact| &artifact.metadata);
             for (key, value) in
@@ -86,10 +91,12 @@ fn compared_values(run: &RunProgress) -> Map<String, Value> {
                 values.insert(format!("{label}: {name}.{key}"), display_value(value));
             }
         }
+
         if values.len() >= MAX_COMPARED_VALUES {
             break;
         }
     }
+
     values.into_iter().take(MAX_COMPARED_VALUES).collect()
 }
 

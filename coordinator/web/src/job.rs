@@ -51,6 +51,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
             "count": event.count,
         })
     });
+
     let progress = view.state.status(job.id).and_then(|status| status.progress.as_ref());
     Ok(json!({
         "job": jobs::row(view, job.id),

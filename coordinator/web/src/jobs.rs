@@ -76,6 +76,7 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
     let reader = Reader::Caller(caller);
     let cause = pending.map(|pending| wait_text(state, &pending.cause, reader));
     let ahead = pending.iter().flat_map(|pending| &pending.ahead).filter_map(|id| state.job(*id));
+
     let JobKey { kind, namespace, name } = &job.key;
     let deadline = state.tables().timers.get(&TimerKey { job: id, kind: TimerKind::Deadline });
     let busy =
@@ -224,6 +225,7 @@ fn folded(
         if rows.len() == PAGE_ROWS {
             break;
         }
+
         let owner = view.owner(Owned::Job(id));
         let owner = owner.as_ref().and_then(|owner| {
             let render = match owner.kind() {
@@ -235,10 +237,12 @@ fn folded(
             };
             Some((owner, owner.object(view.state).ok()?, render))
         });
+
         let Some((owner, object, render)) = owner else {
             rows.extend(row(view, id).map(|row| json!(row)));
             continue;
         };
+
         let index = owners.entry(object.uid.clone()).or_insert_with(|| {
             rows.push(render(view, &owner.key(), object).filter(is_listed)?);
             Some(rows.len() - 1)
@@ -249,6 +253,7 @@ fn folded(
             row["gpus"] = (row["gpus"].as_f64().unwrap_or(0.0) + gpus_at_once(&job.gang)).into();
         }
     }
+
     json!({"total": total, "rows": rows})
 }
 

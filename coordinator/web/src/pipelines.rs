@@ -157,16 +157,19 @@ pub(super) async fn start(
     } else {
         None
     };
+
     let missing = || not_found("This version of the pipeline was deleted.");
     let version = version.ok_or_else(missing)?;
     let VersionSpec { pipeline_spec, platform_spec, .. } = version.spec().ok_or_else(missing)?;
     let pipeline = Pipeline::read(&pipeline_spec).map_err(|_| missing())?;
+
     // Text of the wrong type is passed on, so that validation reports it with all other errors.
     let parameters = form.parameters.into_iter().map(|(name, text)| {
         let value =
             pipeline.inputs().get(&name).and_then(|spec| read_value(&text, spec.kind()).ok());
         (name, value.unwrap_or(Value::String(text)))
     });
+
     let mut spec = json!({
         "displayName": form.title,
         "pipelineVersion": {"pipelineId": object.uid, "pipelineVersionId": version.uid},
@@ -176,11 +179,13 @@ pub(super) async fn start(
     if !platform_spec.is_null() {
         spec["platformSpec"] = platform_spec;
     }
+
     let is_schedule = !form.cron.is_empty();
     if is_schedule {
         spec["cron"] = form.cron.into();
         spec["noCatchup"] = true.into();
     }
+
     let prefix = format!("{:.32}", subject.name);
     let manifest = json!({
         "apiVersion": "muster.dev/v1",
@@ -188,6 +193,7 @@ pub(super) async fn start(
         "metadata": {"generateName": format!("{}-", prefix.trim_end_matches(['.', '-']))},
         "spec": spec,
     });
+
     submit::submit(context, caller, query, manifest.to_string().as_bytes()).await
 }
 
@@ -228,6 +234,7 @@ fn schedule_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Valu
         Some(_) => "Active",
         None => "Ended",
     };
+
     let runs = runs_of(view, &subject, &object.uid);
     Some(json!({
         "kind": "RecurringRun",

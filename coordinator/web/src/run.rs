@@ -111,16 +111,19 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     for task in &run.progress.tasks {
         by_step.entry(without_iterations(&task.path)).or_default().push(task);
     }
+
     let tasks_of = |path: &str| by_step.get(path).map_or(&[][..], Vec::as_slice);
     let counts = graph.iter().map(|step| {
         let mut counts: BTreeMap<TaskState, usize> = BTreeMap::new();
         tasks_of(&step.path).iter().for_each(|task| *counts.entry(task.state).or_default() += 1);
         counts
     });
+
     let times = graph.iter().map(|step| match tasks_of(&step.path) {
         [task] => times(view, task),
         _ => Value::Null,
     });
+
     // A group fails when one of its steps does, so prefer the step.
     let failed = run
         .progress
@@ -128,6 +131,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         .iter()
         .filter(|task| task.state == TaskState::Failed)
         .min_by_key(|task| task.step.is_none());
+
     let steps = || run.progress.tasks.iter().filter(|task| task.step.is_some());
     // Without a failure, the page opens the last of the steps that have the most to show.
     let reports = |task: &&TaskProgress| outputs(task).filter(Output::is_report).count();
@@ -139,6 +143,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         .get("step")
         .map(str::to_owned)
         .or_else(|| Some(without_iterations(&failed.or(last_producer)?.path)));
+
     let mut tasks = tasks_of(selected.as_deref().unwrap_or_default()).to_vec();
     tasks.sort_by_key(|task| task.state != TaskState::Failed);
     let shown = tasks.iter().find(|task| task.path == view.text("task")).or(tasks.first());
@@ -151,6 +156,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
             row
         })
     });
+
     let others = view.newest_first("PipelineRun").into_iter().filter(|(other, _)| **other != key);
     let others =
         others.take(PAGE_ROWS).map(|(key, object)| json!({"name": key.name, "uid": object.uid}));
@@ -277,16 +283,19 @@ fn task_details(
         row["hasContent"] = (may_read && artifact::has_content(task, output.artifact)).into();
         row
     });
+
     let mut inputs = display_values(task.inputs["parameters"].as_object().into_iter().flatten());
     for (name, list) in task.inputs["artifacts"].as_object().into_iter().flatten().take(PAGE_ROWS) {
         let uris = list.as_array().into_iter().flatten().filter_map(|input| input["uri"].as_str());
         inputs.insert(name.clone(), truncate_text(&uris.collect::<Vec<_>>().join(", ")).into());
     }
+
     let attempts = run.earlier_attempts(view.state, task).into_iter().rev().filter_map(|attempt| {
         let job =
             view.state.job(attempt.job).filter(|job| Reader::Caller(view.caller).may_list(job))?;
         Some(json!({"job": job.key, "detail": attempt.error.as_deref().map(summarize_error)}))
     });
+
     let mut details = task_row(view, task);
     details["job"] = json!(job.and_then(|job| jobs::row(view, job.id)));
     details["log"] = json!(job.and_then(|job| log::most_relevant(view, job)));

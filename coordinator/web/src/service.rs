@@ -77,6 +77,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let status = status_of(object);
     let mut revisions = Vec::new();
+
     let traffic = view.traffic.figures(&key);
     for (component, of_component) in &status.components {
         for revision in of_component.revisions.iter().rev() {
@@ -97,10 +98,12 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
             }));
         }
     }
+
     let replicas = view.state.service_replicas(&object.uid);
     let mut replicas: Vec<_> =
         replicas.filter(|replica| Reader::Caller(view.caller).may_list(replica.job)).collect();
     replicas.sort_by_key(|replica| (replica.failure.is_none(), replica.health, replica.job.id));
+
     Ok(json!({
         "service": row(view, &key, object),
         "failure": status.model_status.last_failure_info,

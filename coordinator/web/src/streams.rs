@@ -150,6 +150,7 @@ async fn keep_rendered(
     };
     let mut permission_changes = context.guard.changes();
     let initial_permissions = permissions();
+
     let (mut rendering, later_rendering) = match key.query.get("page") {
         Some(
             "experiment" | "run" | "runs" | "usage" | "pipeline" | "pipelines" | "schedule"
@@ -157,6 +158,7 @@ async fn keep_rendered(
         ) => (&streams.slow_rendering, &streams.slow_rendering),
         _ => (&streams.first_rendering, &streams.rendering),
     };
+
     let mut readings = streams.utilization.changes();
     let shows_readings = matches!(
         key.query.get("page"),
@@ -167,6 +169,7 @@ async fn keep_rendered(
         rendering = later_rendering;
         let (started, state) = (Instant::now(), Arc::clone(&states.borrow_and_update()));
         let pages = Arc::clone(streams);
+
         let ViewKey { caller, query } = key.clone();
         let rendered = tokio::task::spawn_blocking(move || {
             let leader = LeaderView { waits: &pages.waits, details: &pages.details };
@@ -181,16 +184,20 @@ async fn keep_rendered(
                 query: &query,
             }
             .render();
+
             let sections = view.as_object().into_iter().flatten();
             let sections: Sections =
                 Arc::new(sections.map(|(name, value)| (name.clone(), value.to_string())).collect());
+
             // The closure owns the lock, because it keeps running if the page is closed.
             (sections, render_guard)
         });
+
         let (sections, render_guard) = rendered.await.ok()?;
         if *sender.borrow() != sections {
             sender.send_replace(sections);
         }
+
         sleep(started.elapsed() * 2).await;
         drop(render_guard);
         sleep(MIN_RENDER_INTERVAL.saturating_sub(started.elapsed())).await;
@@ -201,6 +208,7 @@ async fn keep_rendered(
             _ = readings.changed(), if shows_readings => {}
         }
     }
+
     Some(())
 }
 

@@ -61,6 +61,7 @@ pub(super) async fn submit(
         Ok(namespace) => namespace,
         Err(error) => return single_problem(format!("namespace: {error}")),
     };
+
     let documents = match parse_documents(text) {
         Ok(documents) if documents.is_empty() => {
             return single_problem("the manifest is empty".into());
@@ -68,6 +69,7 @@ pub(super) async fn submit(
         Ok(documents) => documents,
         Err(error) => return single_problem(format!("the manifest cannot be read: {error}")),
     };
+
     let mut writes = Vec::new();
     let mut sources = Vec::new();
     let mut problems = Vec::new();
@@ -80,6 +82,7 @@ pub(super) async fn submit(
             Err(problem) => problems.push(problem),
         }
     }
+
     // After a problem, the other documents are still checked so that all problems are reported at
     // once.
     let dry_run = query.flag("dryRun") || !problems.is_empty();
@@ -103,6 +106,7 @@ pub(super) async fn submit(
             return single_problem("somebody else keeps changing these objects; try again".into());
         }
     }
+
     audit::refused("");
     problems.sort_by_key(|problem| problem.line);
     Ok(json!({"problems": problems}))
@@ -125,6 +129,7 @@ fn write(
             &format!("the page does not create a {kind}; use `muster apply`"),
         ));
     }
+
     let named =
         document.value["metadata"]["namespace"].as_str().and_then(|name| Namespace::new(name).ok());
     let namespace = named.unwrap_or_else(|| namespace.clone());
@@ -135,10 +140,12 @@ fn write(
         verb: "create",
         namespace: Some(&namespace),
     };
+
     access_request
         .require(caller)
         .inspect_err(|_| audit::denied())
         .map_err(|status| problem("metadata.namespace", status.message()))?;
+
     Ok(Write {
         resource,
         namespace,
@@ -199,10 +206,12 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
     } else {
         &subject.object(&state)?.json
     };
+
     let mut old: Value = serde_json::from_str(stored).unwrap_or_default();
     if subject.kind() == "Trial" {
         old = old["spec"]["runSpec"].clone();
     }
+
     let run_specific_fields = [
         (
             "/spec",
@@ -212,11 +221,13 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
         ("/metadata/annotations", &["kubectl.kubernetes.io/last-applied-configuration", RUN]),
         ("/spec/pytorchReplicaSpecs/Worker/template/metadata/annotations", &[ORIGIN]),
     ];
+
     for (pointer, fields) in run_specific_fields {
         if let Some(object) = old.pointer_mut(pointer).and_then(Value::as_object_mut) {
             object.retain(|field, _| !fields.contains(&field.as_str()));
         }
     }
+
     let name = format!("{:.32}-{}", subject.name, name_suffix());
     let mut metadata = json!({"name": name, "namespace": subject.namespace});
     for field in ["labels", "annotations"] {
@@ -224,6 +235,7 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
             metadata[field] = kept.clone();
         }
     }
+
     let new = json!({"apiVersion": old["apiVersion"], "kind": old["kind"], "metadata": metadata, "spec": old["spec"]});
     let text =
         serde_saphyr::to_string(&new).map_err(|error| ApiStatus::bad_request(error.to_string()))?;

@@ -19,6 +19,7 @@ pub(super) fn summary(state: &State, job: &Job) -> Option<Value> {
     let training = tables.trainings.get(&job.id)?;
     let timeline = tables.timelines.get(&job.id)?;
     let Goodput { productive, held } = timeline.goodput(Clock.now());
+
     let latest = training.latest().map(|latest| latest.id);
     let checkpoints = training.kept.iter().rev().map(|checkpoint| {
         json!({
@@ -32,6 +33,7 @@ pub(super) fn summary(state: &State, job: &Job) -> Option<Value> {
             "uploadError": training.upload_error(checkpoint.id),
         })
     });
+
     let answer = training.answered.as_ref().map(|answer| {
         let saved = answer.outcome.as_ref().ok().map(ToString::to_string);
         json!({"request": answer.request, "saved": saved, "error": answer.outcome.as_ref().err()})

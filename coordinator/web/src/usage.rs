@@ -23,11 +23,13 @@ pub(super) fn page(view: View<'_>) -> Value {
         "year" => (Period::Month, 12),
         _ => (Period::Day, 30),
     };
+
     let now = Clock.now();
     let previous = |start: &Timestamp| Some(period.start(Timestamp(start.0.checked_sub(1)?)));
     let mut periods: Vec<_> =
         std::iter::successors(Some(period.start(now)), previous).take(count).collect();
     periods.reverse();
+
     let query = UsageQuery {
         since: periods[0],
         until: period.end(now),
@@ -35,6 +37,7 @@ pub(super) fn page(view: View<'_>) -> Value {
         namespaces: &|namespace| view.caller.views(namespace),
         user: "",
     };
+
     let mut by = Grouping { period: Some(period), ..Grouping::default() };
     match view.text("by") {
         "team" => by.namespace = true,
@@ -42,6 +45,7 @@ pub(super) fn page(view: View<'_>) -> Value {
         "type" => by.gpu_type = true,
         _ => by.user = true,
     }
+
     let mut groups: BTreeMap<String, Group> = BTreeMap::new();
     for (key, sum) in view.state.usage_report(query, by) {
         // Only the field that is grouped by is not empty.
@@ -51,6 +55,7 @@ pub(super) fn page(view: View<'_>) -> Value {
         let group = group.or_insert(Group { total: sum, by_period: BTreeMap::new() });
         group.by_period.insert(period, sum);
     }
+
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, group)| Reverse((group.total.gpu_millis, group.total.cpu_millis)));
     // Without any GPU time, the page shows CPU time.
@@ -66,6 +71,7 @@ pub(super) fn page(view: View<'_>) -> Value {
             "values": periods.iter().map(|start| hours(millis_in(group, start))).collect::<Vec<_>>(),
         })
     });
+
     let totals = periods.iter().map(|start| {
         hours(groups.iter().map(|(_, group)| millis_in(group, start)).fold(0, u64::saturating_add))
     });

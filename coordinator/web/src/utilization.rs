@@ -122,6 +122,7 @@ impl Records {
                 }
             }
         }
+
         for job in self.jobs.values_mut() {
             let readings = job.ranks.values().map(|rank| rank.latest).filter(|one| one.at == now);
             if let Some(mean) = readings.reduce(Bucket::merge) {
@@ -129,6 +130,7 @@ impl Records {
                 job.mean.append_latest(Millis(u64::MAX));
             }
         }
+
         self.forget_old(state, now);
     }
 

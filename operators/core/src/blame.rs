@@ -37,6 +37,7 @@ impl Inquiry<'_> {
                 || exit.at.is_some_and(|at| at > self.ledger.run.began);
             !exit.status.is_success() && precedes_stop && is_recent && pod.disruption.is_none()
         };
+
         let exits = || pod.exits.iter().filter(is_own);
         // The sidecar ends a generation by exiting with 1. The program often fails next, for lack
         // of the sidecar.
@@ -49,12 +50,14 @@ impl Inquiry<'_> {
                 .unwrap_or_else(|| format!("its sidecar ended with {}", exit.status));
             return Some(self.blame(rank, ExitStatus::Unhealthy { reason }, None));
         }
+
         if let Some(exit) = exits().find(|exit| exit.container == main) {
             return Some(self.blame(rank, exit.status.clone(), exit.message.clone()));
         }
         if pod.phase != PodPhase::Failed {
             return None;
         }
+
         // Native sidecars are killed with SIGTERM when the pod fails, so they are not the cause.
         let exit = exits().min_by_key(|exit| (exit.status == SIGTERM, exit.at))?;
         let status = if exit.is_init {
@@ -62,6 +65,7 @@ impl Inquiry<'_> {
         } else {
             exit.status.clone()
         };
+
         Some(self.blame(rank, status, exit.message.clone()))
     }
 
@@ -125,6 +129,7 @@ impl Inquiry<'_> {
         let lasted = ledger.run.opened.map(|opened| ledger.since.since(opened));
         let was_stable = lasted.is_some_and(|lasted| lasted >= limits.stable_after);
         let streaks = ledger.streaks.after(status.cause(), was_stable);
+
         let last = LastFailure {
             message: message.clone().filter(|_| status.cause() == Cause::Program),
             lasted,
@@ -140,6 +145,7 @@ impl Inquiry<'_> {
                 )
             }),
         };
+
         let reason = match (blame.policy.verdict(status), blame.policy) {
             (Verdict::Fail, RestartPolicy::ExitCode) => {
                 Some("restartPolicy ExitCode takes exit codes 1 to 127 as permanent".to_owned())
@@ -150,10 +156,12 @@ impl Inquiry<'_> {
                 .reached(self.plan.gang.run_policy.backoff_limit, history)
                 .map(|limit| limit.describe(JobOrigin::Manifest, self.plan.job.kind())),
         };
+
         let verdict = if reason.is_some() { Verdict::Fail } else { Verdict::Restart };
         let consequence = reason.unwrap_or_else(|| {
             format!("the whole gang restarts as generation {}", ledger.generation.next())
         });
+
         let log =
             message.as_ref().map(|log| format!("\nIts last lines:\n{log}")).unwrap_or_default();
         Judgement {

@@ -43,6 +43,7 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
     let plan = if is_clean { None } else { seen.plan.and_then(|plan| plan.as_ref().ok()) };
     let policy = plan.map(|plan| plan.gang.run_policy.clean_pod_policy).unwrap_or_default();
     let has_succeeded = *end == End::Succeeded;
+
     // The status counts the pods, so it comes before their deletion.
     if !seen.job.has_final_condition() {
         let roles = plan.map(|plan| final_counts(plan, seen, ledger, end)).unwrap_or_default();
@@ -56,17 +57,20 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
         };
         outcome.actions.extend(report.write());
     }
+
     let is_removed = |pod: &Pod| match policy {
         CleanPodPolicy::All => true,
         CleanPodPolicy::Running => !pod.is_over,
         // The ranks of a failed job would hold their GPUs until somebody looks.
         CleanPodPolicy::None => !pod.is_over && (pod.is_gated || !has_succeeded),
     };
+
     let grace = |pod: &Pod| match (plan, end) {
         (Some(plan), End::Failed { .. } | End::Invalid { .. }) => plan.short_grace(pod),
         _ => Grace::Whole,
     };
     outcome.delete(seen.pods.iter().filter(|pod| is_removed(pod)), grace);
+
     if !is_clean {
         let services = plan
             .filter(|_| policy != CleanPodPolicy::None)

@@ -54,6 +54,7 @@ impl Job {
         let stored = annotations.shift_remove(OPERATOR_STATE);
         let ledger =
             stored.as_ref().and_then(Value::as_str).and_then(|text| Ledger::read(text, &uid));
+
         let manifest = json!({
             "apiVersion": resource.info().api_version(),
             "kind": resource.info().kind,
@@ -65,6 +66,7 @@ impl Job {
             },
             "spec": object["spec"],
         });
+
         Self {
             resource,
             namespace: text("namespace"),

@@ -92,6 +92,7 @@ impl Plan {
             };
             data.insert(file.path.trim_start_matches(FOLDER).to_owned(), content.into());
         }
+
         let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": data});
         let update = IfExists::Patch(json!({"data": data}));
         let mut dependents = vec![Dependent::new(&self.job, &self.config_name(), config, update)];
@@ -114,6 +115,7 @@ impl Plan {
             Transport::Exec { .. } if !self.has_late_launcher() => {}
             Transport::Exec { .. } => dependents.extend(self.exec_permission()),
         }
+
         dependents
     }
 
@@ -128,6 +130,7 @@ impl Plan {
         let account = self.own_account().unwrap_or(&name);
         let subjects =
             json!([{"kind": "ServiceAccount", "name": account, "namespace": self.job.namespace}]);
+
         let api_version = format!("{RBAC_GROUP}/v1");
         let role = json!({"apiVersion": api_version, "kind": "Role", "rules": rules});
         let binding = json!({
@@ -136,6 +139,7 @@ impl Plan {
             "roleRef": {"apiGroup": RBAC_GROUP, "kind": "Role", "name": name},
             "subjects": subjects,
         });
+
         let mut dependents = vec![
             Dependent::new(&self.job, &name, role, IfExists::Patch(json!({"rules": rules}))),
             Dependent::new(
@@ -145,11 +149,13 @@ impl Plan {
                 IfExists::Patch(json!({"subjects": subjects})),
             ),
         ];
+
         if self.own_account().is_none() {
             let account = json!({"apiVersion": "v1", "kind": "ServiceAccount"});
             // The empty patch only demands that the account is the job's.
             dependents.push(Dependent::new(&self.job, &name, account, IfExists::Patch(json!({}))));
         }
+
         dependents
     }
 
@@ -163,6 +169,7 @@ impl Plan {
             list(&mut spec["containers"][main]["volumeMounts"]).push(mount);
             list(&mut spec["volumes"]).push(volume);
         };
+
         if let Transport::Ssh { folder } = transport {
             // ssh refuses a private key that others can read, but only if its user owns the file.
             // Root owns it here.
@@ -176,6 +183,7 @@ impl Plan {
                 json!({"secretName": self.key_name(), "defaultMode": mode, "items": files});
             mount(spec, folder, json!({"name": "ssh-auth", "secret": secret}));
         }
+
         // Open MPI checks on the workers too that its remote shell exists.
         if role == RoleIndex(0) || matches!(transport, Transport::Exec { .. }) {
             let config = json!({"name": self.config_name(), "defaultMode": 0o555});
@@ -185,6 +193,7 @@ impl Plan {
                 json!({"name": "mpi-job-config", "configMap": config}),
             );
         }
+
         if role != RoleIndex(0) {
             let container = &mut spec["containers"][main];
             let has_command =
@@ -197,6 +206,7 @@ impl Plan {
             }
             return;
         }
+
         match transport {
             // DNS may still have the addresses of the previous generation, and mpirun does not try
             // again.

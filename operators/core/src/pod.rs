@@ -106,12 +106,14 @@ impl Pod {
             items(&status["conditions"])
                 .find(|known| known["type"] == name && known["status"] == holds)
         };
+
         let phase = match status["phase"].as_str() {
             Some("Running") => PodPhase::Running,
             Some("Succeeded") => PodPhase::Succeeded,
             Some("Failed") => PodPhase::Failed,
             _ => PodPhase::Pending,
         };
+
         let mut containers = items(&status["containerStatuses"]).peekable();
         let have_ended = containers.peek().is_some()
             && containers.all(|container| container["state"]["terminated"].is_object());
@@ -119,6 +121,7 @@ impl Pod {
         let disruption = condition("DisruptionTarget", "True").or_else(|| {
             (phase == PodPhase::Failed && nonempty(&status["reason"]).is_some()).then_some(status)
         });
+
         // A pod with a nominated node is waiting for the victims of its preemption.
         let unschedulable = condition("PodScheduled", "False").filter(|known| {
             known["reason"] == "Unschedulable" && nonempty(&status["nominatedNodeName"]).is_none()

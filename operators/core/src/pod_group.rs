@@ -117,9 +117,11 @@ impl Plan {
             Placement::Volcano => "scheduling.volcano.sh/v1beta1",
             Placement::Coscheduling { .. } => "scheduling.x-k8s.io/v1alpha1",
         };
+
         let policy = self.job.policy_field("schedulingPolicy");
         let size = u64::from(self.gang.size());
         let wanted = policy["minAvailable"].as_u64().unwrap_or(size);
+
         // The scheduler must not wait for a launcher that waits for the workers.
         let members = wanted.min(size - u64::from(self.has_late_launcher()));
         let resources = match &policy["minResources"] {
@@ -127,6 +129,7 @@ impl Plan {
             given => given.clone(),
         };
         let mut spec = json!({"minMember": members, "minResources": resources});
+
         // A queue that somebody else has set in the PodGroup stays.
         let if_exists = IfExists::Patch(json!({"spec": spec}));
         let of_runtime = &self.runtime["podGroupPolicy"];
@@ -135,6 +138,7 @@ impl Plan {
                 spec[field] = (*value).clone();
             }
         };
+
         if self.placement == Placement::Volcano {
             let queue_annotation = "scheduling.volcano.sh/queue-name";
             let of_job = &self.job.manifest["metadata"]["annotations"][queue_annotation];
@@ -147,6 +151,7 @@ impl Plan {
             let timeout = "scheduleTimeoutSeconds";
             set(timeout, &[&policy[timeout], &of_runtime["coscheduling"][timeout]]);
         }
+
         let object = json!({"apiVersion": api_version, "kind": "PodGroup", "spec": spec});
         Some(Dependent::new(&self.job, &self.job.name, object, if_exists))
     }

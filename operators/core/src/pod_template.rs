@@ -154,6 +154,7 @@ impl Plan {
                 container["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
             }
         }
+
         for (index, container) in list(&mut spec["containers"]).iter_mut().enumerate() {
             let is_main = index == role.pod.main;
             let main_env: &[EnvTemplate] = if is_main { &role.main_env } else { &[] };
@@ -166,6 +167,7 @@ impl Plan {
                     None => env.push(variable),
                 }
             }
+
             if let Some(port) = self.port(role)
                 && is_main
             {
@@ -185,11 +187,13 @@ impl Plan {
         {
             return None;
         }
+
         if matches!(value.0[..], [Part::Hole(Variable::NodeAddress)]) {
             return Some(
                 json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}),
             );
         }
+
         let roster =
             Roster { roles: &self.peers, own_role: replica.role, own_index: replica.index };
         let text = value.fill(&roster, |placeholder| match placeholder {
@@ -211,6 +215,7 @@ impl Plan {
             | Variable::ReportUrl
             | Variable::ReportFolder => String::new(),
         });
+
         Some(json!({"name": name, "value": text}))
     }
 

@@ -242,6 +242,7 @@ impl<'a> Reconciler<'a> {
             self.ledger.restart_message = Some(message);
             return Next::Enter(Phase::Stopping(Stop::Resized));
         }
+
         let gang = self.gang();
         if !is_resized {
             self.ledger.run.succeeded = gang.succeeded.stored();
@@ -249,12 +250,14 @@ impl<'a> Reconciler<'a> {
                 return self.end(End::Succeeded);
             }
         }
+
         if self.is_suspended() {
             return Next::Enter(Phase::Stopping(Stop::Suspended));
         }
         if self.may_be_succeeding(&gang) {
             return Next::Stay;
         }
+
         let mut failures = self.own_failures(&gang);
         failures.extend(self.losses(&gang));
         let is_creating = self.ledger.phase == Phase::Creating;
@@ -266,12 +269,14 @@ impl<'a> Reconciler<'a> {
             }
             failures.push(Blame { is_eviction: true, ..self.inquiry().loss(rank, "was deleted") });
         }
+
         if let Some(blame) = first_cause(failures) {
             return Next::Enter(Phase::Stopping(Stop::Failed(blame)));
         }
         if is_creating {
             return self.while_creating(&gang);
         }
+
         self.while_released(&gang)
     }
 
@@ -379,6 +384,7 @@ impl<'a> Reconciler<'a> {
                 return self.end(end);
             }
         }
+
         let is_in_the_way = self.is_placing(gang)
             && self.can_yield(gang)
             && self.seen.turns.has_other_claim(&self.seen.job.uid);
@@ -392,6 +398,7 @@ impl<'a> Reconciler<'a> {
             self.ledger.has_yielded = true;
             return Next::Enter(Phase::Stopping(Stop::Requeued { delay: Millis(0) }));
         }
+
         let is_running = self.ledger.phase == Phase::Running
             && gang.count(|pod| pod.phase == PodPhase::Running) >= *self.plan.gang.sizes().start();
         if is_running && self.ledger.run.opened.is_none() {
@@ -400,6 +407,7 @@ impl<'a> Reconciler<'a> {
             self.ledger.has_yielded = false;
             self.announce(ConditionType::Running, true, "is running");
         }
+
         Next::Stay
     }
 
@@ -465,6 +473,7 @@ impl<'a> Reconciler<'a> {
             self.ledger.run.succeeded = gang.succeeded.stored();
             return self.end(End::Succeeded);
         }
+
         // Kubelets report in any order, so the cause may become known after its victims.
         let failures = std::iter::once(earlier.clone()).chain(self.own_failures(&gang));
         let blame = first_cause(failures).unwrap_or(earlier);
@@ -472,6 +481,7 @@ impl<'a> Reconciler<'a> {
         let rank = Some(blame.failure.rank);
         let is_eviction = blame.is_eviction;
         self.ledger.phase = Phase::Stopping(Stop::Failed(blame));
+
         if judgement.verdict == Verdict::Fail {
             let have_stopped = self.seen.pods.iter().all(|pod| pod.is_over);
             if have_stopped || self.is_due(self.ledger.since.plus(MAX_VERDICT_DELAY)) {
@@ -479,6 +489,7 @@ impl<'a> Reconciler<'a> {
             }
             return Next::Stay;
         }
+
         self.ledger.restart_message = (!self.is_suspended()).then(|| judgement.message.clone());
         if !self.seen.pods.is_empty() {
             return Next::Stay;
@@ -486,10 +497,12 @@ impl<'a> Reconciler<'a> {
         if !self.seen.pods_are_current {
             return Next::Unknown;
         }
+
         self.ledger.restarts += 1;
         self.ledger.evictions = self.ledger.evictions.saturating_add(is_eviction.into());
         self.ledger.streaks = judgement.streaks;
         self.ledger.last_failure = Some(judgement.last);
+
         let condition = ConditionType::Restarting;
         let message = judgement.message;
         self.events.push(Action::Announce { condition, holds: true, message });

@@ -93,6 +93,7 @@ fn container(spec: &Value, main: &Value, replica: &Replica<'_>) -> Value {
     if let Some(policy) = replica.pull_policy {
         sidecar["imagePullPolicy"] = policy.into();
     }
+
     // Any other user will do, and some clusters assign their own.
     if spec["securityContext"]["runAsUser"] == 0 {
         sidecar["securityContext"]["runAsUser"] = SIDECAR_UID.into();
@@ -105,6 +106,7 @@ fn container(spec: &Value, main: &Value, replica: &Replica<'_>) -> Value {
             sidecar["resources"]["limits"][resource] = limit.into();
         }
     }
+
     sidecar
 }
 

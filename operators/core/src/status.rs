@@ -80,6 +80,7 @@ impl Report<'_> {
             kind: JobKind(job.kind().to_owned()),
             name: JobName::new(&*job.name).or_else(|_| JobName::new("job")).ok()?,
         };
+
         let view = JobView {
             key: &key,
             manifest: &json!({"apiVersion": job.manifest["apiVersion"], "kind": job.manifest["kind"]}),
@@ -96,6 +97,7 @@ impl Report<'_> {
             progress: None,
             roles: self.roles,
         };
+
         let status = show(&view)["status"].take();
         let is_urgent = status["conditions"] != job.status.stored["conditions"];
         (status != job.status.stored).then_some(Action::WriteStatus { status, is_urgent })
@@ -108,6 +110,7 @@ impl Report<'_> {
             kind: JobKind(self.job.kind().to_owned()),
             now: self.now,
         };
+
         let with_obstacle = |message: &str| match self.obstacle {
             Some(obstacle) => format!("{message}\n{obstacle}"),
             None => message.to_owned(),
@@ -120,6 +123,7 @@ impl Report<'_> {
         if !self.is_suspended {
             draft.lift(ConditionType::Suspended, &format!("{subject} is resumed."));
         }
+
         match (&self.ledger.phase, restart_message) {
             (Phase::Ended { end: End::Succeeded, .. }, _) => {
                 draft.set(ConditionType::Running, true, &running);
@@ -149,6 +153,7 @@ impl Report<'_> {
             }
             _ => {}
         }
+
         draft.conditions
     }
 }

@@ -153,6 +153,7 @@ impl Check<'_> {
             }
             missing.push(versions[0].info().kind);
         }
+
         if !served.is_empty() {
             let names: Vec<String> = served
                 .iter()
@@ -160,6 +161,7 @@ impl Check<'_> {
                 .collect();
             self.add(Level::Ok, "CRDs", names.join(", "));
         }
+
         if !missing.is_empty() {
             let is_needed = served.is_empty() || !options.enable_scheme.is_empty();
             let message = format!(
@@ -169,6 +171,7 @@ impl Check<'_> {
             );
             self.add(if is_needed { Level::Problem } else { Level::Warning }, "CRDs", message);
         }
+
         if let Some((group, version)) = self.pod_group_api()
             && !self.serves(&format!("{group}/{version}"), "podgroups").await?
         {
@@ -178,6 +181,7 @@ impl Check<'_> {
             );
             self.add(Level::Problem, "CRDs", message);
         }
+
         Ok(served)
     }
 
@@ -194,6 +198,7 @@ impl Check<'_> {
             name: None,
             purpose,
         };
+
         let mut needs = vec![
             need("", "pods", &["get", "list", "watch", "create", "patch", "delete"], None),
             need("", "services", &["get", "create", "delete"], None),
@@ -203,6 +208,7 @@ impl Check<'_> {
                 ..need("", "nodes", &["get", "list", "watch"], Some("noticing lost nodes"))
             },
         ];
+
         if options.leader_elect {
             let of_account =
                 self.arguments.user.as_deref().and_then(|user| {
@@ -217,6 +223,7 @@ impl Check<'_> {
             let name = Some(options.leader_election_id.clone());
             needs.push(Need { namespace: Some(namespace.to_owned()), name, ..leases });
         }
+
         if let Some((group, _)) = self.pod_group_api() {
             needs.push(need(group, "podgroups", &["get", "create", "patch", "delete"], None));
         }
@@ -226,6 +233,7 @@ impl Check<'_> {
                 need(info.group, &format!("{}/status", info.plural), &["patch"], None),
                 need(info.group, &format!("{}/finalizers", info.plural), &["update"], None),
             ]);
+
             let written = &["get", "create", "patch"];
             match (info.kind, info.version) {
                 ("TrainJob", _) => {
@@ -266,6 +274,7 @@ impl Check<'_> {
                 _ => {}
             }
         }
+
         needs
     }
 
@@ -290,6 +299,7 @@ impl Check<'_> {
             if denied.is_empty() {
                 continue;
             }
+
             let place = need
                 .namespace
                 .map_or("in the cluster".to_owned(), |name| format!("in namespace {name}"));
@@ -304,6 +314,7 @@ impl Check<'_> {
                 None => self.add(Level::Problem, "permissions", sentence),
             }
         }
+
         if self.findings.len() == count {
             self.add(Level::Ok, "permissions", format!("{user} has all that the operator needs"));
         }
@@ -333,6 +344,7 @@ impl Check<'_> {
             }
             result => drop(result?),
         }
+
         // With a part of the work only, the operator may be meant to run beside upstream's.
         let options = &self.arguments.options;
         let has_all_work = options.namespace.is_none() && options.enable_scheme.is_empty();
@@ -343,6 +355,7 @@ impl Check<'_> {
                 sentence,
             );
         }
+
         Ok(())
     }
 
@@ -360,6 +373,7 @@ impl Check<'_> {
             })
         })
         .await?;
+
         for plural in ["validatingwebhookconfigurations", "mutatingwebhookconfigurations"] {
             self.report("admissionregistration.k8s.io/v1", plural, |configuration| {
                 let name = text(&configuration["metadata"]["name"]);
@@ -375,6 +389,7 @@ impl Check<'_> {
             })
             .await?;
         }
+
         if self.findings.len() == count {
             self.add(
                 Level::Ok,
@@ -382,6 +397,7 @@ impl Check<'_> {
                 "no other training operator, and no webhook of one".to_owned(),
             );
         }
+
         Ok(())
     }
 }

@@ -144,17 +144,20 @@ impl<'a> Controller<'a> {
                     }
                     self.change(|cache| cache.apply_job(resource, change));
                 };
+
                 let error = follow(self.api, &collection, "", &mut apply).await;
                 if error.is(ApiError::FORBIDDEN) {
                     sentence = format!(
                         "{kind}s do not run until the operator may list and watch them: {error}"
                     );
                 }
+
                 self.change(|cache| {
                     cache.apply_job(resource, Change::ListStarted);
                     cache.apply_job(resource, Change::ListEnded);
                 });
             }
+
             complaint.raise(sentence);
             tokio::time::sleep(DISCOVERY_INTERVAL).await;
         }

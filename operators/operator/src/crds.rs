@@ -67,11 +67,13 @@ fn definition(resource: Resource) -> Value {
             {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
         ]);
     }
+
     version["schema"] = json!({"openAPIV3Schema": schema});
     let mut names = json!({"kind": info.kind, "plural": info.plural, "singular": info.singular});
     if !info.short_names.is_empty() {
         names["shortNames"] = json!(info.short_names);
     }
+
     json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",

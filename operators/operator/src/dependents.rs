@@ -78,6 +78,7 @@ async fn create_one(
             _ => Ok(()),
         };
     }
+
     // Try first what is likely to succeed.
     if job.ledger.as_ref().is_some_and(|ledger| ledger.generation == Generation(1)) {
         match api.create(collection, object).await {
@@ -85,9 +86,11 @@ async fn create_one(
             result => return result.map(drop).map_err(refused),
         }
     }
+
     let Some(existing) = api.get(&dependent.path()).await.map_err(refused)? else {
         return api.create(collection, object).await.map(drop).map_err(refused);
     };
+
     let is_usable = match controller_of(&existing) {
         Some(owner) => owner == job.uid.0,
         None if *if_exists == IfExists::UseIfSameSelector => {
@@ -95,6 +98,7 @@ async fn create_one(
         }
         None => *if_exists == IfExists::Use,
     };
+
     match if_exists {
         _ if !is_usable || existing["metadata"]["deletionTimestamp"].is_string() => {
             Err(CreateError::taken(kind, name))

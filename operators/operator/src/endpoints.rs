@@ -26,6 +26,7 @@ pub(crate) async fn listen(
     let render = move || async move { ([(CONTENT_TYPE, OPEN_METRICS)], metrics.render()) };
     let ok = get(|| async { "ok\n" });
     let probes = Router::new().route("/healthz", ok.clone()).route("/readyz", ok);
+
     let mut servers = Vec::new();
     for (flag, address, router) in [
         (
@@ -44,6 +45,7 @@ pub(crate) async fn listen(
             servers.push(axum::serve(listener, router).into_future());
         }
     }
+
     Ok(async move {
         join_all(servers).await;
         std::future::pending().await

@@ -52,6 +52,7 @@ impl Events {
             "lastTimestamp": time,
             "count": 1,
         });
+
         let mut pending = self.pending.borrow_mut();
         if pending.len() < MAX_PENDING {
             pending.push_back(event);

@@ -106,8 +106,10 @@ impl Execution<'_> {
                 }
                 Action::ListPods => Ok(()),
             };
+
             first_error = first_error.or(result.err());
         }
+
         first_error.map_or(Ok(self.wake), Err)
     }
 
@@ -146,6 +148,7 @@ impl Execution<'_> {
                 return Ok(());
             }
         }
+
         let api = self.controller.api;
         let info = self.job.resource.info();
         let path = format!("{}/status", self.job.path());
@@ -156,6 +159,7 @@ impl Execution<'_> {
             "status": status,
         });
         self.update_job(&api.patch(&path, Patch::Apply, &object).await?)?;
+
         // Applying does not remove what upstream's operator wrote, such as a count of active pods.
         if has_more(self.job.stored_status(), status) {
             let patch = json!([
@@ -164,6 +168,7 @@ impl Execution<'_> {
             ]);
             self.update_job(&api.patch(&path, Patch::Json, &patch).await?)?;
         }
+
         let stored = self.job.stored_status().clone();
         self.memo.status = Some(WrittenStatus { at: Instant::now(), sent: status.clone(), stored });
         Ok(())
@@ -242,9 +247,11 @@ impl Execution<'_> {
                 None => due.push((request, action)),
             }
         }
+
         let count = due.len();
         let has_failed = Cell::new(false);
         let is_deletion = |action: &Action| matches!(action, Action::DeletePod { .. });
+
         // While creations are refused, one request finds out whether they still are.
         let is_refused = self.memo.refusal.is_some() && matches!(batch[0], Action::CreatePod(_));
         let limit = usize::from(self.controller.options.max_requests);
@@ -262,10 +269,12 @@ impl Execution<'_> {
                 has_failed.set(has_failed.get() || result.is_err());
                 (request, result)
             });
+
         let results: Vec<_> = stream::iter(requests).buffer_unordered(limit).collect().await;
         if results.len() < count {
             self.wake_at(start);
         }
+
         let mut first_error = None;
         let mut has_created = false;
         for (request, result) in results {
@@ -279,11 +288,13 @@ impl Execution<'_> {
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
+
         match first_error {
             Some(error) => return Err(self.note(error)),
             None if has_created => self.memo.refusal = None,
             None => {}
         }
+
         Ok(())
     }
 
@@ -316,6 +327,7 @@ impl Execution<'_> {
             }
             _ => Ok(()),
         };
+
         result.map_err(CreateError::Temporary)
     }
 

@@ -121,6 +121,7 @@ impl<'a> Lease<'a> {
             _ => Instant::now(),
         };
         self.observed = Some((spec.clone(), since));
+
         let at = now();
         let time = muster_kinds::rfc3339(at).replace('Z', &format!(".{:03}000Z", at.0 % 1000));
         if spec["holderIdentity"] != self.identity {
@@ -135,6 +136,7 @@ impl<'a> Lease<'a> {
             spec["leaseTransitions"] =
                 json!(spec["leaseTransitions"].as_u64().map_or(0, |count| count + 1));
         }
+
         spec["renewTime"] = json!(time);
         spec["leaseDurationSeconds"] = json!(self.duration.as_secs());
         if is_new {
@@ -142,6 +144,7 @@ impl<'a> Lease<'a> {
         } else {
             self.api.replace(&self.path(), &lease).await?
         };
+
         self.renewed = start;
         Ok(true)
     }

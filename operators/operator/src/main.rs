@@ -93,18 +93,21 @@ async fn run(options: &Options) -> Result<ExitCode, Error> {
     let api = Api::connect(None).await?;
     let metrics = Arc::new(Metrics::new());
     let endpoints = endpoints::listen(options, &metrics).await?;
+
     let mut lease = options.leader_elect.then(|| Lease::new(&api, options));
     let lead = async {
         loop {
             if let Some(lease) = &mut lease {
                 lease.acquire().await;
             }
+
             let loss = async {
                 match &mut lease {
                     Some(lease) => lease.hold().await,
                     None => std::future::pending().await,
                 }
             };
+
             metrics.set_leader(true);
             // Each term starts with empty caches, since another operator may have acted meanwhile.
             let controller = Controller::new(&api, options, &metrics);
@@ -113,14 +116,17 @@ async fn run(options: &Options) -> Result<ExitCode, Error> {
                 () = loss => {}
                 () = Box::pin(controller.run()) => {}
             }
+
             metrics.set_leader(false);
         }
     };
+
     tokio::select! {
         signal = signals.next() => tracing::info!("stopping after {signal}; the pods run on"),
         () = endpoints => {}
         () = lead => {}
     }
+
     if let Some(lease) = &mut lease {
         lease.release().await;
     }

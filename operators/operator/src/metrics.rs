@@ -38,21 +38,25 @@ impl Metrics {
             "Reconciliations with a failed request",
             errors.clone(),
         );
+
         registry.register(
             "muster_operator_reconcile_seconds",
             "Duration of reconciliations",
             durations.clone(),
         );
+
         registry.register(
             "muster_operator_leader",
             "1 while this operator acts",
             is_leader.clone(),
         );
+
         let mut counters = |name: &str, help: &str| {
             let family = Counters::default();
             registry.register(name, help, family.clone());
             family
         };
+
         Self {
             created: counters("training_operator_jobs_created", "Jobs that were accepted"),
             successful: counters("training_operator_jobs_successful", "Jobs that succeeded"),

@@ -58,6 +58,7 @@ pub(crate) async fn run(controller: &Controller<'_>, uid: &Uid) -> Option<Instan
         controller.set_claim(uid, None);
         return None;
     };
+
     let start = Instant::now();
     let result = decide_and_act(controller, &job, &departed, &mut memo).await;
     controller.metrics.count_reconciliation(start.elapsed(), result.is_ok());
@@ -83,13 +84,16 @@ pub(crate) async fn run(controller: &Controller<'_>, uid: &Uid) -> Option<Instan
                     job.name
                 );
             }
+
             Some(Instant::now() + memo.backoff.next_delay())
         }
     };
+
     if job.needs_plan() || result.is_err() {
         let unrecorded = if result.is_err() { departed } else { Vec::new() };
         controller.cache.borrow_mut().check_in(uid, memo, unrecorded);
     }
+
     wake
 }
 
@@ -113,6 +117,7 @@ async fn decide_and_act(
         let (current, found) = inputs.inspect_err(|_| controller.set_claim(&job.uid, None))?;
         (plan, predecessor) = (Some(current), found);
     }
+
     let decide = |pods: &[Arc<Pod>], pods_are_current: bool| -> Outcome {
         let cache = controller.cache.borrow();
         reconcile(&Observation {
@@ -129,12 +134,14 @@ async fn decide_and_act(
             random: uuid::Uuid::new_v4().as_u128(),
         })
     };
+
     let mut pods = controller.cache.borrow().pods_of(&job.uid);
     let mut outcome = decide(&pods, false);
     if outcome.actions == [Action::ListPods] {
         pods = list_pods(controller, job).await?;
         outcome = decide(&pods, true);
     }
+
     // No other job is decided between the decision and this claim, so two cannot both take the
     // turn.
     controller.set_claim(&job.uid, outcome.claim);

@@ -52,6 +52,7 @@ pub(crate) async fn follow(
                 })
             }
         };
+
         match result {
             Ok(()) => backoff.reset(),
             Err(error) if error.is(ApiError::NOT_FOUND) || error.is(ApiError::FORBIDDEN) => {
@@ -85,6 +86,7 @@ async fn watch(
         ("resourceVersion", version.as_str()),
         ("timeoutSeconds", timeout.as_str()),
     ];
+
     let mut events = api.watch(&with_query(collection, &query)).await?;
     let start = tokio::time::Instant::now();
     let deadline = start + Duration::from_secs(WATCH_SECONDS) + WATCH_MARGIN;
@@ -103,6 +105,7 @@ async fn watch(
         }
         apply(change(object));
     }
+
     // A server that ends every watch at once must not be asked in a tight loop.
     tokio::time::sleep_until(start + Duration::from_secs(1)).await;
     Ok(())

@@ -84,6 +84,7 @@ impl Coordinator {
             members: Vec::new(),
         };
         self.execute(Body::RegisterNode(node))?;
+
         self.node = self.state.node_id(NODE_NAME).expect("the node was registered");
         let job = CreateJob {
             key: job_key(),

@@ -69,6 +69,7 @@ impl Leader {
             self.own_status.clone_from(status);
             self.pending.insert(Rank(0), status.clone());
         }
+
         // A broken link is not an exit: the follower connects again.
         self.followers.retain(|rank, Peer { link, .. }| {
             if ready.contains(&link.lines.descriptor().as_fd().as_raw_fd()) {
@@ -79,22 +80,26 @@ impl Leader {
             }
             link.lines.is_open()
         });
+
         if let Some(kept) = self.record.poll()?
             && self.coordinator.is_none()
         {
             self.coordinator = Some(Coordinator::new(&self.roles, self.generation, kept)?);
         }
+
         let order = self.decide()?;
         if order != self.order {
             self.order = order;
             self.followers.values_mut().for_each(|peer| peer.has_order = false);
         }
+
         for peer in self.followers.values_mut() {
             if !peer.has_order && peer.link.is_idle() {
                 peer.link.send(&self.order);
                 peer.has_order = true;
             }
         }
+
         Ok(())
     }
 

@@ -45,6 +45,7 @@ pub(crate) fn run(config: &Config) -> Result<(), Error> {
     if config.directory.join(TRAINING_DIR).exists() {
         return idle(config, &signals);
     }
+
     let mut sidecar = Sidecar::new(config)?;
     let _store = config.store.map(|store| serve_store(config, store)).transpose()?;
     // The startup probe succeeds from here on.
@@ -140,6 +141,7 @@ impl Sidecar {
             self.training.step_values.clear();
             self.stop.poll(&self.training, now);
             self.update_status(has_exited);
+
             let order = match &mut self.duty {
                 Duty::Leader(leader) => {
                     leader.poll(&self.status, ready)?;
@@ -150,6 +152,7 @@ impl Sidecar {
                     &follower.order
                 }
             };
+
             // Only after the request has arrived, or the processes would stop without saving. Pods
             // that are not being deleted never stop: their exit would count as the job's success.
             if order.is_stopping && self.stop.is_announced() {
@@ -158,6 +161,7 @@ impl Sidecar {
             if *order == self.order {
                 return Ok(());
             }
+
             self.order.clone_from(order);
             self.training.trainers.apply_order(order.training.clone());
         }

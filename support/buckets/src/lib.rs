@@ -119,6 +119,7 @@ impl Location {
         if size.is_none_or(|size| size == 0) {
             children = self.store.list(Some(&self.key)).try_collect().await?;
         }
+
         let is_folder = !children.is_empty();
         children.retain(|child| child.location != self.key);
         if children.is_empty() {
@@ -128,6 +129,7 @@ impl Location {
                 None => Err(Error::Missing),
             };
         }
+
         let mut files = Vec::new();
         for child in children {
             // A key has no part such as `..`.
@@ -136,6 +138,7 @@ impl Location {
             fs::create_dir_all(path.parent().unwrap_or(to)).await?;
             files.push((child, path));
         }
+
         files.retain(|(_, path)| !path.is_dir());
         let downloads = stream::iter(files).map(|(child, path)| async move {
             match self.fetch(&child.location, &path).await {
@@ -144,6 +147,7 @@ impl Location {
                 fetched => fetched,
             }
         });
+
         downloads.buffer_unordered(CONCURRENT_TRANSFERS).try_collect().await
     }
 

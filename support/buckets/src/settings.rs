@@ -36,10 +36,12 @@ pub(crate) fn client(
         options =
             authorities(&bundle)?.into_iter().fold(options, ClientOptions::with_root_certificate);
     }
+
     if setting("S3_VERIFY_SSL").is_some_and(|value| matches!(&*value.to_lowercase(), "0" | "false"))
     {
         options = options.with_allow_invalid_certificates(true);
     }
+
     let mut endpoint = setting("AWS_ENDPOINT_URL_S3").or_else(|| setting("AWS_ENDPOINT_URL"));
     let mut keys = setting("AWS_ACCESS_KEY_ID").zip(setting("AWS_SECRET_ACCESS_KEY"));
     if scheme == "gs" {
@@ -60,12 +62,14 @@ pub(crate) fn client(
     } else if scheme != "s3" && endpoint.is_none() {
         return Err(Error::NoEndpoint);
     }
+
     let region = setting("AWS_REGION").or_else(|| setting("AWS_DEFAULT_REGION"));
     let region = region.unwrap_or_else(|| "us-east-1".into());
     let is_virtual = setting("AWS_S3_ADDRESSING_STYLE").as_deref() == Some("virtual");
     let is_anonymous = keys.is_none();
     let (key_id, secret_key) = keys.unwrap_or_default();
     let token = setting("AWS_SESSION_TOKEN");
+
     let mut builder = AmazonS3Builder::new()
         .with_client_options(options)
         .with_retry(RetryConfig { retry_timeout: REQUEST_TIMEOUT, ..RetryConfig::default() })
@@ -81,6 +85,7 @@ pub(crate) fn client(
     if let Some(token) = &token {
         builder = builder.with_token(token);
     }
+
     if let Some(endpoint) = endpoint {
         builder = builder.with_endpoint(if is_virtual {
             endpoint.trim_end_matches('/').replacen("://", &format!("://{name}."), 1)
@@ -88,12 +93,14 @@ pub(crate) fn client(
             endpoint
         });
     }
+
     let bucket = Arc::new(Bucket {
         credential: (!is_anonymous).then_some(AwsCredential { key_id, secret_key, token }),
         configured_region: region,
         actual_region: Default::default(),
         skipped_keys: Default::default(),
     });
+
     let store = builder.with_http_connector(Connector(Arc::clone(&bucket))).build()?;
     Ok(Client { store, bucket })
 }

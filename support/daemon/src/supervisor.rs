@@ -114,6 +114,7 @@ impl Tasks {
                 })
             }
         };
+
         let ended = self.ended.clone();
         let token = self.token.clone();
         tokio::spawn(async move {
@@ -125,6 +126,7 @@ impl Tasks {
                 Err(join) if join.is_cancelled() => return,
                 Err(join) => format!("it panicked: {join}"),
             };
+
             let stopping = token.is_cancelled();
             match kind.on_end {
                 OnEnd::StopDaemon if !stopping => {

@@ -36,6 +36,7 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Telemetry {
         Some(Ok(filter)) => (filter, None),
         Some(Err(error)) => (EnvFilter::new("info"), Some(error)),
     };
+
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
         .with_writer(io::stderr);
@@ -48,6 +49,7 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Telemetry {
         Some(Ok(traces)) => (Some(traces), None),
         Some(Err(error)) => (None, Some(error)),
     };
+
     // Per-request spans are too many for the log, so traces have their own filter.
     let muster_targets = Targets::new().with_target("muster", Level::DEBUG);
     let spans = traces.as_ref().map(|traces| {
@@ -63,5 +65,6 @@ pub fn init(filter: Option<&str>, format: LogFormat) -> Telemetry {
             tracing::warn!(%error, "no traces are sent");
         }
     }
+
     Telemetry { _traces: traces }
 }

@@ -59,18 +59,21 @@ impl Store {
         let before = before.as_ref().map_or(&[][..], List::entries);
         let old: HashSet<&Entry> = before.iter().collect();
         let new: HashSet<&Path> = list.entries().iter().map(|entry| &*entry.path).collect();
+
         // A program may have replaced a directory by a link, which can lead anywhere.
         let is_behind_link = |entry: &Entry| {
             let mut parents = entry.path.ancestors().skip(1);
             parents.any(|parent| !parent.as_os_str().is_empty() && to.join(parent).is_symlink())
         };
         let is_removed = |entry: &&Entry| !new.contains(&*entry.path) && !is_behind_link(entry);
+
         // Iterate in reverse, so that a directory's contents are removed before the directory.
         for entry in before.iter().rev().filter(is_removed) {
             let path = to.join(&entry.path);
             // A directory that now contains other files is kept.
             let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir(&path));
         }
+
         let is_changed = |entry: &&Entry| !old.contains(entry);
         let mut changed = Vec::new();
         for entry in list.entries().iter().filter(is_changed) {
@@ -89,6 +92,7 @@ impl Store {
                 _ => {}
             }
         }
+
         self.write(&changed, to)
     }
 

@@ -38,6 +38,7 @@ pub async fn receive(
         }
         Ok(receiver.current())
     });
+
     let mut ended = Ok(());
     while let Some(message) = stream.next().await {
         let sent = match message {
@@ -51,6 +52,7 @@ pub async fn receive(
             break;
         }
     }
+
     drop(parts);
     let stored = storing.await;
     let incomplete =

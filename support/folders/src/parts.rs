@@ -110,23 +110,27 @@ impl PartReceiver {
             let hasher = Hasher::default();
             self.current = Some(IncompletePart { digest, remaining, hasher, path, file });
         }
+
         let Some(current) = &mut self.current else {
             return Err(Error::Protocol("received data that belongs to no part"));
         };
         let Some(remaining) = current.remaining.checked_sub(message.data.len() as u64) else {
             return Err(Error::Changed(current.digest));
         };
+
         current.remaining = remaining;
         current.hasher.update(&message.data);
         current.file.write_all(&message.data).map_err(Error::io(&current.path))?;
         if remaining > 0 {
             return Ok(None);
         }
+
         let Some(mut complete) = self.current.take() else { return Ok(None) };
         let hasher = std::mem::take(&mut complete.hasher);
         if hasher.finish() != complete.digest {
             return Err(Error::Changed(complete.digest));
         }
+
         self.store.put(&complete.path, complete.digest)?;
         Ok(Some(complete.digest))
     }

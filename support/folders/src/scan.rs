@@ -125,10 +125,12 @@ impl Scan {
             .map(|path| path.display().to_string())
             .collect();
         credentials.sort();
+
         let mut new_cache = DigestCache::default();
         let mut locations = HashMap::new();
         let mut has_new_files = false;
         let count = files.len();
+
         for (File { path, source, metadata }, content) in files.into_iter().zip(contents) {
             has_new_files |= cache.content(&path, &metadata).is_none();
             // A file that is being written is not cached, so the next scan hashes it again.
@@ -140,6 +142,7 @@ impl Scan {
             let mode = metadata.permissions().mode() & 0o777;
             entries.push(Entry { path, kind: EntryKind::File { content, mode } });
         }
+
         if has_new_files {
             new_cache.write(cache_file);
         }
@@ -201,10 +204,12 @@ impl Walked {
             left_out: Vec::new(),
             links_out: Vec::new(),
         };
+
         let real = fs::canonicalize(root).map_err(Error::io(root))?;
         let mut errors = Vec::new();
         let mut sizes: BTreeMap<PathBuf, u64> = BTreeMap::new();
         let mut seen = HashSet::new();
+
         // An earlier copy of the additions, for example in fetched results, must not get mixed with
         // them.
         let reserved: HashSet<&Path> =
@@ -217,6 +222,7 @@ impl Walked {
                     continue;
                 }
             };
+
             let Ok(path) = entry.path().strip_prefix(root).map(Path::to_owned) else { continue };
             let Some(kind) = entry.file_type() else {
                 continue;
@@ -227,6 +233,7 @@ impl Walked {
             if reserved.iter().any(|top| path.starts_with(top)) || !seen.insert(path.clone()) {
                 continue;
             }
+
             if kind.is_symlink() {
                 let to = fs::read_link(entry.path()).map_err(Error::io(entry.path()))?;
                 let parent = path.parent().unwrap_or(Path::new(""));
@@ -243,6 +250,7 @@ impl Walked {
                         to
                     }
                 };
+
                 walked.entries.push(Entry { path, kind: EntryKind::Link(to.into_os_string()) });
             } else if kind.is_dir() {
                 walked.entries.push(Entry { path, kind: EntryKind::Directory });
@@ -255,6 +263,7 @@ impl Walked {
                 *sizes.entry(top.unwrap_or_default()).or_default() += metadata.size();
                 walked.files.push(File { path, source: entry.into_path(), metadata });
             }
+
             if walked.files.len() + walked.entries.len() > limits.entries {
                 let limit = limits.entries;
                 return Err(Error::TooLarge(format!(
@@ -264,11 +273,13 @@ impl Walked {
                 )));
             }
         }
+
         if !errors.is_empty() {
             errors.sort();
             errors.dedup();
             return Err(Error::Unreadable(errors));
         }
+
         walked.left_out = left_out(root, &walked);
         for (path, source) in &additions.files {
             let parents = path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty());
@@ -280,6 +291,7 @@ impl Walked {
             *sizes.entry(path.iter().take(1).collect()).or_default() += metadata.size();
             walked.files.push(File { path: path.clone(), source: source.clone(), metadata });
         }
+
         if walked.bytes > limits.bytes {
             return Err(Error::TooLarge(too_large(root, walked.bytes, limits.bytes, sizes)));
         }
@@ -406,6 +418,7 @@ fn hash(files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
         }
         hashed
     };
+
     let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_HASH_THREADS);
     let mut results: Vec<_> = thread::scope(|scope| {
         let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
@@ -415,6 +428,7 @@ fn hash(files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
         results
     });
     results.sort_by_key(|(index, _)| *index);
+
     let name = |index: usize| files[index].path.display().to_string();
     let failed = results.iter().filter_map(|(index, content)| {
         content.as_ref().err().map(|error| format!("{} ({error})", name(*index)))
@@ -423,6 +437,7 @@ fn hash(files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
     if !failed.is_empty() {
         return Err(Error::Unreadable(failed));
     }
+
     assert_eq!(results.len(), files.len(), "every file was hashed");
     Ok(results.into_iter().filter_map(|(_, content)| content.ok()).collect())
 }

@@ -126,6 +126,7 @@ fn a_copy_follows_its_folder_and_keeps_what_was_written() {
     for path in ["same", "old/gone", "old/kept", "kind/file"] {
         fixture.write(path, "1");
     }
+
     let first = fixture.scan().unwrap();
     fixture.send(&first).unwrap();
     let copy = fixture.unpack(&first, "copy");
@@ -136,6 +137,7 @@ fn a_copy_follows_its_folder_and_keeps_what_was_written() {
     fixture.write("kind", "2");
     fixture.write("old/kept", "2");
     fixture.write("new/file", "2");
+
     let second = fixture.scan().unwrap();
     fixture.send(&second).unwrap();
     for _ in 0..2 {
@@ -151,6 +153,7 @@ fn a_copy_follows_its_folder_and_keeps_what_was_written() {
         }
         assert!(!copy.join("old/gone").exists());
     }
+
     let list = fixture.store.list(second.digest).unwrap().unwrap();
     let has = |path: &str| list.has(Path::new(path), &copy.join(path));
     assert!(has("kind") && has("old/kept") && !has("same") && !has("old/result"));

@@ -166,26 +166,31 @@ impl Authority {
         if !subject.is_valid() {
             return Err(Error::Name(subject.to_string()));
         }
+
         let request = CertificateSigningRequestDer::from(request);
         let mut signing = CertificateSigningRequestParams::from_der(&request)
             .map_err(crypto("the certificate request cannot be read"))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, subject.to_string());
+
         let uri = subject.uri(&self.cluster);
         let text = |text: String| text.try_into().map_err(crypto("the name"));
         params.subject_alt_names = vec![SanType::URI(text(uri)?)];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
         // Clients check this name, so that only members can act as the coordinator.
         let server_name = match subject {
             Subject::Member { .. } => Some(SERVER_NAME),
             Subject::Agent { .. } => Some(AGENT_NAME),
             Subject::User { .. } => None,
         };
+
         if let Some(name) = server_name {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             params.subject_alt_names.push(SanType::DnsName(text(name.into())?));
         }
+
         if matches!(subject, Subject::Member { .. }) {
             params.subject_alt_names.extend(self.hosts.iter().filter_map(
                 |host| match host.parse() {
@@ -194,6 +199,7 @@ impl Authority {
                 },
             ));
         }
+
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.is_ca = IsCa::ExplicitNoCa;
         params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();

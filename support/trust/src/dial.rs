@@ -212,6 +212,7 @@ fn explain(error: io::Error) -> io::Error {
     let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>()) else {
         return error;
     };
+
     let message = match tls {
         Tls::InvalidCertificate(Certificate::UnknownIssuer | Certificate::BadSignature) => {
             "the server belongs to another cluster: its certificate is not from the trusted \
@@ -235,6 +236,7 @@ fn explain(error: io::Error) -> io::Error {
         }
         _ => return error,
     };
+
     io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 

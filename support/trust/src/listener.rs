@@ -284,6 +284,7 @@ async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible 
             Some(_) = running.join_next() => continue,
             accepted = socket.accept() => accepted,
         };
+
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -295,12 +296,14 @@ async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible 
                 continue;
             }
         };
+
         backoff.reset();
         let guard = pending.add(address.ip(), handshakes.limits.pending_per_address);
         let Some(guard) = guard.filter(|_| running.len() < handshakes.limits.pending) else {
             count(&handshakes.counts.over_limit);
             continue;
         };
+
         let handshakes = Arc::clone(&handshakes);
         running.spawn(async move {
             let _guard = guard;
@@ -329,6 +332,7 @@ impl Handshakes {
             stream.peek(&mut first).await.ok()?;
             tls = tls.filter(|_| first[0] == TLS_HANDSHAKE);
         }
+
         let (mut stream, subject) = match tls {
             None => (Stream::Plain(stream), None),
             Some(Tls { acceptor, cluster }) => {
@@ -340,6 +344,7 @@ impl Handshakes {
                         return None;
                     }
                 };
+
                 let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                 let subject = match certificate.map(|der| Subject::with_issue_time(der, cluster)) {
                     None => None,
@@ -350,9 +355,11 @@ impl Handshakes {
                         return None;
                     }
                 };
+
                 (Stream::Tls(Box::new(stream)), subject)
             }
         };
+
         let permit = self.permit(subject.is_some())?;
         let mut first = vec![0; self.limits.first_bytes];
         stream.read_exact(&mut first).await.ok()?;

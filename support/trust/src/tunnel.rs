@@ -107,6 +107,7 @@ where
             }
         }
     };
+
     let writing = async {
         let mut message = Out::default();
         loop {
@@ -120,6 +121,7 @@ where
             };
         }
     };
+
     tokio::select! {
         error = reading => error,
         error = writing => error,

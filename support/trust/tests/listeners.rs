@@ -94,6 +94,7 @@ async fn dial_for(
             context,
         )
     });
+
     let root_cause = |error: tonic::transport::Error| {
         let mut deepest: &dyn std::error::Error = &error;
         while let Some(source) = deepest.source() {
@@ -101,6 +102,7 @@ async fn dial_for(
         }
         deepest.to_string()
     };
+
     match ready.await {
         // A lazy channel is always ready, and reports errors on the first request.
         Ok(()) => {
@@ -152,21 +154,25 @@ async fn other_clusters_and_impostors_are_refused_by_both_sides() {
     let refused = |dialer: Dialer| async move { refusal(&dialer, address).await };
     let other = refused(Dialer::with_identity(&identity(&theirs, &agent()))).await;
     assert!(other.contains("another cluster"), "{other}");
+
     let pinned = refused(Dialer::pinning(Fingerprint::of(b"x"))).await;
     assert!(pinned.contains("another cluster"), "{pinned}");
     // An agent's certificate does not make it a coordinator.
     let (impostor, _open) = open(Some(&identity(&ours, &agent())), ListenerLimits::grpc()).await;
     let reason = refusal(&Dialer::trusting(ours.certificate()), impostor).await;
     assert!(reason.contains("not a member"), "{reason}");
+
     // An expired certificate, on either side.
     let past = SystemTime::now() - HOUR * 3;
     let (expired, _also) =
         open(Some(&identity_at(&ours, &member(), past)), ListenerLimits::grpc()).await;
     let reason = refusal(&Dialer::trusting(ours.certificate()), expired).await;
     assert!(reason.contains("expired"), "{reason}");
+
     let late = Dialer::with_identity(&identity_at(&ours, &agent(), past));
     let reason = refusal(&late, address).await;
     assert!(reason.contains("expired"), "{reason}");
+
     // No TLS at all, from either side.
     let (plain, OpenListener { incoming: unserved, _driven }) =
         open(None, ListenerLimits::grpc()).await;
@@ -224,28 +230,34 @@ async fn silent_connections_delay_nobody_and_are_closed() {
         timeout: Duration::from_secs(4),
         ..ListenerLimits::grpc()
     };
+
     let (address, mut incoming) = open(Some(&identity(&authority, &member())), limits).await;
     let mut silent = Vec::new();
     for _ in 0..1_000 {
         silent.push(TcpStream::connect(address).await.unwrap());
     }
+
     let _agent =
         dial(&Dialer::with_identity(&identity(&authority, &agent())), address).await.unwrap();
     let authenticated = incoming.next().await.unwrap();
+
     // The limit allows one anonymous client; clients with a certificate are still accepted.
     let trusting = Dialer::trusting(authority.certificate());
     let _stranger = dial(&trusting, address).await.unwrap();
     let other_client = incoming.next().await.unwrap();
     refusal(&trusting, address).await;
     assert_eq!(incoming.counts().over_limit(), 1);
+
     let _second =
         dial(&Dialer::with_identity(&identity(&authority, &agent())), address).await.unwrap();
     drop((authenticated, other_client));
+
     // Silent connections are closed.
     let mut byte = [0];
     for mut stream in silent {
         assert_eq!(stream.read(&mut byte).await.unwrap_or(0), 0);
     }
+
     assert_eq!(incoming.counts().timed_out(), 1_000);
 }
 

@@ -44,15 +44,18 @@ impl Darts {
         for name in ["w_momentum", "w_grad_clip"] {
             check_non_negative(name, settings);
         }
+
         settings.integer("num_epochs", 1, "num_epochs should be greater than zero");
         settings.integer("num_workers", 0, "num_workers should be greater than or equal to zero");
         if settings.text("batch_size") != Some("None") {
             settings.integer("batch_size", 1, "batch_size should be greater than or equal to one");
         }
+
         for name in ["init_channels", "print_step", "num_nodes", "stem_multiplier"] {
             let message = format!("{name} should be greater than or equal to one");
             settings.integer(name, 1, &message);
         }
+
         // The trial's program may support additional settings.
         settings.accept_all();
         let architecture = description.architecture.clone().unwrap_or_default();
@@ -60,16 +63,19 @@ impl Darts {
         if !architecture.input_sizes.is_empty() || !architecture.output_sizes.is_empty() {
             settings.warn(Place::Graph, "inputSizes and outputSizes have no effect with darts");
         }
+
         let is_partly_used = |operation: &Operation| {
             let used = usize::from(operation.kind != "skip_connection");
             operation.parameters.len() > used
                 || operation.parameters.iter().any(|sizes| sizes.list.is_empty())
         };
+
         if architecture.operations.iter().any(is_partly_used) {
             let text =
                 "darts uses only the list of each operation's first parameter, as its filter sizes";
             settings.warn(Place::Operations, text);
         }
+
         Self {
             settings: settings_text(&description.settings),
             operations: operations_text(&architecture),
@@ -132,16 +138,19 @@ pub(crate) fn check(algorithm: &str, architecture: &Architecture, problems: &mut
     if architecture.operations.is_empty() {
         report(format!("{algorithm} needs nasConfig with at least one operation"));
     }
+
     for (index, operation) in architecture.operations.iter().enumerate() {
         let location = format!("{} (number {})", operation.kind, index + 1);
         if operation.kind.is_empty() {
             report(format!("Missing operationType in Operation:\n{location}"));
         }
+
         if operation.parameters.is_empty()
             && (algorithm, &*operation.kind) != ("darts", "skip_connection")
         {
             report(format!("Missing ParameterConfigs in Operation:\n{location}"));
         }
+
         for parameter in &operation.parameters {
             let location = format!("{} of {location}", parameter.name);
             let is_list = matches!(parameter.kind, Kind::Discrete | Kind::Categorical);
@@ -151,11 +160,13 @@ pub(crate) fn check(algorithm: &str, architecture: &Architecture, problems: &mut
             if is_list && parameter.list.is_empty() {
                 report(format!("Missing List in ParameterConfig.feasibleSpace:\n{location}"));
             }
+
             if !is_list && parameter.min.is_empty() && parameter.max.is_empty() {
                 report(format!(
                     "Missing Max and Min in ParameterConfig.feasibleSpace:\n{location}"
                 ));
             }
+
             let step = parameter.step.parse::<f64>();
             if parameter.kind == Kind::Double && !step.is_ok_and(|step| step > 0.0) {
                 report(format!(

@@ -121,6 +121,7 @@ impl Propose for Model<'_> {
         let Some((best_loss, best)) = observed.min_by(|(a, _), (b, _)| a.total_cmp(b)) else {
             return random_point;
         };
+
         let acquisition = |point: &[f64]| {
             if self.risk.excess(point) > 0.0 {
                 (f64::INFINITY, vec![0.0; point.len()])
@@ -128,10 +129,12 @@ impl Propose for Model<'_> {
                 negative_log_improvement(&process, *best_loss, point)
             }
         };
+
         let samples = (0..ACQUISITION_SAMPLES).map(|_| self.space.draw(rng));
         let mut samples: Vec<(f64, Point)> =
             samples.map(|point| (acquisition(&point).0, point)).collect();
         samples.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+
         let mut starts = vec![(acquisition(best).0, best.clone()), samples.swap_remove(0)];
         // The other starts are sampled in proportion to their expected improvement (Gumbel trick),
         // so that they do not all lead to one local optimum.
@@ -143,6 +146,7 @@ impl Propose for Model<'_> {
         starts.extend(
             keyed.into_iter().take(OPTIMIZER_STARTS - 2).map(|(_, value, point)| (value, point)),
         );
+
         let mut candidates: Vec<(f64, Point)> = Vec::new();
         for (value, start) in starts {
             let minimum = minimize(acquisition, start.clone(), [0.0, 1.0], 1e-3, 50);
@@ -150,6 +154,7 @@ impl Propose for Model<'_> {
             candidates.push((acquisition(&point).0, point));
             candidates.push((value, start));
         }
+
         candidates.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         let untried =
             candidates.into_iter().find(|(_, point)| !history.has_seen(self.space, point));

@@ -27,6 +27,7 @@ pub(crate) fn minimize(
         Matrix::new(start.len(), |row, column| if row == column { scale } else { 0.0 })
     };
     let mut current = evaluate(start.clone());
+
     // The current estimate of the inverse Hessian.
     let mut inverse = None;
     let mut has_curvature = false;
@@ -43,11 +44,13 @@ pub(crate) fn minimize(
                 .map(|(part, free)| if *free { *part } else { 0.0 })
                 .collect()
         };
+
         let gradient = only_free(&current.gradient);
         let gradient_norm = dot(&gradient, &gradient).sqrt();
         if gradient_norm.is_nan() || gradient_norm <= tolerance {
             break;
         }
+
         // A first step of length 0.1 makes progress without overshooting.
         let estimate = inverse.get_or_insert_with(|| scaled_identity(0.1 / gradient_norm));
         let mut step = only_free(&estimate.times(&gradient));
@@ -56,6 +59,7 @@ pub(crate) fn minimize(
             has_curvature = false;
             step = gradient.iter().map(|part| part * 0.1 / gradient_norm).collect();
         }
+
         let mut length = 1.0;
         let next = loop {
             let moved = current.at.iter().zip(&step);
@@ -71,11 +75,13 @@ pub(crate) fn minimize(
             if next.value <= current.value - 1e-4 * expected_decrease && next.value.is_finite() {
                 break Some(next);
             }
+
             length *= 0.3;
             if length < 1e-8 {
                 break None;
             }
         };
+
         let Some(next) = next else { break };
         let difference =
             |a: &[f64], b: &[f64]| a.iter().zip(b).map(|(a, b)| a - b).collect::<Vec<_>>();
@@ -86,6 +92,7 @@ pub(crate) fn minimize(
         if has_converged {
             break;
         }
+
         let curvature = dot(&moved, &gradient_change);
         if curvature > 1e-12 {
             let estimate = match inverse.take().filter(|_| has_curvature) {
@@ -101,5 +108,6 @@ pub(crate) fn minimize(
             }));
         }
     }
+
     current
 }

@@ -65,6 +65,7 @@ impl Cmaes {
         let default_size = 4 + (3.0 * libm::log(numbers.len() as f64)) as usize;
         let mut run = Evolution::new(vec![0.5; numbers.len()], self.sigma, default_size);
         let mut largest = default_size;
+
         // The number of trials spent on runs with large and with small populations, and the kind of
         // the current run.
         let mut spent = [0, 0];
@@ -75,6 +76,7 @@ impl Cmaes {
             spent[usize::from(is_small)] += generation.len();
             let mut generation: Vec<&Observation> = generation.iter().collect();
             generation.sort_by(|a, b| a.loss.total_cmp(&b.loss));
+
             let points = generation
                 .iter()
                 .map(|observation| numbers.iter().map(|axis| observation.point[*axis]));
@@ -84,10 +86,12 @@ impl Cmaes {
             if self.restart == Restart::Never || !run.has_converged() {
                 continue;
             }
+
             restarts += 1;
             let mut rng = SeededRng::new(seed, u64::MAX - restarts);
             let mean = numbers.iter().map(|_| rng.unit()).collect();
             is_small = self.restart == Restart::Bipop && spent[1] < spent[0];
+
             run = if is_small {
                 let [size, narrower] = [rng.unit(), rng.unit()];
                 let ratio = 0.5 * largest as f64 / default_size as f64;
@@ -98,6 +102,7 @@ impl Cmaes {
                 Evolution::new(mean, self.sigma, largest)
             };
         }
+
         run
     }
 }

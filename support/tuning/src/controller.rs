@@ -175,6 +175,7 @@ impl<'p> Controller<'p> {
                 logits.iter().map(|logit| libm::expf(logit - max_logit)).collect();
             let sum: f32 = probabilities.iter().sum();
             probabilities.iter_mut().for_each(|probability| *probability /= sum);
+
             let operation = choose(&probabilities);
             let second = LstmStep::new(&self.cell, self.embedding.row(operation), Some(&first));
             let current = self.current.output(&second.output);
@@ -185,6 +186,7 @@ impl<'p> Controller<'p> {
                 let is_chosen = choose(&[-2.0, 2.0].map(|factor| sigmoid(factor * logit))) == 1;
                 Skip { is_chosen, logit, hidden }
             };
+
             let skips: Vec<Skip> = earlier.iter().map(skip).collect();
             if !skips.is_empty() {
                 input.fill(0.0);
@@ -193,9 +195,11 @@ impl<'p> Controller<'p> {
                     add(&mut input, skip_scale(&skips), &layer.steps[1].output)
                 });
             }
+
             earlier.push(self.earlier.output(&second.output));
             layers.push(Layer { operation, probabilities, logits, skips, steps: [first, second] });
         }
+
         layers
     }
 

@@ -51,6 +51,7 @@ impl Enas {
         let steps = int_setting(settings, "controller_train_steps", 50) as f32;
         int_setting(settings, "controller_log_every_steps", 10);
         settings.ignore("controller_log_every_steps", "the controller writes no log");
+
         let rate = float_setting(settings, "controller_learning_rate", 5e-5, 1.0);
         let decay = float_setting(settings, "controller_baseline_decay", 0.999, 1.0);
         let config = ControllerConfig {
@@ -68,6 +69,7 @@ impl Enas {
                 .unwrap_or(0.0),
             decay: libm::powf(decay, steps),
         };
+
         let [layers, size] = [f64::from(architecture.layers), hidden as f64];
         // The time to train on one example in nanoseconds, as measured at 2 GHz.
         let time = 18.0 * size * size + 2.0 * size * operations as f64 + 7000.0;
@@ -82,6 +84,7 @@ impl Enas {
             );
             problems.push(Problem::new(Place::Algorithm, text));
         }
+
         Self {
             architecture,
             spaces,
@@ -171,6 +174,7 @@ impl Enas {
                 is_match
             })
             .expect("the number is below the sum of all sizes");
+
         let point = space.cell(rest);
         let parameters = space.axes.iter().zip(&operation.parameters).zip(point);
         let parameters = parameters.map(|((axis, parameter), at)| {
@@ -184,6 +188,7 @@ impl Enas {
             };
             format!("{}: {value}", quoted(&axis.name))
         });
+
         let parameters: Vec<String> = parameters.collect();
         format!(
             "'{number}': {{'opt_id': {number}, 'opt_type': {}, 'opt_params': {{{}}}}}",

@@ -50,6 +50,7 @@ impl Rates {
         };
         let (good, bad) = raw.split_at(size / 2);
         let mu_eff = effective(good);
+
         // The tutorial uses 2 instead of 5. Searches have hundreds of trials, not thousands, so the
         // covariance must adapt sooner.
         let c_1 = (5.0 / ((n + 1.3) * (n + 1.3) + mu_eff)).min(0.4);
@@ -63,6 +64,7 @@ impl Rates {
         let share = |weight: &f64| {
             if *weight >= 0.0 { weight / positive } else { negative_scale * weight / negative }
         };
+
         let c_sigma = (mu_eff + 2.0) / (n + mu_eff + 5.0);
         Self {
             weights: raw.iter().map(share).collect(),

@@ -106,6 +106,7 @@ impl Kernel {
         let Some(factor) = matrix.cholesky() else {
             return (f64::INFINITY, vec![0.0; self.scales.len() + 2]);
         };
+
         let whitened = factor.solve_lower(values);
         let weights = factor.solve_transposed(&whitened);
         let half_log_determinant: f64 = (0..len).map(|row| libm::log(factor[row][row])).sum();
@@ -113,6 +114,7 @@ impl Kernel {
         let inverse = factor.cholesky_inverse();
         let mut gradient = vec![0.0; self.scales.len() + 2];
         let [scales @ .., amplitude, noise] = &mut *gradient else { return (value, gradient) };
+
         for ((row, column), [covariance, derivative]) in pairs().zip(&covariances) {
             let sensitivity = inverse[row][column] - weights[row] * weights[column];
             *amplitude += sensitivity * covariance;
@@ -121,11 +123,13 @@ impl Kernel {
                 *gradient += sensitivity * derivative * square * scale;
             }
         }
+
         for (row, weight) in weights.iter().enumerate() {
             let sensitivity = 0.5 * (inverse[row][row] - weight * weight);
             *amplitude += sensitivity * self.amplitude;
             *noise += sensitivity * (self.noise - MIN_NOISE);
         }
+
         for (gradient, scale) in scales.iter_mut().zip(&self.scales) {
             let [cost, slope] = match prior {
                 Prior::Dense => [1.0 / scale + 0.1 * scale, 0.1 * scale - 1.0 / scale],
@@ -134,6 +138,7 @@ impl Kernel {
             value += cost;
             *gradient += slope;
         }
+
         // Both priors favour an amplitude near 1.
         value += self.amplitude - libm::log(self.amplitude);
         *amplitude += self.amplitude - 1.0;

@@ -55,15 +55,18 @@ impl Halving {
         for name in ["s_max", "b_l", "n", "r", "current_s", "current_i", "evaluating_trials"] {
             settings.ignore(name, "the state of the search follows from its trials");
         }
+
         let resource = settings.text("resource_name");
         if settings.text("r_l").is_none() || resource.is_none() {
             let text = "r_l and resource_name must be set.";
             problems.push(Problem::new(Place::Algorithm, text));
         }
+
         let message = "r_l must be a positive float number.";
         let max_resource = settings
             .float("r_l", |max_resource| max_resource > 0.0 && max_resource < 1e15, message)
             .unwrap_or(1.0);
+
         // Katib replaces an invalid `eta` with 3, except for 1, on which it fails.
         let eta = settings.float("eta", |eta| eta <= 0.0 || eta >= 2.0, "eta must be at least 2.");
         let eta = eta.filter(|eta| *eta >= 2.0 && eta.is_finite()).unwrap_or(3.0);
@@ -73,6 +76,7 @@ impl Halving {
             let text = "value of resource_name setting must be in parameters.";
             problems.push(Problem::new(Place::Setting("resource_name".to_owned()), text));
         }
+
         // A rounding error must not cost a promotion.
         let promotions = (libm::log(max_resource.max(1.0)) / libm::log(eta) + 1e-9) as u32;
         let number =
@@ -83,6 +87,7 @@ impl Halving {
         let ends = ends.chain(listed.iter().copied());
         let low = ends.clone().reduce(f64::min).unwrap_or(f64::MIN);
         let high = ends.reduce(f64::max).unwrap_or(f64::MAX);
+
         // Katib ignores the range, so manifests often have a single number in its place.
         let is_placeholder = low == high && low != max_resource && listed.is_empty();
         if is_placeholder {
@@ -91,6 +96,7 @@ impl Halving {
             );
             settings.warn(Place::Parameter(resource.to_owned()), text);
         }
+
         let [low, high] = if is_placeholder { [f64::MIN, f64::MAX] } else { [low, high] };
         let allowed = max_resource.clamp(low, high);
         if allowed != max_resource {
@@ -98,6 +104,7 @@ impl Halving {
                 format!("r_l is outside the range of {resource}, so the last rung gets {allowed}");
             settings.warn(Place::Setting("r_l".to_owned()), text);
         }
+
         Self {
             resource: resource.to_owned(),
             min_resource: (allowed / libm::pow(eta, f64::from(promotions))).clamp(low, high),
@@ -180,6 +187,7 @@ impl Halving {
             history.start(space, point);
             self.suggestion(suggestion, bracket, 0)
         };
+
         let mut suggestions = Suggestions::default();
         if self.is_asynchronous {
             let rungs = self.rungs(self.promotions, trials);
@@ -196,6 +204,7 @@ impl Halving {
             }
             return suggestions;
         }
+
         suggestions.is_over = true;
         // Brackets are independent, so the next one starts while an earlier one is waiting.
         for bracket in (0..=self.promotions).rev() {
@@ -210,6 +219,7 @@ impl Halving {
                 suggestions.trials.push(start(bracket));
                 suggestions.is_over = false;
             }
+
             let mut is_complete = rungs[0].trials.len() >= size && !rungs[0].is_running();
             for pair in rungs.windows(2) {
                 if !is_complete {
@@ -227,8 +237,10 @@ impl Halving {
                 }
                 is_complete &= !pair[1].is_running();
             }
+
             suggestions.is_over &= is_complete;
         }
+
         suggestions
     }
 }

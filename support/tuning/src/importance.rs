@@ -29,6 +29,7 @@ pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<Strin
     if trials.len() < MIN_TRIALS.max(2 * names.len()) {
         return BTreeMap::new();
     }
+
     let mut points = vec![Point::new(); trials.len()];
     let mut is_choice = Vec::new();
     for name in &names {
@@ -42,17 +43,20 @@ pub fn importance(trials: &[(&BTreeMap<String, String>, f64)]) -> BTreeMap<Strin
         let column = numbers.unwrap_or_else(|| texts.iter().map(first).collect());
         points.iter_mut().zip(column).for_each(|(point, at)| point.push(at));
     }
+
     let values = normalize(trials.iter().map(|(_, loss)| *loss).collect());
     let kernel = Kernel::fit(is_choice, Prior::Sparse, &points, &values);
     let Some(process) = GaussianProcess::new(kernel, points.clone(), &values) else {
         return BTreeMap::new();
     };
+
     let explained = 1.0 - process.validation_error();
     let effects: Vec<f64> = (0..names.len()).map(|axis| effect(&process, &points, axis)).collect();
     let total: f64 = effects.iter().sum();
     if !(explained >= MIN_EXPLAINED && total > 0.0) {
         return BTreeMap::new();
     }
+
     names
         .into_iter()
         .zip(effects)

@@ -45,12 +45,14 @@ impl Population {
             let text = format!("Required params missing: {}", missing.join(", "));
             problems.push(Problem::new(Place::Algorithm, text));
         }
+
         let folder = settings.text("suggestion_trial_dir");
         if folder.is_some_and(|path| !path.starts_with('/') || path.trim_matches('/').is_empty()) {
             let text =
                 "suggestion_trial_dir must be an absolute path below /, such as /checkpoints";
             settings.reject::<()>("suggestion_trial_dir", text);
         }
+
         let is_share = |share: f64| (0.0..=1.0).contains(&share);
         let size = settings.integer("n_population", 5, "Param(n_population) should be >= 5");
         let truncation = settings.float(
@@ -58,12 +60,14 @@ impl Population {
             is_share,
             "Param(truncation_threshold) should be between 0 and 1, inclusive",
         );
+
         let resample = settings.float(
             "resample_probability",
             is_share,
             "Param(resample_probability) should be null to perturb at 0.8 or 1.2, or be between 0 \
              and 1, inclusive, to resample",
         );
+
         Self {
             size: size.map_or(5, |size| size as usize),
             truncation: truncation.unwrap_or_default(),
@@ -85,6 +89,7 @@ impl Population {
         let mut ready: Vec<usize> = (0..self.size)
             .filter(|member| last[*member].is_none_or(|last| last.outcome != Outcome::Running))
             .collect();
+
         // Members that are behind go first, so that each generation has peers to compare with.
         ready.sort_by_key(|member| generation(&last[*member]));
         let mut suggestions = Suggestions::default();
@@ -100,6 +105,7 @@ impl Population {
             suggestions.trials.push(next.suggestion(space, &mut rng));
             history.start(space, next.point);
         }
+
         suggestions
     }
 
@@ -171,11 +177,13 @@ impl Population {
             parent: None,
             point: space.draw(rng),
         };
+
         let attempts =
             trials.iter().filter(|trial| member(trial) == own && generation(trial) == current);
         if let (1, Some(point)) = (attempts.count(), space.read(&last.assignments)) {
             return NextTrial { parent: last.labels.get(PARENT_LABEL).cloned(), point, ..next };
         }
+
         // A parent with a failed child may be out of reach, with its node.
         let has_failed_child = |parent: &Trial| {
             let is_child = |trial: &&Trial| trial.labels.get(PARENT_LABEL) == Some(&parent.name);
@@ -186,6 +194,7 @@ impl Population {
             Some((has_failed_child(trial), goal.loss(trial.outcome.value()?), trial))
         });
         let best = candidates.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+
         if let Some((_, _, parent)) = best
             && let Some(point) = space.read(&parent.assignments)
         {
@@ -193,6 +202,7 @@ impl Population {
             next.parent = Some(parent.name.clone());
             next.point = self.explore(space, point, rng);
         }
+
         next
     }
 

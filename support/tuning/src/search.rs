@@ -57,6 +57,7 @@ impl Search {
         let mut space = Space::new(&description.parameters, &mut problems);
         let mut settings = Settings::new(name, &description.settings);
         let seed = settings.random_state();
+
         let method = match name {
             "random" => Method::Random,
             "sobol" => Method::Sobol,
@@ -80,6 +81,7 @@ impl Search {
                 return Err(vec![Problem::new(Place::Algorithm, text)]);
             }
         };
+
         if matches!(method, Method::Darts(_) | Method::Enas(_))
             != description.architecture.is_some()
             && problems.is_empty()
@@ -87,10 +89,12 @@ impl Search {
             let text = format!("{name} searches spec.parameters; nasConfig needs darts or enas");
             problems.push(Problem::new(Place::Algorithm, text));
         }
+
         if name == "grid" && space.axes.iter().any(|axis| !axis.values.is_uniform()) {
             let text = "grid visits every step once, so distributions have no effect";
             settings.warn(Place::Algorithm, text);
         }
+
         let warnings = settings.finish(&mut problems);
         let goal = description.goal;
         if problems.is_empty() {
@@ -121,6 +125,7 @@ impl Search {
         let seed = self.seed.unwrap_or(seed);
         let first = trials.len() as u64;
         let batch = Batch { seed, first, count };
+
         let mut history = History::new(space, *goal, trials);
         match method {
             Method::Random => batch.sample(space, history, Random(space)),

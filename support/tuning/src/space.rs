@@ -239,6 +239,7 @@ impl Numbers {
             }
             value.unwrap_or_default()
         };
+
         let min = read("min", &parameter.min);
         let max = read("max", &parameter.max);
         let step = match parameter.step.trim() {
@@ -254,6 +255,7 @@ impl Numbers {
                 }
             },
         };
+
         let is_logarithmic =
             matches!(parameter.distribution, Distribution::LogUniform | Distribution::LogNormal);
         if errors.len() == before && min > max {
@@ -265,12 +267,14 @@ impl Numbers {
         if errors.len() > before {
             return None;
         }
+
         let grid = step.map(|step| Grid {
             step,
             // Rounding errors must not drop the last value.
             cells: ((max - min) / step + 1e-9).floor().min(MAX_EXACT_INTEGER) as u64 + 1,
             decimals: decimals(min).max(decimals(step)),
         });
+
         let mut numbers = Self {
             min,
             max,
@@ -283,12 +287,14 @@ impl Numbers {
             low: 0.0,
             length: 0.0,
         };
+
         // Each grid value covers half a step on both sides, so that the end values are as likely as
         // the rest.
         let half = numbers.grid.as_ref().map_or(0.0, |grid| 0.5 * grid.step);
         if let Some(grid) = &numbers.grid {
             numbers.max = numbers.nth(grid.cells - 1);
         }
+
         let low = if is_logarithmic { (min - half).max(0.5 * min) } else { min - half };
         let low = if half == 0.0 { min } else { low };
         numbers.low = numbers.scale(low);

@@ -146,12 +146,14 @@ impl Stopping {
                 if last < rung {
                     return None;
                 }
+
                 let reached = others.iter().filter(|other| {
                     other.reports.last().is_some_and(|report| report.number >= rung)
                 });
                 let values = reached.filter_map(|other| best(goal, until(other.reports, rung)));
                 let mut losses: Vec<f64> = values.map(|value| goal.loss(value)).collect();
                 losses.sort_by(f64::total_cmp);
+
                 let own = best(goal, until(reports, rung))?;
                 // One in `eta` trials continues, counting this one.
                 let share = ((losses.len() + 1) as f64 / eta) as usize;
@@ -164,6 +166,7 @@ impl Stopping {
                     trials: losses.len(),
                     is_median: false,
                 };
+
                 (goal.loss(own) > bound).then_some(reason)
             }
         }

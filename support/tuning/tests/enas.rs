@@ -104,6 +104,7 @@ fn each_combination_of_values_is_an_operation() {
         ),
         operation("reduction", vec![Parameter::choice("kind", &["max", "writer's \"own\""])]),
     ];
+
     // With one layer, each configuration has one operation. A hundred have all six of them.
     let suggestions = search(Goal::Maximize, 1, operations, &[]).suggest(1, &[], 100);
     let embedding = |config: &str| {
@@ -112,6 +113,7 @@ fn each_combination_of_values_is_an_operation() {
     };
     let embeddings =
         suggestions.trials.iter().map(|trial| embedding(&trial.assignments["nn_config"]));
+
     let expected = [
         "'convolution', 'opt_params': {'filter_size': 2, 'rate': 0.0}",
         "'convolution', 'opt_params': {'filter_size': 2, 'rate': 0.5}",
@@ -120,6 +122,7 @@ fn each_combination_of_values_is_an_operation() {
         "'reduction', 'opt_params': {'kind': 'max'}",
         r"'reduction', 'opt_params': {'kind': 'writer\u0027s \u0022own\u0022'}",
     ];
+
     let expected = expected.iter().enumerate();
     let expected =
         expected.map(|(id, rest)| format!("{{'{id}': {{'opt_id': {id}, 'opt_type': {rest}}}}}}}"));

@@ -65,6 +65,7 @@ fn hyperband_runs_all_brackets_however_many_are_asked_for() {
             trials[finished].outcome = Outcome::Succeeded(value(&trials[finished]));
             finished += 1;
         }
+
         // Brackets of 9, 5 and 3 trials: 9 + 3 + 1, 5 + 1, 3.
         assert_eq!(epochs(&trials), [(1, 9), (3, 8), (9, 5)].into(), "{at_once} at once");
         let parents = trials.iter().filter_map(|trial| trial.labels.get("muster.dev/parent"));
@@ -129,28 +130,33 @@ fn a_population_learns_from_its_best() {
             ("truncation_threshold", "0.4"),
         ],
     );
+
     let label = |trial: &Trial, name: &str| {
         trial.labels.get(&format!("pbt.suggestion.katib.kubeflow.org/{name}")).cloned()
     };
     let mut trials = Vec::new();
     let suggestions = search.suggest(2, &trials, 9);
     assert_eq!(suggestions.trials.len(), 5, "no more than the population has");
+
     start(&mut trials, &suggestions);
     assert_eq!(search.suggest(2, &trials, 9).trials, [], "all of them run");
     for trial in &mut trials {
         assert_eq!(label(trial, "generation").unwrap(), "0");
         trial.outcome = Outcome::Succeeded(value(trial));
     }
+
     trials[2].outcome = Outcome::Failed;
     let suggestions = search.suggest(2, &trials, 9);
     assert_eq!(suggestions.trials.len(), 5);
     start(&mut trials, &suggestions);
+
     let (first, second) = trials.split_at(5);
     let again = second.iter().find(|trial| label(trial, "generation").unwrap() == "0").unwrap();
     assert_eq!([value(again), 0.0], [value(&first[2]), 0.0], "what failed is tried again");
     let mut done: Vec<&Trial> =
         first.iter().filter(|trial| trial.outcome != Outcome::Failed).collect();
     done.sort_by(|a, b| value(a).total_cmp(&value(b)));
+
     let mut parents: Vec<String> =
         second.iter().filter_map(|trial| label(trial, "parent")).collect();
     parents.sort();

@@ -273,6 +273,7 @@ fn darts_passes_on_what_the_trial_searches() {
         architecture: Some(Architecture { layers: 3, operations, ..Architecture::default() }),
         ..Description::default()
     };
+
     let search = Search::new(&description).unwrap();
     let suggestions = search.suggest(1, &[], 2);
     assert_eq!(suggestions.trials.len(), 2);

@@ -35,6 +35,7 @@ fn settings_are_refused_in_the_words_of_katib() {
         unknown[0].starts_with("unknown algorithm name hopeless; use one of random, grid, "),
         "{unknown:?}"
     );
+
     refuses("tpe", &[("speed", "1")], &["unknown setting speed for algorithm tpe"]);
     refuses("tpe", &[("gamma", "1.5")], &["gamma should be in the range of (0, 1)"]);
     refuses("tpe", &[("n_EI_candidates", "0")], &["n_EI_candidates should be great than zero"]);
@@ -42,6 +43,7 @@ fn settings_are_refused_in_the_words_of_katib() {
     for algorithm in ["random", "tpe", "cmaes", "bayesianoptimization"] {
         refuses(algorithm, &[("random_state", "-1")], &[message]);
     }
+
     let message = "failed to validate prior_weight(aaa): could not convert string to float: 'aaa'";
     refuses("tpe", &[("prior_weight", "aaa")], &[message]);
     let message = "n_initial_points should be great or equal than zero";
@@ -50,6 +52,7 @@ fn settings_are_refused_in_the_words_of_katib() {
         let message = format!("{name} unknown is not supported in Bayesian optimization");
         refuses("bayesianoptimization", &[(name, "unknown")], &[&message]);
     }
+
     refuses("hyperband", &[("r_l", "9")], &["r_l and resource_name must be set."]);
     let message = "value of resource_name setting must be in parameters.";
     refuses("hyperband", &[("r_l", "9"), ("resource_name", "steps")], &[message]);
@@ -88,6 +91,7 @@ fn everything_wrong_is_told_at_once_with_its_place() {
             "unknown setting speed for algorithm tpe",
         ]
     );
+
     let problems = Search::new(&description).unwrap_err();
     assert_eq!(problems[0].place, Place::Parameter("a".to_owned()));
     assert_eq!(problems[8].place, Place::Setting("speed".to_owned()));
@@ -147,6 +151,7 @@ fn enas_names_all_that_is_missing_or_out_of_range() {
             ("controller_speed", "1"),
         ],
     );
+
     let operation = Operation { kind: "conv".into(), parameters: Vec::new() };
     let operations = vec![operation];
     let input_sizes = vec![32, 0, 3];

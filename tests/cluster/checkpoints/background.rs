@@ -135,6 +135,7 @@ fn the_futures_of_torch_commit_their_checkpoints() {
     if !is_long_run("two ranks import torch") {
         return;
     }
+
     let script = "
 import torch, torch.distributed as dist, torch.distributed.checkpoint as dcp, muster
 dist.init_process_group('gloo')
@@ -156,6 +157,7 @@ dcp.load(state, checkpoint_id=path)
 assert state['w'][0] == 2
 import os; os._exit(0)
 ";
+
     let instance = Instance::up();
     run(&instance, Job::new(JOB, 1, &["python", "-c", script]).image("pytorch/pytorch:latest"))
         .ok();

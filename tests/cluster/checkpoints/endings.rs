@@ -125,6 +125,7 @@ with muster.checkpoint(3) as ckpt:
     dcp.async_save(state, checkpoint_id=ckpt.shared('state')).result()
 torch.distributed.destroy_process_group()
 ";
+
     let instance = Instance::up();
     let job = Job::new(JOB, 0, &["python", "-c", script]).image("pytorch/pytorch:latest");
     let outcome = run(&instance, job).ok();

@@ -43,6 +43,7 @@ fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
     .image("pytorch/pytorch:latest")
     .with("/spec/nprocPerNode", "2".into())
     .with("/metadata/annotations", json!({"muster.dev/launcher": "agent"}));
+
     let training = Training::submit(&instance, job);
     until("it steps", || training.listing()["generations"][0]["lastStep"].as_u64());
     let step = training.save();
@@ -54,6 +55,7 @@ fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
             .find_map(|line| Some(line.split_once(&later)?.1.to_owned()))
             .expect("it was printed")
     };
+
     let before = loss();
     kill_second_rank(&instance);
     instance.wait_for_logs(JOB, &format!("starts at step {}\n", step + 1), 2);

@@ -90,12 +90,14 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
         agent.start(Role::Agent);
         agent
     });
+
     until("both nodes have joined", || (instance.sessions() == Some(2)).then_some(()));
     let settings = [
         ("suggestion_trial_dir", "/state"),
         ("n_population", "5"),
         ("truncation_threshold", "0.2"),
     ];
+
     let settings = settings.map(|(name, value)| json!({"name": name, "value": value}));
     let algorithm = json!({"algorithmName": "pbt", "algorithmSettings": settings});
     // Each trial fills a node, and adds the node's name to the list that it inherits.
@@ -104,6 +106,7 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
         "resources": {"requests": {"cpu": cpus}},
         "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
     });
+
     let script = "echo $NODE >> /state/nodes; echo loss=-$(wc -l < /state/nodes) moves=$(uniq \
         /state/nodes | wc -l)";
     let text = with_script(script)
@@ -117,6 +120,7 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
                 container["resources"], container["env"]
             ),
         );
+
     let run = instance.muster(&["run", &write(&instance, &text)]).ok();
     let trials = trials(&instance, "rate");
     for trial in &trials {
@@ -127,6 +131,7 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
             (-1 - generation.expect("it is in the name")).to_string()
         );
     }
+
     assert!(trials.iter().any(|trial| trial["metrics"]["moves"] != "1"), "{trials:?}");
     let copy = instance.data().join("copy");
     instance.muster(&["cp", &format!("{}:/state", best(&run)), &copy.to_string_lossy()]).ok();

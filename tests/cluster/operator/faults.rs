@@ -209,6 +209,7 @@ fn minute_of_errors(lab: &Lab) {
         [Some(Fault::Expire), None, Some(Fault::Refuse(500)), None, Some(Fault::Refuse(429))]
             .into_iter()
             .cycle();
+
     let mut for_others = [
         Some(Fault::Refuse(429)),
         None,
@@ -223,6 +224,7 @@ fn minute_of_errors(lab: &Lab) {
     lab.proxy.inject(move |request| {
         if request.is_watch { for_watches.next().flatten() } else { for_others.next().flatten() }
     });
+
     lab.submit("stormy");
     let started = Instant::now();
     let mut is_killed = false;
@@ -236,6 +238,7 @@ fn minute_of_errors(lab: &Lab) {
             is_killed = true;
         }
     }
+
     lab.proxy.heal();
     lab.train("stormy", 1 + u64::from(is_killed));
 }

@@ -60,6 +60,7 @@ impl Faults {
         if self.remaining.is_empty() {
             self.remaining = ALL_FAULTS.into();
         }
+
         let index = self.draw(0..self.remaining.len()).expect("some remain");
         let fault = self.remaining.swap_remove(index);
         let machine = self.target(fault, machines);
@@ -96,6 +97,7 @@ impl Faults {
                 self.draw(pids).into_iter().for_each(kill);
             }
         }
+
         format!("{fault:?} {machine}")
     }
 

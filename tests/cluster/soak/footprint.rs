@@ -36,6 +36,7 @@ impl Footprint {
             let files = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count();
             add(format!("files{machine}"), files as f64, 32.0);
         }
+
         // The usage ledger adds 0.2 MiB in ten minutes, until it has 50,000 attempts.
         add("state".to_owned(), state_mib(machines), 0.5);
         for machine in machines.coordinators() {
@@ -51,6 +52,7 @@ impl Footprint {
             // sled's file is about five times as large as the state.
             add(format!("records{machine}"), used_mib(&data.join("coordinator/records"), &[]), 4.0);
         }
+
         for machine in machines.agents() {
             add(format!("disk{machine}"), used_mib(&machines.data(machine), &[]), 4.0);
         }

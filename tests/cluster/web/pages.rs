@@ -41,11 +41,13 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
     if !muster_tests::is_long_run("every page at every width") {
         return;
     }
+
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
     submit(&instance, with_gpus(Job::shell("pair", 1, "echo I am $RANK; exec sleep 3000"), 1));
     instance.wait_for_ranks("pair");
     submit(&instance, with_gpus(Job::shell(&"long".repeat(12), 0, "true"), 4));
+
     let tab = log_in(&browser, &instance);
     for (route, text) in [
         ("/queue", "nvidia.com/gpu"),
@@ -58,6 +60,7 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
         tab.wait_for_text("main", text);
         check_layout(&tab);
     }
+
     tab_to(&tab, "pair");
     tab.press("Enter");
     tab.wait_for_text(".log", "I am 0");
@@ -68,6 +71,7 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
     tab.press("Escape");
     tab.wait("!document.querySelector('dialog') && document.activeElement.innerText == 'Delete…'");
     tab_to(&tab, "0");
+
     tab.press("ArrowRight");
     tab.press("Enter");
     tab.wait_for_text(".log", "I am 1");

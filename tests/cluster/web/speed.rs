@@ -179,6 +179,7 @@ fn hundred_pages(instance: &mut Instance, session: &str) {
             began.elapsed().as_secs_f64() * 1000.0
         })
     };
+
     let alone = commit();
     // No two pages share a view, which is the worst case.
     let open = |n| {
@@ -187,6 +188,7 @@ fn hundred_pages(instance: &mut Instance, session: &str) {
         assert!(answer.by_ref().lines().map_while(Result::ok).any(|line| line.contains("totals")));
         answer
     };
+
     let _pages: Vec<_> = (0..100).map(open).collect();
     let ticks = || -> f64 {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
@@ -208,6 +210,7 @@ fn large_answers_of_the_http_api_are_compressed_for_those_who_accept_it() {
     run["spec"]["description"] = "words ".repeat(20_000).into();
     run["spec"]["terminate"] = true.into();
     apply(&instance, &run.to_string());
+
     let get = |path: &str, accepted: &str| {
         let head = request(&format!("GET /apis/v2beta1/{path}"), "");
         let (status, mut answer) =
@@ -221,6 +224,7 @@ fn large_answers_of_the_http_api_are_compressed_for_those_who_accept_it() {
         is_compressed.then_some(body)
     };
     assert!(get("healthz", "gzip").is_none() && get("runs", "br, gzip;q=0").is_none());
+
     let compressed = get("runs", "br, gzip").expect("it is compressed");
     assert!(compressed.len() < 30_000);
     let mut gunzip = Command::new("gunzip")

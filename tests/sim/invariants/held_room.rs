@@ -19,6 +19,7 @@ pub(crate) fn holds(history: &History, changes: &Changes) -> Result<(), Violatio
         };
         waits(after).is_some() && waits(before) == waits(after) && before.job(job) == after.job(job)
     };
+
     for change in changes.iter() {
         if let Change::Event((job, _), Some(event)) = change
             && event.reason == "Preempting".into()
@@ -28,12 +29,14 @@ pub(crate) fn holds(history: &History, changes: &Changes) -> Result<(), Violatio
             ensure(is_nominated, INVARIANT, || format!("job {job} has no nomination"))?;
         }
     }
+
     for (job, gang) in after.tables().gangs.iter() {
         let Some(nomination) = gang.nomination.as_deref() else { continue };
         let node = nomination.slots[0].node;
         // With several nodes, one of them may have no session, which makes the others useless.
         let is_held = before.gang(*job).is_some_and(|old| old.nomination == gang.nomination)
             && nomination.slots.iter().all(|slot| slot.node == node);
+
         // A nomination also lapses if its quota is taken, or if it overlaps with another one.
         let nominees = before.tables().gangs.iter().filter(|(_, gang)| gang.nomination.is_some());
         let has_quota = nomination.admission.queue.is_none() || after.tables().nodes.len() == 1;
@@ -56,6 +59,7 @@ pub(crate) fn holds(history: &History, changes: &Changes) -> Result<(), Violatio
             ensure(!only_behind, INVARIANT, || format!("job {job} has lost its room on {node}"))?;
         }
     }
+
     Ok(())
 }
 

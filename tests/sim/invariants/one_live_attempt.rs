@@ -27,11 +27,13 @@ pub(crate) fn holds(
     ensure(present == Some(fence), INVARIANT, || {
         format!("{id} starts on agent {agent} under {fence}, and the gang is at {present:?}")
     })?;
+
     let placed = history.state.replica(id).and_then(|replica| history.state.node(replica.node));
     let name = placed.map(|node| node.name.clone());
     ensure(name.as_ref() == Some(&agents[agent].name), INVARIANT, || {
         format!("{id} starts on agent {agent}, and its place is {name:?}")
     })?;
+
     for other in agents {
         let of_job = other.processes.shims.iter().filter(|((other, _), _)| other.job == id.job);
         for ((rank, _), shim) in of_job.filter(|(_, shim)| shim.runs()) {
@@ -48,5 +50,6 @@ pub(crate) fn holds(
             })?;
         }
     }
+
     Ok(())
 }

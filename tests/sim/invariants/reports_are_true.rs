@@ -37,6 +37,7 @@ pub(crate) fn hold(
                 format!("{left:?} is given up, and still lives on {}", agent.name)
             })?;
         }
+
         let Some(replica) = new else { continue };
         let key = (*id, replica.fence);
         let shims = || agents.iter().filter_map(|agent| agent.processes.shims.get(&key));
@@ -49,10 +50,12 @@ pub(crate) fn hold(
             ReplicaPhase::Running { .. } => facts.started.contains(&key),
             ReplicaPhase::Exited { .. } => shims().all(crate::processes::Shim::has_ended),
         };
+
         ensure(holds, INVARIANT, || {
             let stages: Vec<_> = shims().map(|shim| shim.stage.clone()).collect();
             format!("{id} under {} is {:?}, and really {stages:?}", replica.fence, replica.phase)
         })?;
     }
+
     Ok(())
 }

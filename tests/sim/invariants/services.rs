@@ -28,6 +28,7 @@ pub(crate) fn hold(history: &History) -> Result<(), Violation> {
                 format!("job {id} went from {earlier:?} to {:?}", replica.health)
             })?;
         }
+
         let has_grown = replicas.iter().any(|replica| before.job(replica.job.id).is_none());
         let overlaps =
             key.name == EXCLUSIVE && has_grown && replicas.len() > stage(service).replicas as usize;
@@ -35,5 +36,6 @@ pub(crate) fn hold(history: &History) -> Result<(), Violation> {
             format!("{key} has {} replicas", replicas.len())
         })?;
     }
+
     Ok(())
 }

@@ -36,6 +36,7 @@ impl Kubernetes {
         let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]});
         std::fs::create_dir(self.path().join("cni")).expect("the file system is writable");
         self.write("cni/pods.conflist", &network.to_string());
+
         let networks = self.file("cni");
         let pause = Self::BUSYBOX;
         let container = self.write("container.json", &container_defaults().to_string());
@@ -53,6 +54,7 @@ impl Kubernetes {
             containerd.runtimes.runc.base_runtime_spec = "{container}"
             "#
         );
+
         let settings = self.write("containerd.toml", &settings);
         self.launch("containerd", &["--config", &settings]);
         self.wait_for_component("containerd listens", |cluster| cluster.ctr(&["version"]).is_ok());

@@ -87,12 +87,14 @@ impl Engine {
             let mode = if bind.read_only { "ro" } else { "rw" };
             format!("{}:{}:{mode}", bind.source, bind.target)
         };
+
         let tmpfs = |(path, limit): &(String, Option<u64>)| {
             let size = limit.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
             // Docker defaults to `noexec`, which breaks compilers such as Triton that put code
             // there.
             (path.clone(), format!("mode=1777,exec{size}"))
         };
+
         let security = &container.security;
         let group = security.group.map(|group| format!(":{group}")).unwrap_or_default();
         let user = security.user.map(|user| format!("{user}{group}"));
@@ -100,6 +102,7 @@ impl Engine {
         let limits = container.limits;
         let number = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
         let positive = |amount: u64| (amount > 0).then(|| number(amount));
+
         ContainerCreateBody {
             image: Some(container.image.clone()),
             entrypoint: non_empty(&container.command),

@@ -54,6 +54,7 @@ impl Engine {
             }
             local => local,
         };
+
         match (self.fetch(name, logins, progress).await, local) {
             (Ok(()), _) => {
                 let id = self.local_image(name).await?.ok_or_else(|| {
@@ -126,6 +127,7 @@ impl Engine {
         let options = CreateImageOptionsBuilder::new().from_image(&with_tag(name)).build();
         let mut events = self.api.create_image(Some(options), None, login);
         let mut layers = BTreeMap::new();
+
         let mut last_text = String::new();
         while let Some(event) = events.next().await {
             let event = event.map_err(|error| pull_failure(name, &error))?;
@@ -144,6 +146,7 @@ impl Engine {
                 progress(text);
             }
         }
+
         Ok(())
     }
 }
@@ -152,6 +155,7 @@ fn pull_failure(name: &str, error: &ApiError) -> PullError {
     let reason = error_message(error);
     let mut text = format!("image {name} cannot be fetched: {reason}");
     let lower = reason.to_ascii_lowercase();
+
     // Engines pass on a registry's answer only as text.
     if ["toomanyrequests", "too many requests", "statuscode: 429"]
         .iter()
@@ -159,10 +163,12 @@ fn pull_failure(name: &str, error: &ApiError) -> PullError {
     {
         return PullError::RateLimited(text);
     }
+
     if ["unauthorized", "denied", "authentication"].iter().any(|word| lower.contains(word)) {
         text += "; if it is private, name a Secret of type kubernetes.io/dockerconfigjson in \
                  imagePullSecrets, or log in on the node as the agent's user";
     }
+
     // A bare "unknown" is not listed, because a failing registry uses it for transient errors.
     let permanent_errors = [
         "manifest unknown",
@@ -173,6 +179,7 @@ fn pull_failure(name: &str, error: &ApiError) -> PullError {
         "not known",
         "invalid reference",
     ];
+
     if permanent_errors.iter().any(|word| lower.contains(word)) {
         Failure::permanent(text).into()
     } else {

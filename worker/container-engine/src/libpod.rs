@@ -47,6 +47,7 @@ fn spec(container: &NewContainer, body: ContainerCreateBody) -> Value {
         let options: Vec<&str> = options.split(',').collect();
         json!({"type": "tmpfs", "source": "tmpfs", "destination": path, "options": options})
     });
+
     let limit = |limit: &ResourcesUlimits| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard});
     json!({
         "name": container.name,

@@ -99,6 +99,7 @@ fn run_credential_helper(text: &str, image: &str, path: &OsStr) -> Option<String
         None if registry == DOCKER_HUB => ("https://index.docker.io/v1/", &config["credsStore"]),
         None => (registry, &config["credsStore"]),
     };
+
     let mut program = Command::new(format!("docker-credential-{}", helper.as_str()?));
     program
         .arg("get")
@@ -106,6 +107,7 @@ fn run_credential_helper(text: &str, image: &str, path: &OsStr) -> Option<String
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
+
     let mut program = program.spawn().ok()?;
     program.stdin.take()?.write_all(registry_key.as_bytes()).ok()?;
     let printed = program.wait_with_output().ok()?.stdout;
@@ -178,6 +180,7 @@ mod tests {
             "kept.example": {},
             "*.wild.example": {"username": "any", "password": "e"},
         });
+
         let credentials = |text: &Value, image: &str| {
             let found = for_image(&text.to_string(), image)?;
             Some(format!("{}={}", found.username?, found.password?))
@@ -195,6 +198,7 @@ mod tests {
             assert_eq!(credentials("a.b.wild.example/x"), None);
             assert_eq!(credentials("other.example/x"), None);
         }
+
         assert!(for_image("no JSON", "a").is_none());
         let token = r#"{"auths": {"r.example": {"auth": "", "identitytoken": "t"}}}"#;
         let token = for_image(token, "r.example/a").expect("it is noted");

@@ -102,6 +102,7 @@ async fn serve_shim(setup: Setup) -> Result<()> {
     let (orders, mut reports) = UnixStream::from_std(shim)?.into_split();
     let mut orders = BufReader::new(orders);
     send(&mut reports, &serde_json::json!({"copier": {}})).await?;
+
     let order: CopierOrder = receive(&mut orders).await?;
     let listener = listen(&order.address).await?;
     let address = format!("{}:{}", host_of(&order.address), listener.local_addr()?.port());
@@ -110,6 +111,7 @@ async fn serve_shim(setup: Setup) -> Result<()> {
         report.copies.first =
             Some(FirstCopier { address: address.clone(), key: Group::new_key()? });
     }
+
     let copier = Copier {
         identity: Member { address, node: setup.node.clone(), ranks: setup.ranks.clone() },
         local: Store::Folder(setup.folder.clone()),
@@ -122,6 +124,7 @@ async fn serve_shim(setup: Setup) -> Result<()> {
         members: RefCell::default(),
         setup,
     };
+
     let mut changes = copier.report.subscribe();
     let send_reports = async {
         loop {
@@ -130,6 +133,7 @@ async fn serve_shim(setup: Setup) -> Result<()> {
             let _ = changes.changed().await;
         }
     };
+
     let receive_orders = async {
         // The shim closes the connection when the generation ends.
         while orders.fill_buf().await.is_ok_and(|buffer| !buffer.is_empty()) {
@@ -137,6 +141,7 @@ async fn serve_shim(setup: Setup) -> Result<()> {
         }
         Ok(())
     };
+
     tokio::select! {
         result = send_reports => result,
         result = receive_orders => result,

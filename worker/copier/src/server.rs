@@ -74,6 +74,7 @@ impl Copier {
                 }
             }
         }
+
         // The TLS shutdown lets the client tell the end of a file from a broken connection.
         Ok(stream.shutdown().await?)
     }

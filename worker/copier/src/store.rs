@@ -87,6 +87,7 @@ impl Store {
             Self::Folder(root) => require_mounted(root).await?,
         };
         let path = root.join(name);
+
         // If the copier is killed, the temporary file is deleted with its checkpoint, and the
         // program never sees it.
         let temp_folder = name.split_once('/').map(|(top, _)| root.join(top).join(".muster"));
@@ -94,17 +95,20 @@ impl Store {
         for folder in [&temp_folder, path.parent().unwrap_or(root)] {
             create_folders(root, folder).await?;
         }
+
         let partial = tokio::task::spawn_blocking(|| {
             tempfile::Builder::new()
                 .prefix(TEMP_PREFIX)
                 .permissions(Permissions::from_mode(0o666))
                 .tempfile_in(temp_folder)
         });
+
         let (file, mut partial) = partial.await.map_err(io::Error::from)??.into_parts();
         let mut file = File::from_std(file);
         while let Some(chunk) = chunks.try_next().await? {
             file.write_all(&chunk).await.map_err(Error::at(&path))?;
         }
+
         file.flush().await.map_err(Error::at(&path))?;
         file.sync_all().await.map_err(Error::at(&path))?;
         fs::rename(&partial, &path).await.map_err(Error::at(&path))?;
@@ -113,6 +117,7 @@ impl Store {
             // Some network file systems cannot sync a folder.
             let _ = async { File::open(folder).await?.sync_all().await }.await;
         }
+
         Ok(())
     }
 

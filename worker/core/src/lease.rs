@@ -274,6 +274,7 @@ impl LeaseTracker {
         if !should_query || !is_due || jobs.is_empty() {
             return None;
         }
+
         self.rounds += 1;
         self.round = Some(Round {
             number: self.rounds,
@@ -282,11 +283,13 @@ impl LeaseTracker {
             without_leader: BTreeSet::new(),
             leader_seen: false,
         });
+
         let witnesses: BTreeSet<&String> = jobs
             .values()
             .flat_map(|addresses| addresses.iter())
             .filter(|address| !address.is_empty())
             .collect();
+
         Some(LeaderQuery {
             round: self.rounds,
             members: self.members.clone(),

@@ -256,12 +256,14 @@ impl Replicas {
                 self.clear((id, old), actions);
             }
         }
+
         if let Some(Replica { stage: Stage::Exited(exit), .. }) = self.known.get(&key)
             && order != Order::Clear
         {
             actions.push(Action::Report(id, fence, Observation::Exited(exit.clone())));
             return;
         }
+
         match order {
             Order::Prepare(spec) => self.prepare(key, spec, actions),
             Order::Run(context) => self.run(key, context, actions),

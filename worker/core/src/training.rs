@@ -188,6 +188,7 @@ impl Trainers {
                  {PROTOCOL_VERSION}; use the module that the agent puts on PYTHONPATH"
             ));
         }
+
         if self.order.is_none() {
             return Err(Reply::Unavailable);
         }
@@ -199,11 +200,13 @@ impl Trainers {
                  set RANK, WORLD_SIZE, LOCAL_RANK and LOCAL_WORLD_SIZE in each, as torchrun does"
             ));
         }
+
         if settings.folder.len().max(settings.upload.as_ref().map_or(0, String::len))
             > MAX_PATH_BYTES
         {
             return refuse(format!("the folder's path is longer than {MAX_PATH_BYTES} bytes"));
         }
+
         // A launcher has restarted its processes. Shards from before and after must not form one
         // checkpoint.
         if self.processes.contains_key(&rank) || self.processes.len() >= local_size as usize {
@@ -212,11 +215,13 @@ impl Trainers {
             self.begun_before_restart = self.saving.as_ref().map(|round| round.checkpoint.step);
             self.processes.retain(|_, process| process.state != State::Gone);
         }
+
         let begun = self.begun_before_restart;
         self.local_size = local_size;
         if settings.pause_within.is_some() && self.report.survival == Survival::No {
             self.report.survival = Survival::Able;
         }
+
         self.report.settings = settings;
         let process = Process {
             state: State::Restoring(None),

@@ -32,10 +32,12 @@ fn run() -> Result<(), Box<dyn Error>> {
     if let Some(warning) = resolution.warning {
         println!("warning: {warning}");
     }
+
     let Target::Environment(spec) = resolution.target else {
         println!("no environment: {:?}", resolution.target);
         return Ok(());
     };
+
     let machine = Machine::from_process();
     let root = EnvironmentStore::default_root(&machine).ok_or("there is no home folder")?;
     let store = EnvironmentStore::open_on(&root, machine)?;
@@ -48,6 +50,7 @@ fn run() -> Result<(), Box<dyn Error>> {
             last_phase = text;
         }
     })?;
+
     println!(
         "{}\nPython {}, {} packages, {}, {}",
         environment.path.display(),
@@ -56,6 +59,7 @@ fn run() -> Result<(), Box<dyn Error>> {
         human_size(environment.size),
         if environment.built_now { "built now" } else { "was there" },
     );
+
     for notice in &environment.notices {
         println!("notice: {notice}");
     }

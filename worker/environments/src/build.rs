@@ -144,6 +144,7 @@ impl Build<'_> {
             Some(uv) => self.build_with_uv(uv, folder, reporter)?,
             None => self.build_with_pip(folder, reporter)?,
         };
+
         let CheckResult { packages, notice } = Check {
             folder,
             requirements: self.requirements,
@@ -156,6 +157,7 @@ impl Build<'_> {
             lock: self.lock,
         }
         .run(reporter)?;
+
         if let Some(installer) = &self.installer {
             installer.publish(&self.interpreter.program)?;
         }
@@ -163,6 +165,7 @@ impl Build<'_> {
             reporter.phase(Phase::Notice(notice.clone()));
             self.notices.push(notice);
         }
+
         reporter.phase(Phase::Syncing);
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let took = reporter.elapsed().saturating_sub(start);
@@ -177,6 +180,7 @@ impl Build<'_> {
             took: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             notices: self.notices.clone(),
         };
+
         self.store_context.cancel.check()?;
         marker.write(folder)?;
         Ok(marker)
@@ -195,14 +199,17 @@ impl Build<'_> {
         if self.installer.is_some() {
             create.insert(1, "--allow-existing".into());
         }
+
         create.push(self.interpreter.program.clone().into());
         create.push(folder.into());
         let step = "creating the environment";
         self.run_tool(step, &uv.program, create, &setup.variables, reporter)?;
+
         let mut install: Vec<OsString> =
             ["pip", "install", "--compile-bytecode", "--python"].map(Into::into).to_vec();
         install.push(folder.join("bin/python").into());
         install.extend(self.store_context.pip.arguments_for_uv());
+
         let mut variables = setup.variables;
         let backend = match self.torch {
             TorchBackend::Index => None,
@@ -217,6 +224,7 @@ impl Build<'_> {
         if let Some(backend) = backend {
             install.extend(["--torch-backend".into(), backend.into()]);
         }
+
         reporter.phase(Phase::Resolving);
         let batches = self.write_requirements(folder, self.requirements)?;
         let installed = batches.into_iter().try_for_each(|batch| {
@@ -327,6 +335,7 @@ impl Build<'_> {
         if exit.success() {
             return Ok(());
         }
+
         let failure = Failure {
             step,
             exit,
@@ -334,6 +343,7 @@ impl Build<'_> {
             python: self.interpreter.minor(),
             root: self.store_context.root,
         };
+
         Err(failure.into_error())
     }
 }

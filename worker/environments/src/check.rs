@@ -139,10 +139,12 @@ impl Check<'_> {
             modules: &modules,
             cuda: self.cuda,
         };
+
         let request = serde_json::to_string(&request).expect("strings and a flag");
         reporter.phase(Phase::Checking { module: String::new() });
         let mut importing = None;
         let mut response: Option<CheckResponse> = None;
+
         let python = self.folder.join("bin/python");
         let exit = Tool {
             program: &python,
@@ -167,6 +169,7 @@ impl Check<'_> {
             }
             Event::Tick => reporter.tick(),
         })?;
+
         let Some(response) = response.filter(|_| exit.success()) else {
             let status = exit.status_text();
             return Err(Error::Check {
@@ -177,12 +180,14 @@ impl Check<'_> {
                 output: exit.output,
             });
         };
+
         if !response.missing.is_empty() {
             return Err(Error::Check {
                 problem: format!("{} is not installed", response.missing.join(", ")),
                 output: exit.output,
             });
         }
+
         Ok(CheckResult { notice: response.notice(), packages: response.packages })
     }
 

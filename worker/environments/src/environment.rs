@@ -47,6 +47,7 @@ impl Environment {
         lease.state().touch();
         let mut all_variables = variables.clone();
         all_variables.insert("VIRTUAL_ENV".to_owned(), path.display().to_string());
+
         // Tells programs that would otherwise install their dependencies that this is not
         // necessary.
         all_variables.insert("MUSTER_ENVIRONMENT".to_owned(), marker.key.to_string());
@@ -58,6 +59,7 @@ impl Environment {
                 .entry("OPAL_PREFIX".to_owned())
                 .or_insert_with(|| path.display().to_string());
         }
+
         Self {
             bin: path.join("bin"),
             path,

@@ -128,6 +128,7 @@ impl Search<'_> {
         if let Some(interpreter) = self.find_versioned(&accepts)? {
             return Ok(SelectedPython { interpreter, notice: None });
         }
+
         let usable = match default.clone().filter(|d| d.minor() >= PythonMinor::OLDEST) {
             Some(default) => Some(default),
             None => self.find_versioned(&|minor| minor >= PythonMinor::OLDEST)?,
@@ -189,6 +190,7 @@ impl Search<'_> {
         if !folders.is_empty() {
             folders.extend(["/usr/local/bin", "/usr/bin"].map(PathBuf::from));
         }
+
         let pyenv = self.machine.folder("PYENV_ROOT", ".pyenv");
         let uv = self.machine.get("UV_PYTHON_INSTALL_DIR").map(PathBuf::from);
         let uv = uv.or_else(|| {
@@ -207,12 +209,14 @@ impl Search<'_> {
             installed.sort_by_key(|path| std::cmp::Reverse(patch_version(path)));
             folders.extend(installed.into_iter().map(|path| path.join("bin")));
         }
+
         let mut seen = Vec::new();
         folders.retain(|folder| {
             let new = !seen.contains(folder);
             seen.push(folder.clone());
             new
         });
+
         folders
     }
 

@@ -184,6 +184,7 @@ impl EnvironmentStore {
             if Marker::exists(&path) {
                 continue;
             }
+
             let state = EnvironmentState::of(self.root(), &key)?;
             let lock = state.build_lock();
             if dry_run {
@@ -192,21 +193,25 @@ impl EnvironmentStore {
                 }
                 continue;
             }
+
             let Some(_lock) = BuildLock::take_over(&lock)? else {
                 continue;
             };
+
             // The build may have finished or been removed before the lock was taken.
             if !Marker::exists(&path) && path.exists() {
                 discard(self.root(), &path)?;
                 cleared.push(path);
             }
         }
+
         for leftover in trash(self.root()).leftovers() {
             cleared.push(leftover.path().to_owned());
             if !dry_run {
                 leftover.delete();
             }
         }
+
         Ok(cleared)
     }
 

@@ -38,15 +38,18 @@ impl Layer {
         for directory in [&packages, &bin] {
             fs::create_dir_all(directory).map_err(Error::io("create", directory))?;
         }
+
         let configuration = fs::read_to_string(base.path.join("pyvenv.cfg"))
             .map_err(Error::io("read the configuration of", &base.path))?;
         write(&folder.join("pyvenv.cfg"), &configuration)?;
+
         // Link to the real interpreter, because a link to a link would find the wrong `pyvenv.cfg`.
         let program = base.bin.join("python");
         let program = fs::canonicalize(&program).map_err(Error::io("find", &program))?;
         for name in ["python", "python3", &format!("python{minor}")] {
             link(&program, &bin.join(name))?;
         }
+
         // Some distributions, such as Fedora, keep compiled packages under lib64.
         link(Path::new("lib"), &folder.join("lib64"))?;
         link_libraries(&base.path.join("lib"), &folder.join("lib"))?;
@@ -55,6 +58,7 @@ impl Layer {
         let line =
             format!("import site; site.addsitedir({:?})\n", base_packages.display().to_string());
         write(&packages.join("_muster_below.pth"), &line)?;
+
         // Scripts may source `$VIRTUAL_ENV/bin/activate`. The base environment's script, which is
         // next in `PATH`, would leave the layer.
         write(&bin.join("activate"), "# Nothing to do: the environment is active.\n")?;

@@ -91,6 +91,7 @@ impl BuildLock {
         if let Some(lock) = Self::try_acquire(path)? {
             return Ok(lock);
         }
+
         let file = open(path)?;
         let observed = open(path)?;
         // flock has no timeout, so a thread waits while this one reports progress. If the caller
@@ -100,6 +101,7 @@ impl BuildLock {
             let locked = file.lock();
             let _ = sender.send(locked.map(|()| file));
         });
+
         loop {
             let holder = Holder::read(&observed);
             if let Some(orphan) = holder.and_then(Holder::orphan) {

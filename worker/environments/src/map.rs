@@ -128,6 +128,7 @@ impl ImageMap {
         if let Target::Environment(spec) = &mut resolution.target {
             spec.needs_python = request.needs_image;
         }
+
         let without_environment = request
             .environment
             .as_ref()
@@ -137,6 +138,7 @@ impl ImageMap {
         {
             return Ok(resolution);
         }
+
         if request.needs_image && !request.packages_are_optional && resolution.warning.is_some() {
             return Err(AnnotationError::PackagesForImage { image: image.to_owned() });
         }
@@ -145,6 +147,7 @@ impl ImageMap {
                 environment: choice.to_string(),
             });
         }
+
         let mut spec = match resolution.target {
             Target::Environment(spec) => spec,
             Target::Host { variables } => {
@@ -155,11 +158,13 @@ impl ImageMap {
         spec.add_packages(&request.packages);
         resolution.target = Target::Environment(spec);
         resolution.origin = format!("{} with {PACKAGES}", resolution.origin);
+
         if !request.packages_are_optional {
             // The job named its packages explicitly, so the warning about an unmapped image does
             // not apply.
             resolution.warning = None;
         }
+
         Ok(resolution)
     }
 

@@ -175,6 +175,7 @@ fn expand(text: &str) -> Result<Vec<String>, Error> {
             expanded.iter_mut().for_each(|s| s.push(c));
             continue;
         }
+
         let mut inner = String::new();
         loop {
             match chars.next() {
@@ -183,6 +184,7 @@ fn expand(text: &str) -> Result<Vec<String>, Error> {
                 None => return Err(Error::Unclosed { at: at + 1 }),
             }
         }
+
         if inner.contains(',') {
             if inner.contains('{') {
                 return Err(Error::Braces { text: inner });
@@ -194,10 +196,12 @@ fn expand(text: &str) -> Result<Vec<String>, Error> {
         } else {
             expanded.iter_mut().for_each(|s| s.push_str(&format!("{{{inner}}}")));
         }
+
         if expanded.len() > 64 {
             return Err(Error::TooMany);
         }
     }
+
     Ok(expanded)
 }
 
@@ -274,11 +278,13 @@ fn matches_tokens(tokens: &[Token], text: &[char], captures: &mut Captures) -> b
             let Some(version) = Version::parse(&written) else {
                 return false;
             };
+
             let is_in_bounds = match bound {
                 None => true,
                 Some(Bound::Below(limit)) => version < *limit,
                 Some(Bound::From(limit)) => version >= *limit,
             };
+
             // The version is ASCII, so its length in bytes equals its length in characters.
             if !is_in_bounds || !matches_tokens(rest, &text[written.len()..], captures) {
                 return false;

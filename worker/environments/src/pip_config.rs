@@ -74,6 +74,7 @@ impl PipConfig {
                 variables.insert(OsString::from(name), value.into());
             }
         };
+
         let uv_has_index =
             ["UV_DEFAULT_INDEX", "UV_INDEX_URL"].iter().any(|name| machine.get(name).is_some());
         if !uv_has_index {
@@ -86,10 +87,12 @@ impl PipConfig {
             }
             set("UV_INDEX", extra.join(" "));
         }
+
         // pip skips a missing directory, but uv fails.
         let links = self.values("find-links");
         let links: Vec<String> = links.into_iter().filter(|link| is_usable_link(link)).collect();
         set("UV_FIND_LINKS", links.join(","));
+
         // pip trusts these bundles and the system store. By default, uv trusts only its built-in
         // list and `SSL_CERT_FILE`.
         let certificates =
@@ -104,6 +107,7 @@ impl PipConfig {
             }
             None => {}
         }
+
         set("SSL_CLIENT_CERT", self.value("client-cert"));
         set("UV_INSECURE_HOST", self.values("trusted-host").join(" "));
         let timeout = [self.value("timeout"), self.value("default-timeout")];
@@ -114,10 +118,12 @@ impl PipConfig {
                 set(name, self.value("proxy"));
             }
         }
+
         set("UV_CONSTRAINT", self.values("constraint").join(" "));
         if self.flag("pre") {
             set("UV_PRERELEASE", "allow".to_owned());
         }
+
         variables
     }
 
@@ -191,6 +197,7 @@ fn read_ini(text: &str) -> BTreeMap<String, String> {
         if trimmed.is_empty() || trimmed.starts_with(['#', ';']) {
             continue;
         }
+
         if line.starts_with([' ', '\t'])
             && let Some(name) = &last
         {
@@ -208,6 +215,7 @@ fn read_ini(text: &str) -> BTreeMap<String, String> {
             last = Some(name);
         }
     }
+
     let mut options = sections.remove("global").unwrap_or_default();
     options.extend(sections.remove("install").unwrap_or_default());
     options.retain(|name, _| RELEVANT_OPTIONS.contains(&name.as_str()));

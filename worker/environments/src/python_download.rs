@@ -38,6 +38,7 @@ pub(crate) fn fetch(
         Some(PythonConstraint::Between { below: Some(below), .. }) => *below <= PythonMinor::OLDEST,
         _ => false,
     };
+
     if is_too_old
         || matches!(
             store_context.machine.text("UV_PYTHON_DOWNLOADS"),
@@ -46,6 +47,7 @@ pub(crate) fn fetch(
     {
         return Ok(false);
     }
+
     let wanted = constraint.map_or_else(|| "3".to_owned(), ToString::to_string);
     let folder = folder(store_context.root);
     let failure = folder.join(format!(".failed-{wanted}"));
@@ -56,17 +58,20 @@ pub(crate) fn fetch(
     if has_failed() {
         return Ok(false);
     }
+
     fs::create_dir_all(&folder).map_err(Error::io("create", &folder))?;
     let lock = BuildLock::acquire(&folder.join(".fetching"), store_context.cancel, reporter)?;
     if has_failed() {
         return Ok(false);
     }
+
     let installed = install(&wanted, bootstrap, store_context, &lock, reporter)?;
     if let Err(problem) = &installed {
         tracing::warn!(wanted, %problem, "Python cannot be fetched");
         // If the failure cannot be recorded, the next call tries again.
         let _ = fs::write(&failure, problem.to_string());
     }
+
     Ok(installed.is_ok())
 }
 
@@ -89,15 +94,18 @@ fn install(
         },
         (None, None) => return Ok(Err(Unavailable::NotInstalled)),
     };
+
     reporter.phase(Phase::FetchingPython(wanted.to_owned()));
     let mut variables = store_context.for_uv();
     variables.insert("UV_PYTHON_INSTALL_DIR".into(), folder(store_context.root).into());
+
     // Do not create links in the user's `bin` directory.
     variables.insert("UV_PYTHON_INSTALL_BIN".into(), "0".into());
     // A firewall that drops packets must not hold the job up for minutes.
     for (name, value) in [("UV_HTTP_TIMEOUT", "10"), ("UV_HTTP_RETRIES", "0")] {
         variables.entry(name.into()).or_insert(value.into());
     }
+
     let exit = Tool {
         program: &uv.program,
         arguments: ["python", "install", wanted].map(Into::into).to_vec(),
@@ -109,6 +117,7 @@ fn install(
         confinement: None,
     }
     .run(&mut |_| reporter.tick())?;
+
     Ok(if exit.success() {
         Ok(())
     } else {

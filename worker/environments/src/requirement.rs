@@ -119,6 +119,7 @@ impl Requirement {
         if FILE_EXTENSIONS.iter().any(|end| text.to_ascii_lowercase().ends_with(end)) {
             return Err(Error::File { text: text.into() });
         }
+
         let (body, marker) = match text.split_once(';') {
             Some((body, marker)) => (body.trim(), Some(marker.trim().to_owned())),
             None => (text, None),
@@ -130,10 +131,12 @@ impl Requirement {
         let is_alphanumeric = |b: u8| b.is_ascii_alphanumeric();
         let is_valid = name.bytes().next().is_some_and(is_alphanumeric)
             && name.bytes().last().is_some_and(is_alphanumeric);
+
         // One line is one requirement: a line break would smuggle in a second one.
         if !is_valid || text.contains(['\n', '\r', '\0']) {
             return Err(Error::Name { text: text.into() });
         }
+
         let (extras, rest) = extras(rest.trim(), text)?;
         let version = match rest.strip_prefix('@') {
             Some(address) if address.trim().contains("://") => {
@@ -142,6 +145,7 @@ impl Requirement {
             Some(_) => return Err(Error::Address { text: text.into() }),
             None => Source::Registry(clauses(rest, text)?),
         };
+
         Ok(Self {
             name: normalize_name(name),
             extras,
@@ -315,10 +319,12 @@ fn split_list(text: &str) -> Vec<String> {
                 ']' | ')' => depth = depth.saturating_sub(1),
                 _ => {}
             }
+
             if c != ',' || depth > 0 {
                 current.push(c);
                 continue;
             }
+
             let item = std::mem::take(&mut current);
             let item = item.trim();
             let is_continuation = item.starts_with(['<', '>', '=', '!', '~']);
@@ -331,10 +337,12 @@ fn split_list(text: &str) -> Vec<String> {
                 _ => items.push(item.to_owned()),
             }
         }
+
         if depth > 0 && !current.trim().is_empty() {
             items.push(current.trim_end_matches(',').trim().to_owned());
         }
     }
+
     items
 }
 

@@ -128,6 +128,7 @@ impl EnvironmentStore {
             let found = choice.interpreter.version;
             return Err(Error::OtherPython { wanted, found });
         }
+
         let call = EnsureCall {
             store_context,
             spec,
@@ -135,12 +136,14 @@ impl EnvironmentStore {
             requirements: spec.packages_for(&context.gpu),
             choice,
         };
+
         let mut environment = call.ensure(&mut reporter)?;
         if let Some(notice) = call.choice.notice
             && !environment.notices.contains(&notice)
         {
             environment.notices.push(notice);
         }
+
         reporter.phase(Phase::Done);
         Ok(environment)
     }
@@ -293,6 +296,7 @@ impl EnsureCall<'_> {
         if let Some(environment) = self.find_built(&recipe)? {
             return Ok(environment);
         }
+
         if let Some(failed) = FailedBuild::read(&state).filter(|failed| failed.at > requested_at) {
             return Err(Error::FailedElsewhere {
                 pid: failed.pid,
@@ -300,12 +304,14 @@ impl EnsureCall<'_> {
                 transient: failed.transient,
             });
         }
+
         let mut notices: Vec<String> = self.choice.notice.iter().cloned().collect();
         if Marker::exists(&self.store_context.root.join(recipe.name())) {
             let notice = "the environment was damaged and is built again".to_owned();
             reporter.phase(Phase::Notice(notice.clone()));
             notices.push(notice);
         }
+
         let build = Build {
             store_context: &self.store_context,
             lock: &lock,
@@ -322,6 +328,7 @@ impl EnsureCall<'_> {
                 self.store_context.root.join(recipe.name()),
             ),
         };
+
         let marker = match build.run(reporter) {
             Ok(marker) => marker,
             Err(error) => {
@@ -335,6 +342,7 @@ impl EnsureCall<'_> {
                 return Err(error);
             }
         };
+
         // Take the lease before releasing the lock, so that the environment cannot be removed in
         // between.
         let lease = state.lease()?;

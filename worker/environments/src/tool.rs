@@ -82,12 +82,14 @@ impl Tool<'_> {
         self.cancel.check()?;
         let failed = |error| Error::io("run", self.program)(error);
         let (reader, writer) = io::pipe().map_err(failed)?;
+
         // A confined tool must not write to the lock, which names a process to kill. If it outlives
         // its builder, it reaches only the folder that the next build discards.
         let stdin = match self.lock.filter(|_| self.confinement.is_none()) {
             Some(lock) => Stdio::from(lock.share().map_err(failed)?),
             None => Stdio::null(),
         };
+
         let mut command = Command::new(self.program);
         command
             .args(&self.arguments)
@@ -97,6 +99,7 @@ impl Tool<'_> {
             .stdin(stdin)
             .stdout(writer.try_clone().map_err(failed)?)
             .stderr(writer);
+
         let mut child = spawn_group(&mut command, self.confinement).map_err(failed)?;
         // The command holds the write ends of the pipe, which would keep the reader from seeing
         // EOF.
@@ -105,6 +108,7 @@ impl Tool<'_> {
         if let Some(lock) = self.lock {
             lock.record_tool(group);
         }
+
         // The channel is bounded, so a tool blocks if it writes faster than its output is read.
         let (sender, receiver) = sync_channel(64);
         thread::spawn(move || read_lines(reader, &sender));
@@ -113,6 +117,7 @@ impl Tool<'_> {
         if let Some(lock) = self.lock {
             lock.record_tool(None);
         }
+
         self.cancel.check()?;
         Ok(ToolExit { status, timed_out, output })
     }
@@ -142,6 +147,7 @@ impl Tool<'_> {
                 Err(RecvTimeoutError::Timeout) => observe(Event::Tick),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
+
             let is_overdue = self.timeout.is_some_and(|timeout| start.elapsed() > timeout);
             timed_out |= is_overdue;
             if (is_overdue || self.cancel.is_cancelled())
@@ -150,6 +156,7 @@ impl Tool<'_> {
                 group.kill_group();
             }
         }
+
         (Output(tail.into()), timed_out)
     }
 }

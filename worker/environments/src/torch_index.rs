@@ -44,6 +44,7 @@ pub(crate) fn is_reachable(
     if let Some(reachable) = cached_reachability(state, SystemTime::now()) {
         return Ok(reachable);
     }
+
     reporter.phase(Phase::Resolving);
     let requirements_file = state.join("torch-index.in");
     fs::write(&requirements_file, "torch\n").map_err(Error::io("write", &requirements_file))?;
@@ -51,12 +52,14 @@ pub(crate) fn is_reachable(
     for (name, value) in [("UV_HTTP_TIMEOUT", "5"), ("UV_HTTP_RETRIES", "0")] {
         variables.insert(name.into(), value.into());
     }
+
     let mut arguments: Vec<std::ffi::OsString> =
         ["pip", "compile", "--no-deps", "--refresh", "--torch-backend", "cpu", "--python"]
             .map(Into::into)
             .to_vec();
     arguments.push(uv.interpreter.program.clone().into());
     arguments.push(requirements_file.into());
+
     let exit = Tool {
         program: &uv.uv.program,
         arguments,

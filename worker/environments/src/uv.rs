@@ -105,13 +105,16 @@ impl UvFinder<'_> {
         if !interpreter.has_venv {
             return Err(Error::NoVenv { python: interpreter.program.clone() });
         }
+
         reporter.phase(Phase::FetchingUv);
         fs::create_dir_all(self.folder).map_err(Error::io("create", self.folder))?;
         let lock = BuildLock::acquire(&self.folder.join("lock"), self.cancel, reporter)?;
+
         // Another process may have fetched it while this call waited.
         if let Some(uv) = self.find()? {
             return Ok(Ok(uv));
         }
+
         reporter.phase(Phase::FetchingUv);
         // A fixed name is safe under the lock, and lets this call remove the leftovers of a killed
         // fetch.
@@ -128,6 +131,7 @@ impl UvFinder<'_> {
                 return Err(error);
             }
         };
+
         remove_if_exists(&scratch)?;
         match moved {
             Ok(()) => self.check(&self.folder.join("uv")),
@@ -156,6 +160,7 @@ impl UvFinder<'_> {
             }
             .run(&mut |_| reporter.tick())
         };
+
         let created =
             run(&interpreter.program, &["-m".as_ref(), "venv".as_ref(), scratch.as_os_str()])?;
         if !created.success() {
@@ -164,6 +169,7 @@ impl UvFinder<'_> {
                 output: created.output,
             }));
         }
+
         let install =
             ["-m", "pip", "install", "--progress-bar", "off", "--only-binary=:all:", "uv"];
         let installed = run(&scratch.join("bin/python"), &install.map(OsStr::new))?;
@@ -173,6 +179,7 @@ impl UvFinder<'_> {
                 output: installed.output,
             }));
         }
+
         Ok(Ok(()))
     }
 
@@ -195,6 +202,7 @@ impl UvFinder<'_> {
         if !is_program(program) {
             return Ok(Err(Unavailable::NotAProgram));
         }
+
         let variables = self.machine.for_tools();
         let mut version = None;
         let exit = Tool {
@@ -217,12 +225,14 @@ impl UvFinder<'_> {
         if !exit.success() {
             return Ok(Err(Unavailable::VersionCheckFailed(exit.status_text())));
         }
+
         let Some(version) = version else {
             return Ok(Err(Unavailable::NotUv));
         };
         if Version::parse(MIN_VERSION).is_some_and(|oldest| version < oldest) {
             return Ok(Err(Unavailable::TooOld(version)));
         }
+
         Ok(Ok(Uv { program: program.to_owned(), version }))
     }
 }

@@ -135,9 +135,11 @@ impl Archive {
                 _ => self.select(images, name, names).map(|image| ArchiveRoot::Oci(image.digest)),
             };
         }
+
         let Some(saved) = self.read_file("manifest.json".as_ref())? else {
             return Err(self.invalid("it has neither index.json nor manifest.json"));
         };
+
         let saved: Vec<DockerManifest> = self.parse(&saved)?;
         let saved =
             self.select(saved, name, |image| image.repo_tags.clone().unwrap_or_default())?;
@@ -147,6 +149,7 @@ impl Archive {
         if digests.len() != saved.layers.len() {
             return Err(self.invalid("its configuration and its manifest list different layers"));
         }
+
         let layers = digests.into_iter().zip(&saved.layers).map(|(digest, archive_path)| {
             let size = self.size(archive_path).ok_or_else(|| self.invalid("a layer is missing"))?;
             let archive_path = Some(archive_path.clone());
@@ -158,6 +161,7 @@ impl Archive {
                 archive_path,
             })
         });
+
         Ok(ArchiveRoot::Docker(ResolvedImage {
             digest: Digest::of(&file),
             configuration: manifest::configuration(&file, source)?,

@@ -98,6 +98,7 @@ impl Challenge {
         if let Some(service) = &service {
             fields.append_pair("service", service);
         }
+
         let request: RequestBuilder = if let Some(Login::IdentityToken(token)) = login {
             fields.append_pair("grant_type", "refresh_token");
             fields.append_pair("client_id", "muster");
@@ -112,6 +113,7 @@ impl Challenge {
                 None => request,
             }
         };
+
         let body = request.send().await?.error_for_status()?.bytes().await?;
         let token = TokenResponse::parse(&body).ok_or(TokenError::Unreadable)?;
         Ok(Some(format!("Bearer {token}")))

@@ -158,6 +158,7 @@ impl RegistryClient {
             if start >= size {
                 return Ok(());
             }
+
             let mut response = endpoint.request(Method::GET, path, start).await?;
             // A server that does not support ranges sends the blob from its start.
             let already_received =
@@ -179,6 +180,7 @@ impl RegistryClient {
                 }
             }
         };
+
         self.with_retries(read).await
     }
 
@@ -192,6 +194,7 @@ impl RegistryClient {
             let is_last = number + 1 == self.endpoints.len();
             let mut max_attempts = if is_last { self.retry_policy.max_attempts } else { 1 };
             let mut attempts = 0;
+
             // Jitter can halve a delay, and the registry must get at least `initial_delay` to
             // recover.
             let mut backoff =
@@ -213,27 +216,32 @@ impl RegistryClient {
                         (problem, after)
                     }
                 };
+
                 let has_responded = endpoint.has_answered.load(Ordering::Relaxed);
                 let max_attempts = if has_responded {
                     max_attempts
                 } else {
                     max_attempts.min(MAX_ATTEMPTS_WITHOUT_RESPONSE)
                 };
+
                 if attempts >= max_attempts
                     || after.is_some_and(|after| after > self.retry_policy.max_delay)
                 {
                     break problem;
                 }
+
                 tracing::debug!(%problem, "retrying the request");
                 let problem = problem.summary();
                 let retry_reason =
                     format!("{problem}; trying again ({} of {max_attempts})", attempts + 1);
                 self.progress.send_modify(|progress| progress.retry_reason = Some(retry_reason));
+
                 // The jitter comes on top of `Retry-After`, because many nodes pull at once.
                 let delay = backoff.next_delay();
                 tokio::time::sleep(after.map_or(delay, |after| after + delay / 4)).await;
             };
         }
+
         Err(last_error)
     }
 }
@@ -263,6 +271,7 @@ impl Endpoint {
                 problem: root_cause(&error),
             })
         };
+
         let is_plain = plain
             || local && {
                 // A TLS server answers plain HTTP with status 400, or with data that is not HTTP.
@@ -271,6 +280,7 @@ impl Endpoint {
                     Err(error) => error.is_connect() || error.is_timeout(),
                 }
             };
+
         let client = client(is_plain)?;
         let scheme = if is_plain { "http" } else { "https" };
         // Docker Hub is the only registry whose API host differs from its name.
@@ -346,6 +356,7 @@ impl Endpoint {
         let wait = after
             .and_then(|after| after.parse().map(Duration::from_secs).ok().or_else(|| until(after)));
         let after = wait.map(|wait| wait.as_secs());
+
         match response.status() {
             status if status.is_success() => Ok(response),
             StatusCode::NOT_FOUND => {

@@ -125,11 +125,13 @@ fn unpack_layer(
     if let Err(UnpackError::Write(path, error)) = unpacked {
         return Err(Error::io("unpack", &files.join(path))(error));
     }
+
     // Check the digest first: an unreadable archive was most likely damaged in transit.
     let verification = stream.finish().map_err(Error::io("keep", folder))?;
     if verification != Verification::Valid {
         return Ok(verification);
     }
+
     let problem = match unpacked {
         Ok(unpacked) => return write_marker(folder, unpacked).map(|()| verification),
         Err(UnpackError::Invalid(problem)) => problem,
@@ -137,6 +139,7 @@ fn unpack_layer(
             format!("its archive cannot be read ({error})")
         }
     };
+
     Err(Error::Invalid { image: format!("layer {}", layer.digest), problem })
 }
 

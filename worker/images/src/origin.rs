@@ -41,6 +41,7 @@ impl Origin {
                 }
             },
         };
+
         // Indexes can be nested.
         for _ in 0..4 {
             let read = Manifest::read(&bytes, source)?;
@@ -53,6 +54,7 @@ impl Origin {
                 return Ok(ResolvedImage { digest, configuration, layers: read.layers });
             }
         }
+
         let problem = "its indexes are nested too deeply".to_owned();
         Err(Error::Invalid { image: source.to_string(), problem })
     }

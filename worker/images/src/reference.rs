@@ -46,6 +46,7 @@ impl FromStr for Reference {
             }
             None => (text, None),
         };
+
         // A colon before the last slash belongs to the registry's port.
         let name_at = rest.rfind('/').map_or(0, |at| at + 1);
         let (name, tag) = match rest[name_at..].split_once(':') {
@@ -57,6 +58,7 @@ impl FromStr for Reference {
                 "a tag has up to 128 letters, digits, dots, dashes and underscores",
             ));
         }
+
         let (registry, repository) = match name.split_once('/') {
             Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => {
                 (first, rest)
@@ -66,16 +68,19 @@ impl FromStr for Reference {
         if !is_host(registry) {
             return Err(invalid("its registry is not a host name with an optional port"));
         }
+
         let registry = match registry {
             "index.docker.io" | "registry-1.docker.io" => DOCKER_HUB,
             other => other,
         };
+
         if repository.len() > 255 || !repository.split('/').all(is_path_component) {
             return Err(invalid(
                 "the parts of a repository's name consist of lowercase letters and digits, \
                  separated by dots, dashes or underscores",
             ));
         }
+
         let official = registry == DOCKER_HUB && !repository.contains('/');
         let prefix = if official { "library/" } else { "" };
         let tag = tag.or(digest.is_none().then_some("latest"));
@@ -147,6 +152,7 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Reference>().expect(text).to_string(), full);
         }
+
         for text in [
             "",
             "A",

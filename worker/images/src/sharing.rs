@@ -203,6 +203,7 @@ impl Store {
             blob.as_ref().map_or(metadata_file.clone(), |blob| self.recent().join(blob.short()));
         let part = blob.as_ref().map(|blob| self.root.join("parts").join(blob.short()));
         let opened = |path: &Path| File::open(path).ok();
+
         // A machine that already has the image will not pull it, so there is nothing to wait for.
         let has_image = || {
             let image = pull.rsplit(' ').next().and_then(|image| image.parse().ok());
@@ -210,6 +211,7 @@ impl Store {
         };
         let has_image = blob.is_none() && has_image();
         let started_at = Instant::now();
+
         let mut was_pulling = false;
         let mut file = loop {
             let found = opened(&metadata_file).or_else(|| opened(&complete_file));
@@ -217,6 +219,7 @@ impl Store {
             if let Some(file) = found {
                 break file;
             }
+
             let is_pulling = try_lock(&self.pull_lock(pull), LockMode::Exclusive)?.is_none();
             let is_unpacked = blob
                 .as_ref()
@@ -226,10 +229,12 @@ impl Store {
             if is_unpacked || !may_arrive || sender.is_closed() {
                 return Ok(());
             }
+
             was_pulling |= is_pulling;
             thread::park_timeout(POLL_INTERVAL);
         };
         file.seek(SeekFrom::Start(offset)).map_err(Error::io("read", &complete_file))?;
+
         let mut last_data_at = Instant::now();
         loop {
             // Check before reading, or data written between the read and the check would be missed.
@@ -239,6 +244,7 @@ impl Store {
                 .take(CHUNK_BYTES as u64)
                 .read_to_end(&mut chunk)
                 .map_err(Error::io("read", &complete_file))?;
+
             if !chunk.is_empty() {
                 last_data_at = Instant::now();
                 if sender.blocking_send(chunk.into()).is_err() {

@@ -193,6 +193,7 @@ impl Store {
                 Origin::Archive(run_blocking(open).await?)
             }
         };
+
         let content = origin.resolve(source).await?;
         let total = content.layers.iter().map(|layer| layer.size).sum();
         progress.send_replace(Progress { total, ..Progress::default() });
@@ -201,6 +202,7 @@ impl Store {
             None => self.fetch(source, &origin, content, progress).await?,
         };
         progress.send_replace(Progress { done: total, total, retry_reason: None });
+
         let manifests = match origin {
             Origin::Remote(remote) => remote.current.into_inner(),
             Origin::Archive(_) => Manifests::new(),
@@ -224,6 +226,7 @@ impl Store {
         let mut unique_layers: Vec<&Descriptor> =
             content.layers.iter().rev().filter(|layer| seen.insert(&layer.digest)).collect();
         unique_layers.reverse();
+
         let layers = stream::iter(unique_layers).map(async |descriptor| {
             let is_progress_counted = Cell::new(false);
             let create_layer = async |slot| {
@@ -237,6 +240,7 @@ impl Store {
             }
             Ok::<_, Error>(layer)
         });
+
         let held: Vec<(Layer, File)> = layers.buffered(MAX_CONCURRENT_LAYERS).try_collect().await?;
         let (mut layers, mut leases): (Vec<Layer>, Vec<File>) = held.into_iter().unzip();
         let directories = parents::find_corrections(&layers);
@@ -252,6 +256,7 @@ impl Store {
             layers.push(top);
             leases.push(lease);
         }
+
         layer::sync(&layers);
         // Once written, the record protects the layers from pruning. Until then, the leases do.
         let _lease = lock_shared(&self.lock_file(&content.digest.short()))?;
@@ -261,6 +266,7 @@ impl Store {
             layers: layers.iter().map(|layer| layer.id().to_owned()).collect(),
         };
         json::write(&self.record_file(&content.digest), &record)?;
+
         let image = self.image(&content.digest)?.ok_or(Error::Gone)?;
         drop(leases);
         Ok(image)
@@ -279,16 +285,19 @@ impl Store {
             if let Some(layer) = Layer::read(&folder) {
                 return Ok((layer, lease));
             }
+
             drop(lease);
             let exclusive = self.wait_for_lock(id, LockMode::Exclusive, progress).await?;
             if Layer::read(&folder).is_some() {
                 continue;
             }
+
             let trash = self.trash();
             // Discard the files that a killed process may have left.
             let old = folder.clone();
             let to = trash.clone();
             run_blocking(move || to.discard(&old).map_err(Error::io("move away", &old))).await?;
+
             let part = self.root.join("parts").join(id);
             make(LayerSlot {
                 folder: folder.clone(),
@@ -345,6 +354,7 @@ impl Store {
         if needed <= free {
             return Ok(());
         }
+
         let store = self.clone();
         // Evict nothing if even an empty store would not leave enough space.
         let prune = move || match store.usage().checked_sub(needed - free) {
@@ -352,10 +362,12 @@ impl Store {
             None => Ok(()),
         };
         run_blocking(prune).await?;
+
         let free = self.available()?;
         if needed <= free {
             return Ok(());
         }
+
         let image = source.to_string();
         let folder = self.root.clone();
         Err(Error::TooLarge { image, folder, needed, free })

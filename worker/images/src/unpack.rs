@@ -104,6 +104,7 @@ pub(crate) fn unpack(layer: impl Read, folder: &Path) -> Result<Unpacked, Unpack
         skipped: HashSet::new(),
         buffer: vec![0; BUFFER_BYTES],
     };
+
     let length = Cell::new(None);
     let mut archive = Archive::new(Measured { stream, position: 0, length: &length });
     let mut last_padding = 0..0;
@@ -118,6 +119,7 @@ pub(crate) fn unpack(layer: impl Read, folder: &Path) -> Result<Unpacked, Unpack
         last_padding = end..end.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(end);
         unpacker.unpack_entry(entry)?;
     }
+
     unpacker.finish()
 }
 
@@ -163,6 +165,7 @@ impl Unpacker {
             self.remove_existing(destination, kind).map_err(|error| destination.failed(error))?;
         let folder = &*destination.folder;
         let name = &*destination.name;
+
         let private = Mode::RUSR | Mode::WUSR | Mode::XUSR;
         let created: Result<(), Errno> = match kind {
             EntryType::Directory => {
@@ -189,11 +192,13 @@ impl Unpacker {
             _ => return self.create_file(entry, destination),
         };
         created.map_err(|error| destination.failed(error.into()))?;
+
         if replaces {
             let created =
                 open_at(folder, name).and_then(|created| mark_opaque(&created, self.is_root));
             created.map_err(|error| destination.failed(error))?;
         }
+
         self.apply_attributes(entry, destination, kind)
     }
 
@@ -270,6 +275,7 @@ impl Unpacker {
             self.skipped.insert(destination.path.clone());
             return Ok(());
         }
+
         let missing = || {
             let path = destination.path.display();
             let target = target.display();
@@ -277,6 +283,7 @@ impl Unpacker {
                 "{path} is a link to {target}, which is not in the same layer"
             ))
         };
+
         let name = target.file_name().ok_or_else(missing)?;
         let folder = target.parent().unwrap_or(Path::new(""));
         let folder = self.open_in_root(folder).map_err(|_| missing())?;
@@ -328,6 +335,7 @@ impl Unpacker {
         let owner = (or_zero(header.uid(), &fields.uid)?, or_zero(header.gid(), &fields.gid)?);
         let mode = or_zero(header.mode(), &fields.mode)? & 0o7777;
         let seconds = i64::try_from(header.mtime().unwrap_or_default()).unwrap_or_default();
+
         if self.is_root {
             let user = owner.0.try_into().ok();
             let group = owner.1.try_into().ok();
@@ -342,9 +350,11 @@ impl Unpacker {
             );
             ignore_unsupported(owned).map_err(|error| destination.failed(error))?;
         }
+
         if kind.is_symlink() {
             return Ok(());
         }
+
         let extensions = entry.pax_extensions().map_err(UnpackError::Read)?;
         for extension in extensions.into_iter().flatten().flatten() {
             let Some(name) =
@@ -361,15 +371,18 @@ impl Unpacker {
                 rustix::fs::lsetxattr(self.path_of(destination), name, value, XattrFlags::empty());
             ignore_unsupported(set).map_err(|error| destination.failed(error))?;
         }
+
         // A directory must stay writable until all its entries are unpacked.
         if kind.is_dir() {
             self.directories.push((destination.path.clone(), mode, seconds));
             return Ok(());
         }
+
         let mode = Mode::from_raw_mode(mode);
         let set =
             rustix::fs::chmodat(&*destination.folder, &*destination.name, mode, AtFlags::empty());
         set.map_err(|error| destination.failed(error.into()))?;
+
         let times = times(seconds);
         let set = rustix::fs::utimensat(
             &*destination.folder,
@@ -377,6 +390,7 @@ impl Unpacker {
             &times,
             AtFlags::SYMLINK_NOFOLLOW,
         );
+
         set.map_err(|error| destination.failed(error.into()))
     }
 

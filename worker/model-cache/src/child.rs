@@ -51,6 +51,7 @@ impl Child<'_> {
         command.arg0("muster").arg(crate::COMMAND).current_dir("/").env_clear();
         command.envs(self.node.variables.iter().cloned());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+
         let mut child = spawn_group(&mut command, self.confinement.as_ref())?;
         let mut input = child.stdin.take().expect("it is piped");
         let output = child.stdout.take().expect("it is piped");

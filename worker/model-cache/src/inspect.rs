@@ -68,12 +68,14 @@ pub(crate) fn inspect(root: &Path, wanted: Option<Format>) -> Result<Inspection,
         // Their scikit-learn estimators are often pickled.
         candidates = of_format(Some(Format::Sklearn));
     }
+
     if let (Some(format), [file], []) = (wanted, files.as_slice(), all.as_slice())
         && file.extension().is_none()
     {
         // The artifact of a pipeline has no ending.
         candidates.push(Candidate { format, file: file.clone() });
     }
+
     candidates.sort_by_key(Candidate::rank);
     let Some(best) = candidates.first() else { return Err(no_model(root, &files, wanted, &all)) };
     let equals = candidates.iter().filter(|other| other.rank() == best.rank());
@@ -81,6 +83,7 @@ pub(crate) fn inspect(root: &Path, wanted: Option<Format>) -> Result<Inspection,
     if equals.len() > 1 {
         return Err(Error::Ambiguous(names(root, &equals)));
     }
+
     let is_folder =
         matches!(best.format, Format::Mlflow | Format::HuggingFace | Format::TensorFlow);
     let path = best.file.parent().filter(|_| is_folder).unwrap_or(&best.file).to_owned();
@@ -124,6 +127,7 @@ fn classify(file: &Path) -> Option<Format> {
         File::open(file).and_then(|file| file.take(SNIFFED_BYTES).read_to_end(&mut head)).ok()?;
         Some(head)
     };
+
     match name {
         "MLmodel" => return Some(Format::Mlflow),
         "saved_model.pb" => return Some(Format::TensorFlow),
@@ -131,6 +135,7 @@ fn classify(file: &Path) -> Option<Format> {
         "config.json" => return find(&head()?, b"\"model_type\"").map(|_| Format::HuggingFace),
         _ => {}
     }
+
     let plain = [".gz", ".z", ".xz", ".bz2", ".lz4"].iter().find_map(|end| name.strip_suffix(end));
     let ending = plain.unwrap_or(name).rsplit_once('.').map_or("", |(_, ending)| ending);
     match ending {

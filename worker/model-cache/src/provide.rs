@@ -134,6 +134,7 @@ impl<'a> Provider<'a> {
             }
             _ => self.locate(spec, model)?,
         };
+
         let uri = without_query(&model.uri);
         let pod = &mut spec.role.pod;
         if let Some(request) = request {
@@ -150,6 +151,7 @@ impl<'a> Provider<'a> {
             self.provided.notices.extend(request.configure(pod, &inspection, &package));
             self.provided.paths.push(package);
         }
+
         let (source, sub_path) = match &model.location {
             ModelLocation::Claim { name, path, of_job } if self.provided.leases.len() == cached => {
                 (
@@ -163,6 +165,7 @@ impl<'a> Provider<'a> {
             }
         };
         pod.volumes[index].source = source;
+
         let mounts = pod.containers.iter_mut().flat_map(|container| &mut container.mounts);
         for mount in mounts.filter(|mount| mount.volume == volume) {
             sub_path.clone_into(&mut mount.sub_path);
@@ -172,6 +175,7 @@ impl<'a> Provider<'a> {
                 mount.path = Path::new(&mount.path).join(name).display().to_string();
             }
         }
+
         Ok(())
     }
 
@@ -203,6 +207,7 @@ impl<'a> Provider<'a> {
                 (None, Path::new(spec.submit_dir.as_deref().unwrap_or("/")).join(path))
             }
         };
+
         let path: PathBuf = path.components().collect();
         let rights = self.rights_with(root);
         let failed = |source| Error::Local { uri: model.uri.clone(), path: path.clone(), source };
@@ -211,11 +216,13 @@ impl<'a> Provider<'a> {
         if let Some(lease) = self.node.store.lease(key) {
             return self.use_cached(key, lease).map_err(failed);
         }
+
         let found = access_files(rights.as_ref(), || fs::metadata(&path)).flatten();
         let is_file = found.map_err(|error| failed(error.into()))?.is_file();
         if !(model.is_copied || is_file && is_archive(&path)) {
             return Ok(Located { path, is_file, rights });
         }
+
         let mut copy = || -> Result<Located, TaskError> {
             let staging = self.node.store.stage(key)?;
             let task = |to| Task::Copy { path: path.clone(), to };
@@ -225,6 +232,7 @@ impl<'a> Provider<'a> {
             let lease = self.node.store.commit(&staging, key)?;
             self.use_cached(key, lease)
         };
+
         copy().map_err(failed)
     }
 
@@ -255,6 +263,7 @@ impl<'a> Provider<'a> {
         let account = self.node.isolates_users.then_some(temporary);
         let activity = format!("fetching the model {}", without_query(&remote.uri));
         (self.node.progress)(activity.clone());
+
         let key_of = |listing: Listing| {
             digest(json!([remote.uri, remote.settings, listing.version.unwrap_or(revision)]))
         };
@@ -265,6 +274,7 @@ impl<'a> Provider<'a> {
         if let Some(lease) = store.lease(key) {
             return Ok((key, lease));
         }
+
         let peer = if listing.bytes >= MIN_SHARED_BYTES { self.node.peer.as_deref() } else { None };
         let is_received = peer.is_some_and(|peer| {
             let activity = format!("{activity} from another node");
@@ -275,11 +285,13 @@ impl<'a> Provider<'a> {
             });
             received.is_ok()
         });
+
         if !is_received {
             let task = |to| Task::Download { remote: remote.clone(), to };
             key =
                 key_of(self.write(&staging, account, activity, |child, to| child.run(&task(to)))?);
         }
+
         self.provided.has_grown = true;
         Ok((key, store.commit(&staging, key)?))
     }

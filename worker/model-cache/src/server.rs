@@ -163,6 +163,7 @@ impl Request {
         let tag = tag.trim_end_matches("-gpu");
         let requested = Some(tag).filter(|_| name.ends_with("/tensorflow")).filter(is_version);
         let version = requested.or(model.libraries.version.as_deref().filter(is_version));
+
         let warning = (requested.is_none() && !["", "latest"].contains(&tag)).then(|| {
             format!(
                 "runtimeVersion {tag} is ignored, because it does not name a version of the \
@@ -170,6 +171,7 @@ impl Request {
                  changes it."
             )
         });
+
         let (environment, server) = match (model.libraries.generates_text, self.wants_vllm) {
             (true, true) => ("vllm", "vllm"),
             (true, false) => (model.format.name(), "transformers"),
@@ -177,11 +179,13 @@ impl Request {
         };
         container.image =
             format!("{ENVIRONMENT_PREFIX}/{environment}:{}", version.unwrap_or("latest"));
+
         // With the node's own path, the server also runs where mounts are not permitted.
         container.mounts.retain(|mount| mount.volume != self.volume);
         let literal = |path: &Path| path.display().to_string().replace('$', "$$");
         container.args.push(format!("--format={server}"));
         container.args.push(format!("--model_dir={}", literal(&model.path)));
+
         // For MLflow it is the version of Python.
         let saved_with =
             if model.format != Format::Mlflow { model.libraries.version.as_ref() } else { None };

@@ -59,6 +59,7 @@ fn run_check(host: &str) -> Result<Reply<u64>, Error> {
             None
         }
     };
+
     send(&Reply::Ok(Listening {
         address,
         gpus: gpus.as_ref().map_or(0, Gpus::count),
@@ -66,6 +67,7 @@ fn run_check(host: &str) -> Result<Reply<u64>, Error> {
         nccl_version: gpus.as_ref().map(|gpus| gpus.nccl_version),
         note: (!notes.is_empty()).then(|| notes.join("; ")),
     }));
+
     let plan: Plan = receive()?;
     // TCP runs first even with GPUs, because NCCL would wait much longer for an unreachable node.
     let elapsed = ring::all_reduce(listener, &plan)?;

@@ -45,9 +45,11 @@ impl Ring {
             to.write_all(plan.token.0.as_bytes())?;
             Ok(to)
         };
+
         let to = connect().map_err(|source| Error::Connect { address: plan.next.ip(), source })?;
         let (sender, accepted) = mpsc::sync_channel(1);
         let token = plan.token.0.clone().into_bytes();
+
         // Use one thread per connection, so that an unrelated client that sends nothing cannot
         // block the check. Threads that are still waiting end with the process.
         thread::spawn(move || {
@@ -65,6 +67,7 @@ impl Ring {
                 });
             }
         });
+
         let from = accepted.recv_timeout(timeout).map_err(|_| Error::NoPredecessor)?;
         Ok(Self { from, to, position: plan.position as usize, size: plan.size as usize })
     }

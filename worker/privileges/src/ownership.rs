@@ -108,6 +108,7 @@ fn visit(entry: &OwnedFd, change: &Change, remaining_depth: usize) -> io::Result
     if change.is_top_down {
         apply()?;
     }
+
     if kind.is_dir() {
         let deeper = remaining_depth.checked_sub(1);
         let deeper = deeper.ok_or_else(|| io::Error::other("directories are nested too deeply"))?;
@@ -125,6 +126,7 @@ fn visit(entry: &OwnedFd, change: &Change, remaining_depth: usize) -> io::Result
             }
         }
     }
+
     if change.is_top_down { Ok(()) } else { apply() }
 }
 

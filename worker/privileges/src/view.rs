@@ -28,6 +28,7 @@ pub(crate) fn enter(account: &Account, paths: &[PathBuf]) -> io::Result<()> {
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
     let mut sources = Vec::new();
+
     // The set puts a directory before the paths in it.
     for path in paths.iter().collect::<BTreeSet<_>>() {
         match open(path.as_path(), OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) {
@@ -36,6 +37,7 @@ pub(crate) fn enter(account: &Account, paths: &[PathBuf]) -> io::Result<()> {
             Err(error) => return Err(with_path(path, error.into())),
         }
     }
+
     let closed: BTreeSet<&Path> = account.access_files(|| {
         sources.iter().filter_map(|(path, _)| outermost_closed(path.as_path())).collect()
     })?;
@@ -44,12 +46,14 @@ pub(crate) fn enter(account: &Account, paths: &[PathBuf]) -> io::Result<()> {
         mount(Some("muster"), *directory, Some("tmpfs"), flags, Some("mode=755"))
             .map_err(|error| with_path(directory, error.into()))?;
     }
+
     // All mount points come first, so that none is created inside a directory of the account.
     for (path, source) in &sources {
         if closed.iter().any(|directory| path.starts_with(directory)) {
             create_mount_point(path, source).map_err(|error| with_path(path, error))?;
         }
     }
+
     for (path, source) in &sources {
         bind(Path::new(&format!("/proc/thread-self/fd/{}", source.as_raw_fd())), path)?;
     }

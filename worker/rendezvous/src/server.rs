@@ -67,6 +67,7 @@ impl Server {
             queries: Mutex::default(),
             wakeup_fd,
         });
+
         let epoll = Epoll::new().map_err(|errno| Error::start("epoll", errno))?;
         let setup = Setup {
             epoll,
@@ -79,12 +80,14 @@ impl Server {
             },
             memory_limit: options.memory_limit,
         };
+
         let reporter = Reporter::new(options.events);
         let thread = thread::Builder::new()
             .name("rendezvous".into())
             .stack_size(STACK_BYTES)
             .spawn(move || run(setup, reporter))
             .map_err(|error| Error::start("its thread", error))?;
+
         Ok(ServerHandle { shared, port, thread: Some(thread) })
     }
 }

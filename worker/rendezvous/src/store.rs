@@ -130,6 +130,7 @@ impl Store {
             Opcode::ListKeys => self.list_keys(caller),
             Opcode::Barrier => return self.barrier(caller, fields),
         }
+
         Ok(())
     }
 

@@ -140,6 +140,7 @@ async fn run_container(
     let mut output = Attached::new(engine, &container.name).await?;
     engine.start(&container.name).await?;
     let mut killed = None;
+
     let mut oom_kills = None;
     if let Some(mut process) = Process::find(engine, &container.name).await? {
         loop {
@@ -155,6 +156,7 @@ async fn run_container(
         }
         oom_kills = process.memory_kills();
     }
+
     output.drain().await;
     let (code, out_of_memory) = exit_code(engine, &container.name).await;
     let was_oom_killed = out_of_memory || oom_kills.is_some_and(|kills| kills > 0);

@@ -135,6 +135,7 @@ async fn handle_request(
             "this endpoint takes the progress of one job only",
         );
     }
+
     if method != Method::POST {
         return error_response(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -142,6 +143,7 @@ async fn handle_request(
             "send it with POST",
         );
     }
+
     let authorization = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes());
     if authorization != Some(endpoint.bearer.as_bytes()) {
         return error_response(
@@ -150,6 +152,7 @@ async fn handle_request(
             "the token is not that of KUBEFLOW_TRAINER_SERVER_TOKEN",
         );
     }
+
     match payload::read(&body) {
         Ok(None) => (StatusCode::OK, json!({}).to_string()).into_response(),
         Ok(Some(status)) => {

@@ -181,6 +181,7 @@ impl Collector {
         if !succeeded {
             return StepOutputs { error: Some(self.metrics.last_lines()), ..outputs };
         }
+
         let mut remaining = MAX_OUTPUT_VALUE_BYTES;
         for (name, path) in paths {
             let file = find(path);
@@ -192,6 +193,7 @@ impl Collector {
                     outputs.values.insert(name.clone(), names.join("/"));
                 }
             }
+
             let Some(length) = fs::metadata(&file).ok().filter(fs::Metadata::is_file) else {
                 continue;
             };
@@ -203,11 +205,13 @@ impl Collector {
                 );
                 return StepOutputs { error: Some(reason), ..outputs };
             };
+
             remaining = rest;
             if let Ok(bytes) = fs::read(&file) {
                 outputs.values.insert(name.clone(), String::from_utf8_lossy(&bytes).into_owned());
             }
         }
+
         outputs
     }
 

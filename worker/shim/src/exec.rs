@@ -204,6 +204,7 @@ impl Execs {
             // take priority.
             self.programs.retain(|_, program| !program.is_abandoned());
         }
+
         let is_full = self.programs.len() >= MAX_PROGRAMS;
         let Some(connection) = self.connections.get_mut(&id) else { return };
         if let Some(program) = self.programs.get_mut(&open.id) {
@@ -215,6 +216,7 @@ impl Execs {
             }
             return;
         }
+
         let refusal = if open.resume {
             Some(How::Gone("the program does not exist any more".into()))
         } else if is_full {
@@ -224,6 +226,7 @@ impl Execs {
         } else {
             None
         };
+
         match refusal {
             Some(how) => connection.end(how),
             None => {

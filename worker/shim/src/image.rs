@@ -99,12 +99,14 @@ pub(super) fn security_context_notice(launch: &Launch) -> Option<String> {
             container.name, account.name, launch.node.name
         ));
     }
+
     let (container, _) = containers.find(|(container, plan)| {
         !container.security.is_empty() && plan.image.is_none() && plan.engine.is_none()
     })?;
     if launch.spec.index_in_role != 0 {
         return None;
     }
+
     Some(format!(
         "container {} runs as the agent's user: securityContext applies to containers that run \
          from their image (annotation muster.dev/runtime: container)",
@@ -139,6 +141,7 @@ fn look_up_user(text: &str, passwd: &str, group: &str) -> Result<User, UserError
     let field = |at: usize| known.as_ref().and_then(|fields| fields.get(at)).copied();
     let uid = field(2).and_then(number).or(number(name));
     let uid = uid.ok_or_else(|| UserError::UnknownUser(name.to_owned()))?;
+
     let groups = || group.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let gid = match explicit_group {
         None => field(3).and_then(number).unwrap_or(0),
@@ -148,6 +151,7 @@ fn look_up_user(text: &str, passwd: &str, group: &str) -> Result<User, UserError
             named.or(number(wanted)).ok_or_else(|| UserError::UnknownGroup(wanted.to_owned()))?
         }
     };
+
     let mut gids = vec![gid];
     // An explicit group suppresses the supplementary groups.
     if let (None, Some(name)) = (explicit_group, field(0)) {
@@ -156,6 +160,7 @@ fn look_up_user(text: &str, passwd: &str, group: &str) -> Result<User, UserError
         };
         gids.extend(groups().filter(is_member).filter_map(|fields| number(fields[2])));
     }
+
     gids.dedup();
     Ok(User { uid, gid, groups: gids, home: field(5).unwrap_or("/").to_owned() })
 }

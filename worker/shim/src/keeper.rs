@@ -74,10 +74,12 @@ pub(crate) fn start(
             launch.node.name, account.name, account.uid
         ))
     };
+
     let leases = CacheLeases::take(launch)?;
     let replicas = File::open(directory.parent().unwrap_or(directory)).map_err(failed)?;
     mounts::leave_host().map_err(failed)?;
     images::mount_all(directory, launch, account)?;
+
     let closed_cards = mounts::confine(directory, launch, isolation).map_err(failed)?;
     let (link, shim_link) = UnixStream::pair().map_err(failed)?;
     let Some(shim) = spawn::fork_self(isolation.helpers.as_deref()).map_err(failed)? else {
@@ -86,12 +88,14 @@ pub(crate) fn start(
         become_shim(&shim_link, launch, account).map_err(failed)?;
         return Ok(Side::Shim(KeeperLink(shim_link)));
     };
+
     drop(shim_link);
     let keeper = Keeper { shim, link, replicas, closed_cards, _leases: leases };
     // A shim that has failed records the reason itself.
     if keeper.wait_for_request() {
         keeper.admit(directory, launch, account).map_err(failed)?;
     }
+
     Ok(Side::Keeper(keeper))
 }
 

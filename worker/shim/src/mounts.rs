@@ -134,6 +134,7 @@ impl Namespaces {
             Self { containers: all_containers().map(|_| None).collect(), ..Self::default() };
         let volumes =
             Volumes::create(launch, &directory.join(VOLUMES_DIR), &mut namespaces.notices)?;
+
         let mut requests = Vec::new();
         for (index, container) in
             all_containers().enumerate().filter(|(index, _)| is_mounted(*index))
@@ -147,6 +148,7 @@ impl Namespaces {
                 requests.push(NamespaceRequest { index, container, mounts, image, mounted_image });
             }
         }
+
         if launch.isolation.is_some() && !keeper::has_user_namespace(launch) {
             // The shim will not be able to enter another namespace, so it shares its own.
             enter_mount_namespace().map_err(creation_failure)?;
@@ -155,14 +157,17 @@ impl Namespaces {
             namespaces.volumes = volumes;
             return Ok(namespaces);
         }
+
         if requests.is_empty() && need == Need::None {
             namespaces.volumes = volumes;
             return Ok(namespaces);
         }
+
         let backing = directory.join(MOUNTS_DIR);
         fs::create_dir_all(&backing).map_err(|error| {
             Failure::transient(format!("cannot create {}: {error}", backing.display()))
         })?;
+
         let mut built = namespaces.build(&requests, &volumes, directory, common)?;
         // Preferred mounts do not justify the side effects of a user namespace.
         if built.is_err() && (!requests.is_empty() || need == Need::Required) {
@@ -171,6 +176,7 @@ impl Namespaces {
                 refused => refused,
             };
         }
+
         match built {
             Ok(()) => {
                 // Gangs keep the host's pids: ranks identify each other by host name and pid, and
@@ -192,6 +198,7 @@ impl Namespaces {
                 namespaces.files_error = common.files.as_ref().map(|_| reason);
             }
         }
+
         namespaces.volumes = volumes;
         Ok(namespaces)
     }
@@ -220,6 +227,7 @@ impl Namespaces {
             if let Err(error) = enter_mount_namespace() {
                 return Ok(Err(error));
             }
+
             volumes.mount_memory()?;
             if self.mount_common(common, backing) {
                 let shared = open_mount_namespace()?;
@@ -227,6 +235,7 @@ impl Namespaces {
                     *slot = Some(shared.try_clone().map_err(open_failure)?);
                 }
             }
+
             for request in requests {
                 let (namespace, notices) = in_thread(|| -> Result<_, Failure> {
                     enter_mount_namespace().map_err(creation_failure)?;
@@ -244,6 +253,7 @@ impl Namespaces {
                 self.containers[request.index] = Some(namespace);
                 self.notices.extend(notices);
             }
+
             Ok(Ok(()))
         })
     }
@@ -260,6 +270,7 @@ impl Namespaces {
                 }
             }
         }
+
         if let Some(hosts) = &common.hosts {
             let flags = MsFlags::MS_BIND;
             let none = None::<&str>;
@@ -271,12 +282,14 @@ impl Namespaces {
                 }
             }
         }
+
         if let Some(files) = &common.files {
             match mount_files(files, &backing.join(FILES_DIR)) {
                 Ok(()) => self.has_files = true,
                 Err(failure) => self.files_error = Some(failure.reason),
             }
         }
+
         has_scratch || self.has_hosts || self.has_files
     }
 
@@ -341,6 +354,7 @@ fn check_without_namespaces(
                 request.container.name
             )));
         }
+
         for mount in &request.mounts {
             match volumes.need(mount)? {
                 Need::None => {}
@@ -362,6 +376,7 @@ fn check_without_namespaces(
             }
         }
     }
+
     Ok(notices)
 }
 
@@ -451,10 +466,12 @@ fn mount_all(
         }
         sources.push((source, read_only));
     }
+
     let mut table = begin()?;
     if request.image.is_some() && request.container.security.read_only_root {
         table.make_root_read_only();
     }
+
     for (mount, (source, read_only)) in request.mounts.iter().zip(&sources) {
         let bind = table::Bind { source, own: volumes.is_own(mount), read_only: *read_only };
         table.bind(&PathBuf::from(&mount.path), &bind).map_err(|failure| Failure {
@@ -465,6 +482,7 @@ fn mount_all(
             ..failure
         })?;
     }
+
     notices.extend(table.finish()?);
     Ok(notices)
 }

@@ -110,6 +110,7 @@ impl Output {
                     continue;
                 }
             }
+
             if source.lines.is_overdue(now) {
                 source.lines.flush(out, &stamp);
             }
@@ -118,6 +119,7 @@ impl Output {
                 notice = notice.or(self.log.flush());
             }
         }
+
         notice.or(self.log.flush())
     }
 

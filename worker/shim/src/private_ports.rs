@@ -82,10 +82,12 @@ fn handle(ports: &Arc<Ports>, call: Call) {
         Operation::Bind => (port != 0 && ports.replaces_binds).then_some(port),
         Operation::Connect => ports.find(port).filter(|_| is_local(call.address)),
     };
+
     let Some(target) = target else { return call.proceed() };
     if !call.is_tcp() {
         return call.proceed();
     }
+
     let socket = match call.socket() {
         Ok(socket) => socket,
         Err(error) => return call.finish(Err(error)),
@@ -93,6 +95,7 @@ fn handle(ports: &Arc<Ports>, call: Call) {
     if call.operation == Operation::Bind {
         return call.finish(ports.bind(socket.as_fd(), target));
     }
+
     let is_blocking = !fcntl_getfl(&socket).is_ok_and(|flags| flags.contains(OFlags::NONBLOCK));
     let ports = Arc::clone(ports);
     let connect = move || call.finish(ports.connect(socket.as_fd(), target));
@@ -204,19 +207,23 @@ mod tests {
                 sets.effective.remove(rustix::thread::CapabilitySet::NET_ADMIN);
                 rustix::thread::set_capabilities(None, sets).unwrap();
             }
+
             let folder = tempfile::tempdir().unwrap();
             let requests = UnixListener::bind(folder.path().join("ports")).unwrap();
             let endpoints = vec![Endpoint { name: "http".into(), port, is_socket: false }];
             enable(&ServiceSpec { endpoints, ..ServiceSpec::default() }, requests).unwrap();
+
             let refused = TcpStream::connect(("127.0.0.1", port)).unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
             let server = TcpListener::bind(("0.0.0.0", port)).unwrap();
             TcpStream::connect(("127.0.0.1", port)).unwrap().write_all(&[number]).unwrap();
+
             let mut received = [0];
             server.accept().unwrap().0.read_exact(&mut received).unwrap();
             assert_eq!(received, [number]);
             server
         };
+
         // The interception applies to the thread that enables it.
         let servers = [1, 2].map(|number| thread::spawn(move || replica(number)).join().unwrap());
         for server in &servers {

@@ -151,6 +151,7 @@ fn get(target: &Target, request: &Request<'_>, until: Instant) -> Result<Vec<u8>
         _ => Error::Io(error),
     };
     let has = |name: &str| headers.iter().any(|(header, _)| header.eq_ignore_ascii_case(name));
+
     let mut request = format!("GET {path} HTTP/{version}\r\nConnection: close\r\n");
     for (name, value) in [
         ("Host", format!("{}:{port}", host_of(host))),
@@ -161,13 +162,16 @@ fn get(target: &Target, request: &Request<'_>, until: Instant) -> Result<Vec<u8>
             request.push_str(&format!("{name}: {value}\r\n"));
         }
     }
+
     for (name, value) in headers {
         request.push_str(&format!("{name}: {value}\r\n"));
     }
+
     request.push_str("\r\n");
     set_socket_timeout(&stream, Timeout::Send, Some(time_left(until)?)).map_err(io::Error::from)?;
     stream.write_all(request.as_bytes()).map_err(failed)?;
     let mut response = Vec::new();
+
     let mut chunk = [0; 1024];
     while (response.len() as u64) < max_bytes {
         let read = time_left(until).and_then(|left| {
@@ -182,6 +186,7 @@ fn get(target: &Target, request: &Request<'_>, until: Instant) -> Result<Vec<u8>
             Err(error) => return Err(error),
         }
     }
+
     Ok(response)
 }
 

@@ -118,6 +118,7 @@ fn locate(
             environment.push((name.clone(), value));
         }
     }
+
     training::announce(&mut environment, container.plan, &work_dir.with_file_name(TRAINING_DIR));
     crate::hosts::set_hostname(&mut environment, launch, namespaces.has_hosts);
     check_lengths(launch, &container.spec.name, &argv, &environment)?;
@@ -135,6 +136,7 @@ fn locate(
                         container.spec.name
                     )));
                 }
+
                 if !is_root {
                     // The program keeps the shim's user, which has no home directory in the image.
                     user.home = work_dir.to_string_lossy().into_owned();
@@ -144,6 +146,7 @@ fn locate(
                         }
                     }
                 }
+
                 image::set_default_variables(&mut environment, &user);
                 let user = is_root.then_some(user);
                 (user, directory_in(image, container.spec, &argv)?, None)
@@ -153,9 +156,11 @@ fn locate(
                 (None, directory, notice)
             }
         };
+
         let file = find_executable(launch, container, &argv[0], &environment, &directory)?;
         Ok(Program { file, argv, environment, directory, user, notice })
     };
+
     namespaces
         .within(container.index, resolve_in_namespace)
         .map_err(|error| Failure::transient(format!("cannot enter the mount namespace: {error}")))?
@@ -284,12 +289,14 @@ fn directory(
                 }
                 None => "does not have".to_owned(),
             };
+
             let notice = format!(
                 "node {node} {problem} {path}, from where the job was submitted; container {} \
                  starts in an empty directory instead: set workingDir, or share the directory \
                  between the nodes",
                 container.name
             );
+
             Ok((work_dir(), Some(notice)))
         }
         StartDirectory::Own => Ok((work_dir(), None)),
@@ -321,6 +328,7 @@ fn find_executable(
         };
         unusable = unusable.or(Some(format!("{candidate} {reason}")));
     }
+
     let name = &container.spec.name;
     let node = &launch.node.name;
     let options = launch.spec.role.pod.options();
@@ -331,6 +339,7 @@ fn find_executable(
             "cannot run `{program}`{in_container}: {unusable}"
         )));
     }
+
     if program.contains(char::is_whitespace) {
         let words: Vec<&str> = program.split_whitespace().collect();
         return Err(Failure::permanent(format!(
@@ -338,6 +347,7 @@ fn find_executable(
              one for each word: {words:?}"
         )));
     }
+
     let mut checked: Vec<&str> = candidates.iter().map(String::as_str).collect();
     // `PATH` often lists a directory twice.
     checked.dedup();
@@ -345,6 +355,7 @@ fn find_executable(
         checked.truncate(MAX_LISTED_PATHS);
         checked.push("...");
     }
+
     let problem = if container.plan.image.is_some() {
         format!("is not in image {}", container.spec.image)
     } else if program.contains('/') {
@@ -360,6 +371,7 @@ fn find_executable(
             container.spec.image, container.plan.described
         )
     };
+
     Err(Failure::permanent(format!(
         "command not found: `{program}`{of_container} {problem}; checked: {}",
         checked.join(", ")

@@ -37,6 +37,7 @@ impl RemoteShell {
         let (Some(socket), Some(program)) = (value(AGENT_SOCKET), value(BINARY_VARIABLE)) else {
             return Ok(Self::default());
         };
+
         let folder = socket.parent().unwrap_or(socket);
         let mut binds = vec![bind(folder, folder), bind(program, &container_path("program"))];
         let libraries = libraries(&fs::read_to_string("/proc/self/maps")?, program)?;
@@ -56,6 +57,7 @@ impl RemoteShell {
                 "muster"
             }
         };
+
         binds.extend(libraries.iter().map(|(name, path)| bind(path, &container_path(name))));
         Ok(Self { binds, variables: vec![(BINARY_VARIABLE, format!("{MOUNT_DIR}/{executable}"))] })
     }

@@ -114,6 +114,7 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
         Input::Pipe => io::pipe().map(|(read, write)| (Some(read), Some(write))).map_err(fork)?,
         Input::Nothing | Input::Terminal(_) => (None, None),
     };
+
     let (stdout, stdout_write) = io::pipe().map_err(fork)?;
     let (stderr, stderr_write) = io::pipe().map_err(fork)?;
     if let Some(user) = options.user {
@@ -125,6 +126,7 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
             let _ = fchown(terminal, Some(user.uid), None);
         }
     }
+
     let (error_pipe, error_pipe_write) = io::pipe().map_err(fork)?;
     let mut child = Child {
         parent: if options.pid_namespace.is_some() {
@@ -147,6 +149,7 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
         error_pipe: error_pipe_write.as_raw_fd(),
         program,
     };
+
     let guard = options.pid_namespace.map(PidNamespace::enter).transpose();
     let guard = guard.map_err(|error| (SpawnStage::Namespace, error))?;
     let mut forked = child.fork(group.as_ref());
@@ -161,6 +164,7 @@ pub(super) fn spawn(options: &SpawnOptions<'_>) -> Result<Started, SpawnError> {
         child.join.push(procs_file.as_raw_fd());
         forked = child.fork(None);
     }
+
     drop((guard, stdin, stdout_write, stderr_write, error_pipe_write));
     let pid = forked.map_err(fork)?;
     let pid = Pid::from_raw(pid).expect("a child has a positive pid");
@@ -376,24 +380,28 @@ impl Child {
             // SAFETY: both are descriptors of this process; the copy survives the exec.
             check(SpawnStage::Fork, unsafe { libc::dup2(source, target) } >= 0)?;
         }
+
         if self.has_terminal {
             // SAFETY: the request takes a number. The child leads a session that has no terminal
             // yet.
             let done = unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) };
             check(SpawnStage::Fork, done == 0)?;
         }
+
         for fd in &self.join {
             // SAFETY: one byte of static memory is written to a descriptor that the parent holds
             // open.
             let written = unsafe { libc::write(*fd, b"0".as_ptr().cast(), 1) };
             check(SpawnStage::Join, written == 1)?;
         }
+
         if let Some(namespace) = self.namespace {
             // SAFETY: setns(2) takes a descriptor, which the parent holds open. The child has one
             // thread.
             let done = unsafe { libc::setns(namespace, libc::CLONE_NEWNS) };
             check(SpawnStage::Namespace, done == 0)?;
         }
+
         // SAFETY: the path is a NUL-terminated string that `self` owns.
         let done = unsafe { libc::chdir(self.program.directory.as_ptr()) };
         check(SpawnStage::Directory, done == 0)?;

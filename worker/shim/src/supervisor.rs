@@ -236,12 +236,14 @@ impl Supervisor {
             .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
             .chain(self.execs.descriptors())
             .collect();
+
         let now = Instant::now();
         let next_kill = match &self.phase {
             Phase::Killing { next_kill, .. } => Some(*next_kill),
             _ => None,
         };
         let probing = self.probing.deadline();
+
         let execs = self.execs.deadline();
         let next = [
             self.deadline,
@@ -260,26 +262,31 @@ impl Supervisor {
             execs,
             next_kill,
         ];
+
         let timeout = next.into_iter().flatten().min().map(|at| {
             // Rounded up, so that the deadline has passed afterwards.
             let left = at.saturating_duration_since(now) + Duration::from_micros(50);
             Timespec::try_from(left).unwrap_or(Timespec { tv_sec: 60, tv_nsec: 0 })
         });
+
         match poll(&mut watched, timeout.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         drop(watched);
         let notices = self.store.as_mut().map(|store| store.take_notices(Instant::now()));
         for notice in notices.unwrap_or_default() {
             self.control.notice(notice);
         }
+
         for received in self.signals.read() {
             match received {
                 Received::Child => {}
                 Received::Terminate => self.stop(self.launch.spec.role.pod.termination_grace),
             }
         }
+
         Ok(())
     }
 
@@ -328,6 +335,7 @@ impl Supervisor {
             self.killed = true;
             self.kill();
         }
+
         if let Phase::Killing { since, next_kill } = self.phase
             && now >= next_kill
         {
@@ -340,6 +348,7 @@ impl Supervisor {
                 self.finish();
                 return;
             }
+
             Children::kill_everything(&self.launch.groups, |pid| {
                 self.monitors.get(&pid).map_or(Some(Signal::KILL), Monitor::kill_signal)
             });
@@ -347,6 +356,7 @@ impl Supervisor {
                 // This works even if both the monitor and the engine are unresponsive.
                 processes::kill_marked(&self.launch.marker);
             }
+
             self.phase = Phase::Killing { since, next_kill: now + KILL_INTERVAL };
             self.reap();
         }

@@ -113,6 +113,7 @@ impl Training {
                 self.connections.push(Connection::new(stream));
             }
         }
+
         for mut connection in std::mem::take(&mut self.connections) {
             for line in connection.lines() {
                 self.handle_line(&mut connection, &line);
@@ -123,14 +124,17 @@ impl Training {
                 _ => {}
             }
         }
+
         let was_pausing = self.trainers.pause_deadline().is_some();
         for (rank, reply) in self.trainers.replies(self.now) {
             self.connections_of(Peer::Process(rank)).for_each(|connection| connection.send(&reply));
         }
+
         for (rank, reply) in self.trainers.background_replies(self.now) {
             self.connections_of(Peer::Background(rank))
                 .for_each(|connection| connection.send(&reply));
         }
+
         if !was_pausing && self.trainers.pause_deadline().is_some() {
             self.watchers().for_each(|connection| connection.send(&Reply::Pause));
         }
@@ -231,6 +235,7 @@ impl Training {
                 frames: BTreeMap::new(),
             });
         }
+
         let is_over = |collection: &mut StackCollection| {
             collection.until <= Instant::now()
                 || self.trainers.connected_ranks().all(|rank| collection.frames.contains_key(&rank))
@@ -238,10 +243,12 @@ impl Training {
         let Some(StackCollection { mut frames, .. }) = self.collecting.take_if(is_over) else {
             return;
         };
+
         let stack =
             |process| Stack { process, frames: frames.remove(&process).unwrap_or_default() };
         let stacks: Vec<Stack> = self.trainers.connected_ranks().map(stack).collect();
         self.trainers.set_stacks(&stacks, self.now);
+
         for mut client in
             self.connections.extract_if(.., |connection| connection.peer == Peer::StackClient)
         {

@@ -134,6 +134,7 @@ fn start(words: &[OsString]) -> io::Result<ExitCode> {
     let plan: Plan = serde_json::from_str(fs::read_to_string(file)?.lines().nth(1).unwrap_or(""))?;
     let name = file.file_name().unwrap_or_default();
     let python = plan.prefix.join("bin").join(name);
+
     // The program does not see the wrapper, so the processes that it starts are cold.
     let wrappers = format!("{}:", file.parent().unwrap_or(file).display());
     let path = std::env::var("PATH").ok().map(|path| path.replace(&wrappers, ""));
@@ -148,6 +149,7 @@ fn start(words: &[OsString]) -> io::Result<ExitCode> {
             Ok(ServerMessage::Ended { .. }) | Err(_) => {}
         }
     }
+
     let mut command = Command::new(&python);
     if let Some(path) = path {
         // Python derives `sys.executable` from its name and `PATH`, as in any other cold start.
@@ -157,6 +159,7 @@ fn start(words: &[OsString]) -> io::Result<ExitCode> {
         }
         command.env("PATH", path);
     }
+
     Err(command.args(arguments).exec())
 }
 
@@ -219,6 +222,7 @@ fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> 
     stream.set_read_timeout(None)?;
     let mask = SigSet::all();
     mask.thread_block()?;
+
     let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
     stream.write_all(b"\n")?;
     loop {
@@ -228,6 +232,7 @@ fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> 
         if !watched[0].revents().is_empty() {
             break;
         }
+
         while let Some(info) = signals.read_signal()? {
             let Some(signal) = Signal::from_named_raw(info.ssi_signo.cast_signed()) else {
                 continue;
@@ -241,11 +246,13 @@ fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> 
             }
         }
     }
+
     // If the process that reports the exit status has died, the program must die too.
     let Ok(ServerMessage::Ended { code, left }) = read_message(&stream) else {
         let _ = kill_process_group(pid, Signal::KILL);
         return exit_by_signal(Signal::KILL.as_raw());
     };
+
     if left {
         // The orphans live as long as the connection, and the shim waits for them as long as this
         // child exists.
@@ -255,6 +262,7 @@ fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> 
             .stdin(OwnedFd::from(stream));
         holder.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     }
+
     u8::try_from(code).map_or_else(|_| exit_by_signal(-code), |code| Ok(code.into()))
 }
 

@@ -34,6 +34,7 @@ impl Image<'_> {
         let layer = folder.join("layer.tar");
         populate_root(&root, self.programs)?;
         archive(&root, &layer, &["."])?;
+
         let config = json!({
             "architecture": go_architecture(std::env::consts::ARCH),
             "os": "linux",
@@ -45,16 +46,19 @@ impl Image<'_> {
             },
             "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", digest(&layer)?)]},
         });
+
         let manifest = json!([{
             "Config": "config.json",
             "RepoTags": [format!("{}:{VERSION}", self.name)],
             "Layers": ["layer.tar"],
         }]);
+
         for (file, value) in [("config.json", config), ("manifest.json", manifest)] {
             let path = folder.join(file);
             fs::write(&path, value.to_string())
                 .map_err(|error| format!("{}: {error}", path.display()))?;
         }
+
         let path = dist.join(format!("{name}.tar"));
         archive(&folder, &path, &["manifest.json", "config.json", "layer.tar"])?;
         fs::remove_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;

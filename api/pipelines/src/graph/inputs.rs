@@ -38,6 +38,7 @@ impl Evaluator<'_> {
                 inputs.artifacts.insert(name.clone(), found.clone());
             }
         }
+
         let mut templates = Vec::new();
         for (name, source) in &task.inputs.parameters {
             let Some(value) = self.parameter(source, outer, siblings) else { continue };
@@ -48,6 +49,7 @@ impl Evaluator<'_> {
                 insert(component, &mut inputs, name, source, value)?;
             }
         }
+
         // Constants may refer to other inputs of the task, so they are resolved last.
         for (input_name, source, value) in templates {
             let id = StepId::new(&self.run.id, task_path, Attempt::default());
@@ -57,6 +59,7 @@ impl Evaluator<'_> {
             let value = Placeholders { contract: &contract }.value(&value)?;
             insert(component, &mut inputs, input_name, source, value)?;
         }
+
         if component.is_dag() {
             apply_defaults(component, &mut inputs);
         }
@@ -64,6 +67,7 @@ impl Evaluator<'_> {
             let find = |source: &_| self.platform_parameter(source, outer, siblings);
             inputs.settings = self.run.platform.settings(executor, &find)?;
         }
+
         Ok(inputs)
     }
 
@@ -104,6 +108,7 @@ impl Evaluator<'_> {
             let task = siblings.get(&*output.producer_task)?;
             return task.outputs.parameters.get(&output.output_parameter_key).cloned();
         }
+
         if let Some(name) = &source.component_input_parameter {
             return outer.parameter(name).cloned();
         }
@@ -111,6 +116,7 @@ impl Evaluator<'_> {
             let named = || outer.parameter(value.runtime_parameter.as_ref()?).cloned();
             return value.constant().cloned().map(values::normalize).or_else(named);
         }
+
         let name = &source.task_final_status.as_ref()?.producer_task;
         let task = siblings.get(&**name)?;
         let error = match &task.error {
@@ -120,6 +126,7 @@ impl Evaluator<'_> {
             }
             _ => json!({}),
         };
+
         Some(json!({
             "state": final_state(task.state),
             "error": error,

@@ -28,6 +28,7 @@ pub(super) fn inputs_per_iteration(
                 )
             }
         };
+
         let list = match &items {
             Value::String(text) => serde_json::from_str(text).ok().map(values::normalize),
             other => Some(other.clone()),
@@ -35,6 +36,7 @@ pub(super) fn inputs_per_iteration(
         let Some(Value::Array(list)) = list else {
             return Err(TaskError::LoopInputNotAList(items));
         };
+
         let kind = component.input_definitions.parameters.get(&iterator.item_input);
         let kind = kind.map(crate::ParameterSpec::kind).unwrap_or_default();
         // Each iteration gets a copy of the inputs. The whole list is included only if a task uses
@@ -47,30 +49,36 @@ pub(super) fn inputs_per_iteration(
         {
             shared.parameters.remove(list_input);
         }
+
         let iterations = list.into_iter().map(|item| {
             let mut inputs = shared.clone();
             let item = values::convert(item, kind).map_err(TaskError::LoopItemType)?;
             inputs.parameters.insert(iterator.item_input.clone(), item);
             Ok(inputs)
         });
+
         return iterations.collect::<Result<_, _>>().map(Some);
     }
+
     let Some(iterator) = &task.artifact_iterator else { return Ok(None) };
     let name = &iterator.items.input_artifact;
     let Some(list) = inputs.artifacts.get(name) else {
         return Err(TaskError::MissingLoopInput { name: name.clone() });
     };
+
     let mut shared = inputs.clone();
     let tasks = component.dag.iter().flat_map(|dag| dag.tasks.values());
     let mut sources = tasks.flat_map(|task| task.inputs.artifacts.values());
     if sources.all(|source| source.component_input_artifact.as_ref() != Some(name)) {
         shared.artifacts.remove(name);
     }
+
     let iterations = list.iter().map(|item| {
         let mut inputs = shared.clone();
         inputs.artifacts.insert(iterator.item_input.clone(), vec![item.clone()]);
         inputs
     });
+
     Ok(Some(iterations.collect()))
 }
 
@@ -92,6 +100,7 @@ impl Evaluator<'_> {
             }
             evaluations.push((path, iteration));
         }
+
         let limit = task.iterator_policy.parallelism_limit;
         limit_starts(&mut evaluations, limit, self.run.keep_going);
         let named = evaluations
@@ -104,6 +113,7 @@ impl Evaluator<'_> {
         for (_, iteration) in evaluations {
             combined.absorb(iteration);
         }
+
         combined
     }
 }

@@ -33,11 +33,13 @@ impl Evaluator<'_> {
         if let Err(error) = check_required_inputs(component, inputs) {
             return Evaluation::failed(&error);
         }
+
         let mut with_defaults = inputs.clone();
         apply_defaults(component, &mut with_defaults);
         let is_overdue = self.run.is_overdue && !context.is_exit_task;
         let CurrentAttempt { attempt, record, not_before, is_repeated } =
             self.current_attempt(component, path, context, is_overdue);
+
         let name = path.rsplit('/').next().unwrap_or_default();
         let (id, folder) = match &record {
             Some(Record::Cached { id, folder, .. }) => (id.clone(), self.run.relocate(folder)),
@@ -47,6 +49,7 @@ impl Evaluator<'_> {
                 (id, folder)
             }
         };
+
         let contract = Contract {
             run: self.run,
             id: &id,
@@ -55,6 +58,7 @@ impl Evaluator<'_> {
             inputs: &with_defaults,
             folder,
         };
+
         let mut evaluation = match (&executor.importer, &executor.container, record) {
             (Some(importer), ..) => import(importer, &contract),
             (None, Some(_), None) if is_overdue => {
@@ -82,9 +86,11 @@ impl Evaluator<'_> {
         if executor.importer.is_none() {
             evaluation.last_retry = attempt.run_retries;
         }
+
         if is_overdue && evaluation.state == TaskState::Running {
             evaluation.stop.push(id.clone());
         }
+
         evaluation.tasks.push(TaskProgress {
             path: path.to_owned(),
             name: name.to_owned(),
@@ -94,6 +100,7 @@ impl Evaluator<'_> {
             inputs: json!({"parameters": inputs.parameters, "artifacts": inputs.artifacts}),
             outputs: evaluation.outputs.clone(),
         });
+
         evaluation
     }
 
@@ -111,10 +118,12 @@ impl Evaluator<'_> {
             not_before: 0,
             is_repeated: false,
         };
+
         let Some((attempt, record)) = (self.latest_attempt)(path) else { return first };
         if attempt.run_retries < context.upstream_retry && !self.run.has_succeeded {
             return CurrentAttempt { is_repeated: true, ..first };
         }
+
         if let Record::Failed { at: Some(at), cause, .. } = record
             && !is_overdue
             && context.retry_policy.covers(cause)
@@ -124,12 +133,14 @@ impl Evaluator<'_> {
             let not_before = at.saturating_add(delay);
             return CurrentAttempt { attempt, not_before, is_repeated: true, ..first };
         }
+
         if let Record::Succeeded { files } = &record
             && attempt.run_retries < self.run.retries
             && Contract::values(&component.output_definitions.parameters, files).is_err()
         {
             return first;
         }
+
         CurrentAttempt { attempt, record: Some(record), ..first }
     }
 }
@@ -172,6 +183,7 @@ fn prepare_step(
     let mut inputs = contract.inputs.clone();
     let mut settings = inputs.settings.clone();
     let mut program = program::resolve(container, contract)?;
+
     let mut parameters = component.input_definitions.parameters.iter();
     if let Some((name, _)) = parameters.find(|(_, spec)| spec.kind() == ParameterType::TaskConfig) {
         let config = settings.pass_through(&mut program, &component.task_config_passthroughs);
@@ -181,6 +193,7 @@ fn prepare_step(
         let Program { command, args, .. } = program::resolve(container, &with_config)?;
         program = Program { command, args, ..program };
     }
+
     let values = program.env.iter().map(|(_, value)| value);
     let mut arguments = program.command.iter().chain(&program.args).chain(values);
     let uses_workspace =
@@ -231,9 +244,11 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, Ta
         (None, Some(name)) => contract.inputs.parameters.get(name).cloned().unwrap_or_default(),
         (None, None) => Value::Null,
     };
+
     let Some(uri) = uri.as_str().filter(|uri| !uri.is_empty()) else {
         return Err(TaskError::MissingImporterUri);
     };
+
     let metadata = placeholders.value(&Value::Object(importer.metadata.clone()))?;
     let mut outputs = Outputs::default();
     for name in contract.component.output_definitions.artifacts.keys() {
@@ -253,5 +268,6 @@ fn import(importer: &Importer, contract: &Contract<'_>) -> Result<Evaluation, Ta
         };
         outputs.artifacts.insert(name.clone(), vec![artifact]);
     }
+
     Ok(Evaluation { outputs, ..Evaluation::new(TaskState::Succeeded) })
 }

@@ -69,6 +69,7 @@ fn unknown_kinds_say_what_is_known() {
     let known = unnamed.strip_prefix("the manifest has no kind ").expect("that is what is wrong");
     assert!(known.starts_with("(supported: PyTorchJob, TFJob, "), "{known}");
     assert!(known.contains(" of kubeflow.org/v1; MPIJob of kubeflow.org/v2beta1"), "{known}");
+
     for (found, expected) in [
         (
             kind("kubeflow.org/v1", "PytorchJob"),
@@ -90,6 +91,7 @@ fn unknown_kinds_say_what_is_known() {
     ] {
         assert_eq!(found, expected);
     }
+
     assert_eq!(errors(&json!([1])), [unnamed]);
 }
 
@@ -187,6 +189,7 @@ spec:
     Worker: {template: {spec: {containers: [{name: pytorch, image: i, command: [a]}]}}}
 ",
     );
+
     let found = admitted(&text);
     assert_eq!(
         found.manifest.to_string(),
@@ -195,6 +198,7 @@ spec:
     assert_eq!(found.submit_dir.as_deref(), Some("/home/me/run"));
     assert_eq!(found.labels["team"], "a");
     assert!(!found.managed_by_other);
+
     // Admitting what is stored changes nothing.
     assert_eq!(admitted(&found.manifest).manifest, found.manifest);
 }

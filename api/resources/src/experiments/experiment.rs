@@ -174,6 +174,7 @@ fn check_objective(objective: &JsonCursor<'_>, findings: &mut Findings) {
     if !objective.is_set() {
         return findings.required(objective.path(), "must be specified");
     }
+
     let kind = objective.field("type");
     let types = ["minimize", "maximize"];
     match kind.nonempty() {
@@ -181,10 +182,12 @@ fn check_objective(objective: &JsonCursor<'_>, findings: &mut Findings) {
         Some(text) if !types.contains(&text) => findings.not_supported(kind.path(), text, &types),
         Some(_) => {}
     }
+
     let metric = objective.field("objectiveMetricName");
     if metric.nonempty().is_none() {
         findings.required(metric.path(), "must be specified");
     }
+
     let additional = objective.field("additionalMetricNames");
     if let Some(name) = metric.nonempty()
         && additional.texts().iter().any(|other| other == name)
@@ -195,6 +198,7 @@ fn check_objective(objective: &JsonCursor<'_>, findings: &mut Findings) {
             "should not contain spec.objective.objectiveMetricName",
         );
     }
+
     for strategy in objective.field("metricStrategies").items() {
         let value = strategy.field("value");
         let known = ["min", "max", "latest"];
@@ -207,6 +211,7 @@ fn check_objective(objective: &JsonCursor<'_>, findings: &mut Findings) {
                 "has no effect: this metric is not collected; add it to additionalMetricNames";
             findings.note(name.path(), note);
         }
+
         if value.nonempty().is_none() {
             findings.required(value.path(), "must be min, max or latest");
         }

@@ -125,6 +125,7 @@ impl TemplateText<'_> {
                 serde_json::from_str(&json).unwrap_or_default()
             }
         };
+
         let mut values = BTreeMap::new();
         for parameter in parameters {
             let reference = &*parameter.reference;
@@ -141,6 +142,7 @@ impl TemplateText<'_> {
             };
             values.insert(&*parameter.name, value);
         }
+
         let mut value_of = |name: &str| values.get(name).cloned();
         let mut job = match self {
             Self::Inline(template) => substitute_value(template, &mut value_of),
@@ -155,6 +157,7 @@ impl TemplateText<'_> {
         if !job["metadata"].is_object() {
             job["metadata"] = Value::Object(Map::new());
         }
+
         job["metadata"]["name"] = trial.name.into();
         job["metadata"]["namespace"] = trial.namespace.into();
         Ok(job)

@@ -56,6 +56,7 @@ impl Resource {
             pod_defaults: Vec::new(),
             services: Default::default(),
         };
+
         let platform = Platform::Kubernetes { has_sidecar };
         let admitted = admit::admit_job(self, kind, manifest, &context, platform)?;
         let root = JsonCursor::root(manifest);
@@ -69,6 +70,7 @@ impl Resource {
             runtimes: &context.runtimes,
             pod_defaults: &context.pod_defaults,
         };
+
         let templates = kind.pod_templates(&job, &admitted.gang);
         Ok(KubernetesJob { admitted, templates })
     }

@@ -75,16 +75,19 @@ impl Kind for MxJob {
             &FieldPath::root().field("kind"),
             "the training operator has no MXJob since v1.9, and MXNet is no longer developed",
         );
+
         let specs = job.spec.field(SPECS);
         let replica_specs = roles::read(&specs, &RULES, findings);
         roles::check_not_empty(&specs, "describe a Scheduler, Servers and Workers", findings);
         roles::check_counts(&specs, &replica_specs, findings);
+
         let mode = job.spec.field("jobMode");
         match mode.nonempty() {
             Some(TRAIN | TUNE) => {}
             Some(other) => findings.not_supported(mode.path(), other, &[TRAIN, TUNE]),
             None => findings.required(mode.path(), format!("write {TRAIN} or {TUNE}")),
         }
+
         let cluster = config::Cluster::of(&replica_specs);
         let root = root_of(&replica_specs);
         let counts = [SERVER, WORKER].map(|role| count_of(&replica_specs, role));
@@ -105,6 +108,7 @@ impl Kind for MxJob {
             }
             injection
         };
+
         let success = success(&replica_specs, mode.text() == Some(TUNE));
         roles::assemble(
             job,

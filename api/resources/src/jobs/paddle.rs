@@ -83,6 +83,7 @@ impl Kind for PaddleJob {
         let replica_specs = roles::read(&specs, &RULES, findings);
         roles::check_not_empty(&specs, "describe Workers, with or without a Master", findings);
         roles::check_counts(&specs, &replica_specs, findings);
+
         let master = roles::index_of(&replica_specs, MASTER);
         let worker = roles::index_of(&replica_specs, WORKER);
         let total = roles::total(&replica_specs);
@@ -97,13 +98,16 @@ impl Kind for PaddleJob {
                 // 127.0.1.1 on many machines.
                 .set("POD_IP", Template::hole(Variable::NodeAddress))
                 .set("PADDLE_MASTER", leader_endpoint());
+
             match (master, replica_spec.role) {
                 (Some(_), MASTER) => injection.set("PADDLE_SERVER_NUM", text(1)),
                 (Some(_), _) => injection.set("PADDLE_TRAINER_NUM", text(1)),
                 (None, _) => &mut injection,
             };
+
             injection
         };
+
         let success = master.or(worker).map(SuccessRule::All);
         roles::assemble(
             job,

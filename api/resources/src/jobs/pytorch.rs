@@ -76,17 +76,20 @@ impl Kind for PyTorchJob {
         let replica_specs = roles::read(&specs, &RULES, findings);
         roles::check_not_empty(&specs, "describe a Master, Workers, or both", findings);
         check_counts(&replica_specs, findings);
+
         let elastic = elastic::read(&job.spec, &replica_specs, findings);
         let nproc = launch::read_nproc(&job.spec, elastic.as_ref(), findings);
         let launch = launch::decide(job, &nproc, &replica_specs, findings);
         let total = roles::total(&replica_specs);
         launch::warn_about_missing_processes(job, &nproc, launch, total, findings);
+
         let has_store = match findings.platform() {
             Platform::Muster => true,
             Platform::Kubernetes { has_sidecar } => {
                 has_sidecar && !matches!(launch, launch::Launch::Launcher { .. })
             }
         };
+
         let plan = EnvPlan {
             has_store,
             total,
@@ -99,9 +102,11 @@ impl Kind for PyTorchJob {
                 .iter()
                 .any(|replica_spec| matches!(replica_spec.pod.options().lighthouse(), Ok(Some(_)))),
         };
+
         let rendezvous =
             rendezvous::plan(job, elastic.as_ref(), &replica_specs, has_store, findings);
         let env = env::variables(&plan, rendezvous);
+
         // Only torchrun guarantees that no replica succeeds before the others.
         let ends_together = !matches!(launch, launch::Launch::Agent { .. });
         let success = success(&replica_specs, elastic.as_ref().filter(|_| ends_together));
@@ -115,6 +120,7 @@ impl Kind for PyTorchJob {
             success,
             injection: |_: &_| injection.clone(),
         };
+
         Some(GangSpec { elastic, ..roles::assemble(job, replica_specs, plan, findings)? })
     }
 

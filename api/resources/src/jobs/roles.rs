@@ -78,6 +78,7 @@ pub(crate) fn read<'m>(
             findings.not_supported(map.field(name).path(), name, rules.types);
         }
     }
+
     let mut replica_specs: Vec<ReplicaSpec<'m>> = Vec::new();
     for &role in rules.types {
         let mut written = keys(map).filter(|name| names_role(name, role));
@@ -86,11 +87,13 @@ pub(crate) fn read<'m>(
             let advice = format!("{role} is described above");
             findings.duplicate(map.field(duplicate_name).path(), duplicate_name, advice);
         }
+
         let node = map.field(name);
         if !node.is_set() {
             findings.required(node.path(), "describe the replicas, or leave the type out");
             continue;
         }
+
         let template = node.field("template");
         replica_specs.push(ReplicaSpec {
             role,
@@ -99,17 +102,20 @@ pub(crate) fn read<'m>(
             pod: pods::read(&template, (rules.pod)(role), findings),
             node: node.clone(),
         });
+
         let policy = template.field("spec").field("restartPolicy");
         if policy.nonempty().is_some() {
             findings.note(policy.path(), format!("{role}.restartPolicy is used instead"));
         }
     }
+
     let total: u64 = replica_specs.iter().map(|replica_spec| u64::from(replica_spec.count())).sum();
     if total > u64::from(MAX_REPLICAS) {
         let limit = u64::from(MAX_REPLICAS);
         let problem = Problem::TooLong { limit };
         findings.error(map.path(), problem, "replicas in one job");
     }
+
     replica_specs
 }
 
@@ -197,6 +203,7 @@ pub(crate) fn assemble<'m>(
         let injection = injection(&replica_spec);
         let pod_spec = replica_spec.node.field("template").field("spec");
         injection.warn_about_overridden(&pod_spec, replica_spec.pod.main, findings);
+
         // A bare pod is its own template.
         pod_specs.push(if pod_spec.is_set() { pod_spec } else { replica_spec.node.field("spec") });
         roles.push(RoleSpec {
@@ -212,10 +219,12 @@ pub(crate) fn assemble<'m>(
             serves: injection.serves,
         });
     }
+
     let scheduling =
         findings.on_muster_only(|findings| scheduling::policy(job, &roles, &pod_specs, findings));
     let run_policy = job.policies.run.clone();
     let success = success?;
+
     let parallelism = None;
     Some(GangSpec {
         roles,

@@ -55,6 +55,7 @@ pub(crate) fn read(node: &PolicyFields<'_, '_>, findings: &mut Findings) -> Poli
     if let Some(manager) = managed_by.text().filter(|name| !node.managers.contains(name)) {
         findings.not_supported(managed_by.path(), manager, node.managers);
     }
+
     let mut seconds = |name: &str| {
         let field = node.field(name);
         not_negative(&field, findings).map(Millis::from_secs)
@@ -63,6 +64,7 @@ pub(crate) fn read(node: &PolicyFields<'_, '_>, findings: &mut Findings) -> Poli
     let ttl_after_finished = seconds("ttlSecondsAfterFinished");
     let scheduling = node.field("schedulingPolicy");
     let text_field = |name: &str| scheduling.field(name).nonempty().map(str::to_owned);
+
     Policies {
         run: RunPolicy {
             backoff_limit: not_negative(&node.field("backoffLimit"), findings)

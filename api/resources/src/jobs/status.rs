@@ -105,6 +105,7 @@ pub(crate) fn training(
     if policy.is_null() {
         *policy = json!({});
     }
+
     let mut status = Map::new();
     insert_conditions(&mut status, job, |condition| {
         Some(json!({
@@ -116,6 +117,7 @@ pub(crate) fn training(
             "lastTransitionTime": rfc3339(condition.transitioned),
         }))
     });
+
     if !job.roles.is_empty() {
         let replicas = job
             .roles
@@ -124,6 +126,7 @@ pub(crate) fn training(
             .collect();
         status.insert("replicaStatuses".into(), Value::Object(replicas));
     }
+
     insert_times(&mut status, [("startTime", job.started), ("completionTime", job.completed)]);
     status
 }

@@ -90,12 +90,14 @@ impl Kind for TfJob {
             "describe Workers, with or without a Chief and PS",
             findings,
         );
+
         roles::check_counts(&specs, &replica_specs, findings);
         check_chiefs(&replica_specs, findings);
         let dynamic = job.spec.field("enableDynamicWorker").flag();
         if dynamic {
             restart_failed_workers(&mut replica_specs);
         }
+
         let config = config::Cluster::of(&replica_specs, dynamic);
         let injection = |replica_spec: &ReplicaSpec<'_>| {
             let mut injection = Injection { serves: replica_spec.role == PS, ..Injection::new() };
@@ -104,6 +106,7 @@ impl Kind for TfJob {
             }
             injection
         };
+
         let success = success(&job.spec.field("successPolicy"), &replica_specs, findings);
         roles::assemble(
             job,

@@ -97,6 +97,7 @@ impl Kind for TrainJob {
             let at = path_mappings.iter().find_map(|(from, origin)| path.rebase(from, origin));
             at.unwrap_or(path)
         });
+
         let sizes = Sizes::of(&trainer, &replica_specs, &blueprint, nodes, findings);
         warn_about_missing_processes(&trainer, &blueprint.policy, &replica_specs, findings);
         let injection = |replica_spec: &ReplicaSpec<'_>| {
@@ -109,11 +110,13 @@ impl Kind for TrainJob {
             injection.set("JOB_COMPLETION_INDEX", Template::hole(Variable::RoleIndex));
             Injection { naming: Naming::ReplicatedJob, ..injection }
         };
+
         let success = success_role(&blueprint, &replica_specs).map(SuccessRule::All);
         let limit = restart_limit(&blueprint);
         let plan = Plan { rendezvous: Rendezvous::None, success, injection };
         let mut gang = roles::assemble(job, replica_specs, plan, findings)?;
         gang.run_policy.backoff_limit = limit;
+
         let deadline = blueprint.deadline.map(Millis::from_secs);
         gang.run_policy.active_deadline =
             gang.run_policy.active_deadline.into_iter().chain(deadline).min();
@@ -257,6 +260,7 @@ fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
     let kind = reference.field("kind");
     let known = [runtimes::CLUSTER, runtimes::NAMESPACED];
     let runtime_kind = kind.nonempty().unwrap_or(runtimes::CLUSTER);
+
     let right_group = group.nonempty().is_none_or(|group| group == "trainer.kubeflow.org");
     if !right_group {
         findings.not_supported(
@@ -265,14 +269,17 @@ fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
             &["trainer.kubeflow.org"],
         );
     }
+
     if !known.contains(&runtime_kind) {
         findings.not_supported(kind.path(), runtime_kind, &known);
     }
+
     let name = reference.field("name");
     let Some(text) = name.nonempty() else {
         findings.required(name.path(), "name a runtime, such as torch-distributed");
         return None;
     };
+
     if !right_group || !known.contains(&runtime_kind) {
         return None;
     }
@@ -293,10 +300,12 @@ fn runtime(job: &Job<'_>, findings: &mut Findings) -> Option<Blueprint> {
         findings.invalid(name.path(), text, advice);
         return None;
     };
+
     let blueprint = Blueprint::read(found);
     if blueprint.is_deprecated {
         findings.note(name.path(), format!("the runtime {text} is deprecated"));
     }
+
     Some(blueprint)
 }
 

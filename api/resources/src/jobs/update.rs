@@ -108,6 +108,7 @@ pub(crate) fn immutable(
     if is_suspended(stored, kind) {
         return differences(stored, new, &[kind.mutable(), more, &[FOLDER_PATH]].concat());
     }
+
     let mut errors = differences(stored, new, &mutable(stored, kind));
     for error in &mut errors {
         let path = error.path.as_str();
@@ -123,6 +124,7 @@ pub(crate) fn immutable(
         };
         *error = FieldError::new(error.path.clone(), Problem::Forbidden, advice);
     }
+
     errors
 }
 
@@ -165,6 +167,7 @@ fn compare(
     if old == new || is_scheduling || mutable.contains(&path.as_str()) {
         return;
     }
+
     match (old, new) {
         (Some(Value::Object(old)), Some(Value::Object(new))) => {
             let added = new.keys().filter(|key| !old.contains_key(*key));

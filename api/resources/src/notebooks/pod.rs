@@ -156,11 +156,13 @@ fn use_built_in_server(template: &mut Value) -> bool {
     if container["command"] != json!(SERVER_COMMAND) {
         return false;
     }
+
     set_default_variable(container, "HOME", HOME_DIR);
     let annotations = &mut template["metadata"]["annotations"];
     if annotations[RUNTIME].is_null() && is_known_image(&image) {
         annotations[RUNTIME] = "process".into();
     }
+
     let has_clients = image.contains("-full") || image.contains("/jupyter-scipy");
     let own = text(&annotations[PACKAGES]).trim().to_owned();
     let is_listed = |package: &str| {
@@ -168,6 +170,7 @@ fn use_built_in_server(template: &mut Value) -> bool {
         own.split(|letter: char| !letter.is_alphanumeric() && letter != '-')
             .any(|word| Some(word) == name)
     };
+
     let clients = CLIENT_PACKAGES.into_iter().filter(|_| has_clients);
     let added = [SERVER_PACKAGE].into_iter().chain(clients).filter(|package| !is_listed(package));
     let packages: Vec<&str> = added.chain([own.as_str()]).filter(|part| !part.is_empty()).collect();
@@ -207,6 +210,7 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
         "current-context": "muster",
     });
     template["metadata"]["annotations"][KUBECONFIG_ANNOTATION] = kubeconfig.to_string().into();
+
     let spec = &mut template["spec"];
     // `muster` insists on a private token file, although the coordinator knows the notebook by its
     // connection.
@@ -215,11 +219,13 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
         {"path": "token", "mode": 0o600, "fieldRef": {"fieldPath": "metadata.name"}},
     ]);
     push(&mut spec["volumes"], json!({"name": "muster-clients", "downwardAPI": {"items": files}}));
+
     let container = &mut spec["containers"][0];
     push(
         &mut container["volumeMounts"],
         json!({"name": "muster-clients", "mountPath": CLIENT_CONFIG_DIR}),
     );
+
     for (name, value) in [
         ("KUBECONFIG", format!("{CLIENT_CONFIG_DIR}/kubeconfig")),
         ("KF_PIPELINES_ENDPOINT", server),
@@ -230,6 +236,7 @@ fn connect_clients(template: &mut Value, namespace: &str) -> Vec<Upstream> {
     ] {
         set_default_variable(container, name, &value);
     }
+
     vec![
         Upstream { port: GRPC_API_PORT, route: GRPC_API_ROUTE.into() },
         Upstream { port: HTTP_API_PORT, route: HTTP_API_ROUTE.into() },

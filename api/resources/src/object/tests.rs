@@ -112,6 +112,7 @@ fn each_rule_names_its_field_and_no_message_shows_what_a_secret_holds() {
         let text = problems.concat();
         assert!(!text.contains("hunter2") && !text.contains("112358"), "{text}");
     }
+
     for good in [claim(), binding(), quota(json!({"pods": 3, "cpu": "2", "memory": "1Gi"}))] {
         assert_eq!(problems(&good), [""; 0]);
     }

@@ -254,6 +254,7 @@ fn flatten(
         let found = type_name(&value);
         return Err(Error::NotAnObject { place, found });
     };
+
     let kind = object.get("kind").and_then(Value::as_str);
     let item_kind = match kind.and_then(|kind| kind.strip_suffix("List")) {
         Some(item_kind) if object.get("items").is_some_and(Value::is_array) => item_kind.to_owned(),
@@ -262,14 +263,17 @@ fn flatten(
             return Ok(());
         }
     };
+
     let Some(Value::Array(items)) = object.remove("items") else {
         unreachable!("items was an array a moment ago")
     };
+
     let mut defaults = Vec::new();
     if !item_kind.is_empty() {
         defaults.push(("kind", Value::from(item_kind)));
         defaults.extend(object.remove("apiVersion").map(|version| ("apiVersion", version)));
     }
+
     let first = documents.len();
     for mut item in items {
         for (key, default) in &defaults {
@@ -279,6 +283,7 @@ fn flatten(
         }
         flatten(item, place, budget, documents)?;
     }
+
     for (number, document) in documents[first..].iter_mut().enumerate() {
         document.item = Some(number + 1);
     }

@@ -103,9 +103,11 @@ impl fmt::Display for UnknownKind {
             }
             (false, false, _) => write!(f, "kind {kind} of {api_version} is not supported")?,
         }
+
         if let Hint::Kind(suggestion) = self.hint {
             write!(f, "; did you mean {suggestion}?")?;
         }
+
         f.write_str(" (supported: ")?;
         let mut versions: Vec<(String, Vec<&str>)> = Vec::new();
         for info in Resource::all().filter(|resource| resource.is_creatable()).map(Resource::info) {
@@ -115,10 +117,12 @@ impl fmt::Display for UnknownKind {
                 None => versions.push((version, vec![info.kind])),
             }
         }
+
         for (index, (version, kinds)) in versions.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };
             write!(f, "{separator}{} of {version}", kinds.join(", "))?;
         }
+
         f.write_str(")")
     }
 }

@@ -86,6 +86,7 @@ impl Definition for RecurringRun {
         for name in ["maxCacheAgeSeconds", "historyLimit"] {
             check_not_negative(&spec.field(name), findings);
         }
+
         let cron = spec.field("cron");
         let interval = spec.field("intervalSeconds");
         match (cron.nonempty(), interval.int()) {
@@ -98,11 +99,13 @@ impl Definition for RecurringRun {
             }
             _ => {}
         }
+
         if let Some(text) = cron.nonempty()
             && let Err(error) = Schedule::cron(text)
         {
             findings.invalid(cron.path(), text, error.to_string());
         }
+
         for time in ["startTime", "endTime"].map(|name| spec.field(name)) {
             if let Some(text) = time.nonempty().filter(|text| parse_time(text).is_none()) {
                 findings.invalid(

@@ -23,11 +23,13 @@ pub(super) fn read(
         Some(text) if !is_dns_label(text) => findings.invalid(name.path(), text, DNS_LABEL),
         Some(_) => {}
     }
+
     let image = node.field("image");
     if image.nonempty().is_none() && (image.text().is_some() || !image.is_set()) {
         findings
             .required(image.path(), "name an image; the process runtime maps it to an environment");
     }
+
     let amounts = resources::read(&node.field("resources"), findings);
     ContainerSpec {
         name: name.text().unwrap_or_default().to_owned(),
@@ -75,11 +77,13 @@ fn ports(list: &JsonCursor<'_>, findings: &mut Findings) -> Vec<PortSpec> {
                 findings.duplicate(name.path(), text, "port names are unique in a container");
             }
         }
+
         let protocol = port.field("protocol");
         let protocols = ["TCP", "UDP", "SCTP"];
         if let Some(text) = protocol.nonempty().filter(|text| !protocols.contains(text)) {
             findings.not_supported(protocol.path(), text, &protocols);
         }
+
         let number = port.field("containerPort");
         match number.int() {
             Some(value @ 1..=65_535) => ports.push(PortSpec {
@@ -92,5 +96,6 @@ fn ports(list: &JsonCursor<'_>, findings: &mut Findings) -> Vec<PortSpec> {
             None => findings.required(number.path(), "name the port's number"),
         }
     }
+
     ports
 }

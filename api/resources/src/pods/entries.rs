@@ -41,6 +41,7 @@ pub(crate) fn check_entries(
     if field.value().is_some_and(|value| !value.is_object()) {
         wrong_type(field, "an object of texts", "", findings);
     }
+
     let mut bytes = 0;
     for (key, value) in field.entries() {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -50,10 +51,12 @@ pub(crate) fn check_entries(
                 begin with '..'";
             findings.invalid(value.path(), key, advice);
         }
+
         let Some(text) = value.text() else {
             wrong_type(&value, "a string", "put it in quotes", findings);
             continue;
         };
+
         let length = match encoding {
             Encoding::Text => Some(text.len()),
             Encoding::Base64 => decode(text).map(|bytes| bytes.len()),
@@ -62,8 +65,10 @@ pub(crate) fn check_entries(
             let problem = Problem::Invalid { value: "(not shown)".into() };
             findings.error(value.path(), problem, "must be base64");
         }
+
         bytes += length.unwrap_or(0);
     }
+
     bytes
 }
 

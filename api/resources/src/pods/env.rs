@@ -45,6 +45,7 @@ pub(super) fn read(
             }
             Some(_) => {}
         }
+
         let value = node.field("value");
         if name.text().is_some_and(|name| name.ends_with("_SOCKET_IFNAME"))
             && value.text() == Some("eth0")
@@ -53,11 +54,13 @@ pub(super) fn read(
                           the variable out, and the agent names the interface";
             findings.note(value.path(), advice);
         }
+
         if let Some(source) = source(&node, container, spec, findings) {
             let name = name.text().unwrap_or_default().to_owned();
             variables.push(EnvVar { name, source });
         }
     }
+
     variables
 }
 
@@ -74,21 +77,25 @@ fn source(
         // An absent value is an empty one.
         return Some(EnvSource::Value(value.text().unwrap_or_default().to_owned()));
     }
+
     if value.nonempty().is_some() {
         findings.forbidden(from.path(), "a variable with a value has no other source");
         return None;
     }
+
     let mut sources = from.entries();
     let Some((kind, source)) = sources.next() else {
         findings.required(from.path(), "name one source, such as fieldRef");
         return None;
     };
+
     for (_, second) in sources {
         findings.forbidden(
             second.path(),
             format!("a variable has one source, and this one has {kind}"),
         );
     }
+
     match kind {
         "fieldRef" => match field(&source.field("fieldPath"), findings)? {
             EnvSource::Field(path) if path == "spec.serviceAccountName" => {
@@ -155,6 +162,7 @@ pub(super) fn resource(
         findings.required(field.path(), "name a resource, such as limits.cpu");
         return None;
     };
+
     let container = match source.field("containerName").nonempty() {
         None => Some(container.clone()),
         Some(name) => ["containers", "initContainers"]
@@ -163,6 +171,7 @@ pub(super) fn resource(
             .flatten()
             .find(|other| other.field("name").text() == Some(name)),
     };
+
     let Some(container) = container else {
         let path = source.field("containerName");
         findings.invalid(
@@ -172,6 +181,7 @@ pub(super) fn resource(
         );
         return None;
     };
+
     // Discard the findings: they are reported when the container itself is read.
     let amounts = resources::read(&container.field("resources"), &mut Findings::default());
     let (set, name, is_limit) = match text.split_once('.') {
@@ -182,6 +192,7 @@ pub(super) fn resource(
             return None;
         }
     };
+
     let name = ResourceName(name.to_owned());
     let amount = set.get(&name);
     let is_node_resource = NODE_RESOURCES.contains(&name.0.as_str());
@@ -190,6 +201,7 @@ pub(super) fn resource(
         findings.invalid(field.path(), text, advice);
         return None;
     }
+
     let divisor = source.field("divisor");
     let default_divisor = "1".parse().expect("1 is a quantity");
     let per = divisor.value().map_or(Some(default_divisor), |value| quantity(value).ok())?;
@@ -203,6 +215,7 @@ pub(super) fn resource(
             None
         }
     }?;
+
     Some(match amount {
         0 if is_limit => EnvSource::Capacity { resource: name, per },
         amount => EnvSource::Value(amount.div_ceil(per).to_string()),

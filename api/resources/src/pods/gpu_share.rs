@@ -19,6 +19,7 @@ pub(super) fn read(
         let advice = format!("request a share of a GPU with {GPU_FRACTION}, such as \"0.5\"");
         findings.not_acted_on(memory.path(), ("Pod", "gpu-memory"), &advice);
     }
+
     let fraction = annotations.field(GPU_FRACTION);
     let Some(share) = parse_gpu_share(fraction.text()?) else {
         let sentence =
@@ -26,20 +27,24 @@ pub(super) fn read(
         findings.note(fraction.path(), sentence);
         return None;
     };
+
     if pod.request().iter().any(|(name, _)| name.is_nvidia_device()) {
         findings.note(fraction.path(), "has no effect, because the pod requests whole GPUs");
         return None;
     }
+
     let devices = annotations.field("gpu-fraction-num-devices");
     if devices.text().is_some_and(|count| count.trim() != "1") {
         let advice = "a replica gets a share of one GPU";
         findings.not_acted_on(devices.path(), ("Pod", "gpu-fraction-num-devices"), advice);
     }
+
     let container = annotations.field("gpu-fraction-container-name");
     let main = pod.containers.get(pod.main)?;
     if container.text().is_some_and(|name| name != main.name) {
         let advice = format!("the main container, {}, gets the GPU", main.name);
         findings.not_acted_on(container.path(), ("Pod", "gpu-fraction-container-name"), &advice);
     }
+
     Some(share)
 }

@@ -26,6 +26,7 @@ fn toleration(item: &JsonCursor<'_>, findings: &mut Findings) -> Option<Tolerati
     if let Some(key_text) = key.nonempty().filter(|text| !is_label_key(text)) {
         findings.invalid(key.path(), key_text, LABEL_KEY);
     }
+
     let tolerated = match operator.nonempty().unwrap_or("Equal") {
         "Equal" => {
             if key.nonempty().is_none() {
@@ -48,6 +49,7 @@ fn toleration(item: &JsonCursor<'_>, findings: &mut Findings) -> Option<Tolerati
             return None;
         }
     };
+
     let effect = effect(&item.field("effect"), findings);
     if seconds.is_set() && effect != Some(TaintEffect::NoExecute) {
         let advice = "only the effect NoExecute is tolerated for a time";
@@ -57,6 +59,7 @@ fn toleration(item: &JsonCursor<'_>, findings: &mut Findings) -> Option<Tolerati
             advice,
         );
     }
+
     Some(Toleration {
         key: key.nonempty().map(str::to_owned),
         value: tolerated,

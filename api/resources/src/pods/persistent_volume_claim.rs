@@ -90,16 +90,19 @@ impl Definition for PersistentVolumeClaim {
         if !spec.is_set() {
             return findings.required(spec.path(), "say how the claim is to be used");
         }
+
         let modes = spec.field("accessModes");
         if modes.items().next().is_none() {
             findings.required(modes.path(), "name at least one, such as ReadWriteMany");
         }
+
         let known = MODES.map(|(mode, _)| mode);
         for mode in modes.items() {
             if let Some(text) = mode.text().filter(|text| !known.contains(text)) {
                 findings.not_supported(mode.path(), text, &known);
             }
         }
+
         let storage = spec.field("resources").field("requests").field("storage");
         match storage.value().map(quantity) {
             None => {
@@ -111,6 +114,7 @@ impl Definition for PersistentVolumeClaim {
             }
             Some(_) => {}
         }
+
         let mode = spec.field("volumeMode");
         if let Some(text) = mode.nonempty().filter(|text| *text != "Filesystem") {
             findings.not_supported(mode.path(), text, &["Filesystem"]);

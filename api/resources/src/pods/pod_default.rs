@@ -170,6 +170,7 @@ fn merge(pod: &mut Value, additions: &Value) -> Vec<String> {
             }
         }
     }
+
     let mut extend = |target: &mut Value, list: &str, added: &Value, key: Option<&str>| {
         for item in items(added) {
             let has_same_key = |own: &&Value| key.map_or(*own == item, |key| own[key] == item[key]);
@@ -186,6 +187,7 @@ fn merge(pod: &mut Value, additions: &Value) -> Vec<String> {
             }
         }
     };
+
     for container in pod["spec"]["containers"].as_array_mut().into_iter().flatten() {
         for (list, key) in CONTAINER_LISTS {
             extend(container, list, &additions[list], key);
@@ -196,6 +198,7 @@ fn merge(pod: &mut Value, additions: &Value) -> Vec<String> {
             }
         }
     }
+
     for (source, list, key) in POD_LISTS {
         extend(&mut pod["spec"], list, &additions[source], key);
     }

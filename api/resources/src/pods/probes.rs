@@ -64,6 +64,7 @@ fn probe(
         }
         u32::try_from(if given == 0 { default } else { given }).unwrap_or_default()
     };
+
     let seconds = |number: u32| Millis::from_secs(u64::from(number));
     let initial_delay = seconds(number("initialDelaySeconds", 0));
     let timeout = seconds(number("timeoutSeconds", 1));
@@ -74,6 +75,7 @@ fn probe(
         let field = node.field("successThreshold");
         findings.invalid(field.path(), success_threshold, "must be 1");
     }
+
     let grace = node.field("terminationGracePeriodSeconds");
     let termination_grace = grace.int().and_then(|given| match u64::try_from(given) {
         _ if kind == ProbeKind::Readiness => {
@@ -86,6 +88,7 @@ fn probe(
             None
         }
     });
+
     Some(Probe {
         check: check?,
         initial_delay,
@@ -104,9 +107,11 @@ fn check(node: &JsonCursor<'_>, ports: &[PortSpec], findings: &mut Findings) -> 
             .required(node.path(), "must specify a handler type: exec, httpGet, tcpSocket or grpc");
         return None;
     };
+
     for second in handlers {
         findings.forbidden(node.field(second).path(), "may not specify more than 1 handler type");
     }
+
     let handler = node.field(kind);
     if kind == "exec" {
         let command = handler.field("command").texts();
@@ -116,6 +121,7 @@ fn check(node: &JsonCursor<'_>, ports: &[PortSpec], findings: &mut Findings) -> 
         }
         return Some(Check::Exec { command });
     }
+
     let port = port(&handler.field("port"), ports, findings);
     let host = handler.field("host").nonempty().map(str::to_owned);
     match kind {
@@ -210,6 +216,7 @@ mod tests {
                 ("C.startupProbe", json!({"httpGet": {"port": 8, "scheme": "HTTPS"}})),
             ],
         );
+
         let probe = |check, period| Probe {
             check,
             initial_delay: Millis(0),
@@ -219,6 +226,7 @@ mod tests {
             failure_threshold: 3,
             termination_grace: None,
         };
+
         let path = "/healthz".to_owned();
         let web = Check::Http { host: None, port: 23_456, path, headers: Vec::new() };
         let expected = Probes {
@@ -226,6 +234,7 @@ mod tests {
             readiness: Some(probe(web, 10)),
             liveness: Some(probe(Check::Grpc { port: 9, service: String::new() }, 5)),
         };
+
         let gang = admitted(&manifest).gang;
         let probes = gang.roles.iter().map(|role| &role.pod.main_container().probes);
         assert_eq!(probes.filter(|probes| **probes == expected).count(), 1);

@@ -127,10 +127,12 @@ fn fields(list: &JsonCursor<'_>, spec: &JsonCursor<'_>, findings: &mut Findings)
                 None
             }
         };
+
         let path = path(&item.field("path"), findings);
         let mode = mode(&item.field("mode"), findings);
         files.extend(source.map(|source| FieldFile { path, mode, source }));
     }
+
     files
 }
 

@@ -59,6 +59,7 @@ fn entry<'m>(name: &str, node: JsonCursor<'m>, findings: &mut Findings) -> Optio
         findings.invalid(node.path(), value.clone(), "must not be negative");
         return None;
     }
+
     let Some(amount) = name.amount(quantity) else {
         let advice = if quantity.is_whole() {
             "is too large"
@@ -68,6 +69,7 @@ fn entry<'m>(name: &str, node: JsonCursor<'m>, findings: &mut Findings) -> Optio
         findings.invalid(node.path(), value.clone(), advice);
         return None;
     };
+
     // A fractional byte count is harmless in 0.1Gi, but 128m is almost certainly a typo.
     let is_large = |text: &str| text.ends_with(|last: char| "ikMGTPE".contains(last));
     if name == ResourceName::memory()
@@ -79,6 +81,7 @@ fn entry<'m>(name: &str, node: JsonCursor<'m>, findings: &mut Findings) -> Optio
             format!("{value} is not a whole number of bytes; M or Mi was probably meant"),
         );
     }
+
     Some(Entry { node, name, quantity, amount })
 }
 

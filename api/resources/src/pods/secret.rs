@@ -70,12 +70,14 @@ impl Definition for Secret {
         let bytes = entries::check_entries(&data, Encoding::Base64, findings);
         let bytes = bytes + entries::check_entries(&texts, Encoding::Text, findings);
         entries::check_size(&data, bytes, findings);
+
         let has = |key: &str| data.field(key).is_set() || texts.field(key).is_set();
         let kind = secret.field("type").nonempty().unwrap_or(OPAQUE);
         let wanted = TYPES.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, keys)| keys);
         for key in wanted.iter().filter(|key| !has(key)) {
             findings.required(data.field(key).path(), format!("a Secret of type {kind} has it"));
         }
+
         let login = ".dockerconfigjson";
         let is_login = kind == "kubernetes.io/dockerconfigjson" && has(login);
         let encoded = data.field(login).text().and_then(entries::decode);
@@ -85,10 +87,12 @@ impl Definition for Secret {
             let problem = Problem::Invalid { value: "(not shown)".into() };
             findings.error(data.field(login).path(), problem, "must be a JSON object");
         }
+
         if kind == "kubernetes.io/service-account-token" && !has("token") {
             let advice = "Muster does not fill in a token; `kubectl create token` makes one";
             findings.note(secret.field("type").path(), advice);
         }
+
         if kind == "kubernetes.io/basic-auth" && !has("username") && !has("password") {
             let advice = format!("a Secret of type {kind} has a username or a password");
             findings.required(data.path(), advice);

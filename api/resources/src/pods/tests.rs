@@ -135,6 +135,7 @@ fn what_is_wrong_with_tolerations_and_affinity_is_told_all_at_once() {
             ),
         ],
     );
+
     let shown = errors(&wrong).join("\n");
     let worker = "spec.pytorchReplicaSpecs.Worker.template.spec.";
     let shown = shown.replace(worker, "W.").replace(&format!("{terms}[0]"), "TERM");
@@ -179,6 +180,7 @@ fn variables_come_from_values_fields_and_resources() {
             ]),
         ),
     ]);
+
     let shown: Vec<String> = pod
         .main_container()
         .env
@@ -303,6 +305,7 @@ fn volumes_become_directories() {
             json!([{"name": "data", "mountPath": "/d", "subPath": "a/b", "readOnly": true}]),
         ),
     ]);
+
     let sources: Vec<VolumeSource> =
         pod.volumes.iter().map(|volume| volume.source.clone()).collect();
     let empty = |memory, size_limit| VolumeSource::EmptyDir { memory, size_limit };
@@ -318,6 +321,7 @@ fn volumes_become_directories() {
             VolumeSource::Claim { name: "c".into(), read_only: true, of_job: false },
         ]
     );
+
     let mount = &pod.main_container().mounts[0];
     assert_eq!(
         (mount.volume.as_str(), mount.path.as_str(), mount.sub_path.as_str(), mount.read_only),
@@ -350,6 +354,7 @@ fn volumes_of_files_say_what_each_file_is_made_of() {
             json!([{"prefix": "P_", "configMapRef": {"name": "m"}}, {"secretRef": {"name": "s"}}]),
         ),
     ]);
+
     let sources: Vec<_> = pod.volumes.iter().map(|volume| format!("{:?}", volume.source)).collect();
     insta::assert_snapshot!(sources.join("\n"), @r#"
     Projected { sources: [Object { source: SourceRef { kind: ConfigMap, name: "m" }, items: [], optional: false }], mode: 288 }
@@ -358,11 +363,13 @@ fn volumes_of_files_say_what_each_file_is_made_of() {
     Projected { sources: [Object { source: SourceRef { kind: Secret, name: "s" }, items: [], optional: false }, Fields([FieldFile { path: "n", mode: None, source: Field("metadata.name") }])], mode: 420 }
     "#);
     insta::assert_compact_debug_snapshot!(pod.main_container().env_from, @r#"[EnvFrom { source: SourceRef { kind: ConfigMap, name: "m" }, prefix: "P_", optional: false }, EnvFrom { source: SourceRef { kind: Secret, name: "s" }, prefix: "", optional: false }]"#);
+
     let names: Vec<String> = pod
         .references()
         .iter()
         .map(|reference| format!("{} {:?}", reference.source, reference.key))
         .collect();
+
     let expected =
         "ConfigMap m None, Secret s Some(\"k\"), Secret s None, ConfigMap m None, Secret s None";
     assert_eq!(names.join(", "), expected);
@@ -392,6 +399,7 @@ fn what_is_wrong_with_references_is_told_all_at_once() {
             ("C.env", json!([{"name": "X", "valueFrom": {"secretKeyRef": {"name": "s"}}}])),
         ],
     );
+
     let worker = "spec.pytorchReplicaSpecs.Worker.template.spec.";
     insta::assert_snapshot!(errors(&wrong).join("\n").replace(worker, "W."), @r#"
     W.volumes[4].projected.sources[0].serviceAccountToken: forbidden: not supported yet; replicas get no credentials for the API; keep a user token in a Secret

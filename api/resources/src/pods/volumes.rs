@@ -100,6 +100,7 @@ fn host_path(node: &JsonCursor<'_>, findings: &mut Findings) -> VolumeSource {
         "CharDevice",
         "BlockDevice",
     ];
+
     let path = node.field("path");
     match path.nonempty() {
         None => findings.required(path.path(), "name the path on the node"),
@@ -111,6 +112,7 @@ fn host_path(node: &JsonCursor<'_>, findings: &mut Findings) -> VolumeSource {
         }
         Some(_) => {}
     }
+
     let field = node.field("type");
     let kind = match field.text().unwrap_or_default() {
         "" => HostPathKind::Any,
@@ -126,6 +128,7 @@ fn host_path(node: &JsonCursor<'_>, findings: &mut Findings) -> VolumeSource {
             HostPathKind::Any
         }
     };
+
     VolumeSource::HostPath { path: path.text().unwrap_or_default().to_owned(), kind }
 }
 
@@ -145,6 +148,7 @@ pub(super) fn read_mounts(
         let name = node.field("name");
         check_volume_name(&name, known, findings);
         let path = node.field("mountPath");
+
         // Like the kubelet, resolve a relative path from the root.
         let absolute = format!("/{}", path.text().unwrap_or_default().trim_start_matches('/'));
         match path.nonempty() {
@@ -154,12 +158,14 @@ pub(super) fn read_mounts(
             }
             Some(_) => {}
         }
+
         let plain = node.field("subPath");
         let expression = node.field("subPathExpr");
         let expands = expression.nonempty().is_some();
         if expands && plain.nonempty().is_some() {
             findings.forbidden(expression.path(), "a mount has a subPath or a subPathExpr");
         }
+
         let sub_path = if expands { expression } else { plain };
         if let Some(text) = sub_path.nonempty()
             && (text.starts_with('/') || has_parent(text))
@@ -167,6 +173,7 @@ pub(super) fn read_mounts(
             let advice = "must be a relative path without '..'";
             findings.invalid(sub_path.path(), text, advice);
         }
+
         mounts.push(VolumeMount {
             volume: name.text().unwrap_or_default().to_owned(),
             path: absolute,
@@ -175,6 +182,7 @@ pub(super) fn read_mounts(
             read_only: node.field("readOnly").flag(),
         });
     }
+
     mounts
 }
 

@@ -128,16 +128,19 @@ pub(super) fn read(queue: &JsonCursor<'_>, findings: &mut Findings) -> queues::C
         (None, Some(_)) => cohort = older,
         _ => {}
     }
+
     let member = member::read(&spec, &cohort, findings);
     let preemption = preemption(&spec.field("preemption"), findings);
     let fair_sharing = spec.field("fairSharing");
     if member.weight.is_some() && member.parent.is_none() {
         findings.note(fair_sharing.path(), "has no effect without a cohortName");
     }
+
     if member.weight.is_some() && preemption.while_borrowing_up_to.is_some() {
         let path = spec.path().field("preemption").field("borrowWithinCohort");
         findings.note(&path, "has no effect with fairSharing, where the shares decide");
     }
+
     let strategies = [("BestEffortFIFO", false), ("StrictFIFO", true)];
     queues::ClusterQueue {
         member,

@@ -118,6 +118,7 @@ impl GroupReader<'_, '_> {
         } else if !self.flavors.insert(name.clone()) {
             findings.duplicate(name_field.path(), &name, "a flavor belongs to one group");
         }
+
         let mut quotas = BTreeMap::new();
         for item in resources.items() {
             let field = item.field("name");
@@ -132,10 +133,12 @@ impl GroupReader<'_, '_> {
                 findings.duplicate(field.path(), &resource.0, "give each resource one quota");
             }
         }
+
         for missing in covered.iter().filter(|name| !quotas.contains_key(&name.as_str().into())) {
             findings
                 .required(resources.path(), format!("add a quota for {missing}, even if it is 0"));
         }
+
         FlavorQuotas { flavor: FlavorName(name), quotas }
     }
 
@@ -153,6 +156,7 @@ impl GroupReader<'_, '_> {
         if !nominal_field.is_set() {
             findings.required(nominal_field.path(), "set the quota; with 0, all use is borrowed");
         }
+
         for limit in [borrowing_field, lending_field] {
             if limit.is_set() && self.parent.nonempty().is_none() {
                 let advice =
@@ -160,6 +164,7 @@ impl GroupReader<'_, '_> {
                 findings.forbidden(limit.path(), advice);
             }
         }
+
         if let Some((nominal, lending_limit)) = nominal.zip(lending_limit)
             && lending_limit > nominal
             // A cohort also lends what its children lend to it.
@@ -168,6 +173,7 @@ impl GroupReader<'_, '_> {
             let advice = "must be at most the nominalQuota";
             findings.invalid(lending_field.path(), resource.show(lending_limit), advice);
         }
+
         Quota { nominal: nominal.unwrap_or(0), borrowing_limit, lending_limit }
     }
 }

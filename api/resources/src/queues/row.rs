@@ -78,6 +78,7 @@ impl QueueRow {
                 });
             }
         }
+
         let active = &status["conditions"][0];
         let name = queue["spec"].get("clusterQueue").unwrap_or(&queue["metadata"]["name"]);
         Self {

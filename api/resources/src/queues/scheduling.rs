@@ -50,6 +50,7 @@ pub(crate) fn policy(
         .chain(fields.priority_class.as_deref())
         .chain(group_class)
         .chain(pod_specs.iter().filter_map(|spec| spec.field("priorityClassName").nonempty()));
+
     let workload_classes = values(Meaning::WorkloadPriorityClass).into_iter();
     let execution_limit = values(Meaning::ExecutionLimit).into_iter().find_map(keys::seconds);
     let mut policy = SchedulingPolicy {
@@ -154,10 +155,12 @@ fn add_role_topologies(
         && roles
             .iter()
             .all(|role| group_of(role) == group_of(first) && requests.get(&role.name) == request);
+
     if is_one_group {
         policy.topology = request.cloned();
         return;
     }
+
     if roles.iter().any(|role| group_of(role).is_some()) {
         findings.note(
             job.spec.path(),
@@ -165,6 +168,7 @@ fn add_role_topologies(
              same topology",
         );
     }
+
     policy.role_topology = requests;
 }
 

@@ -44,6 +44,7 @@ fn every_used_field_of_every_job_kind_has_an_effect() {
         let job = admit(manifest, &context).ok()?;
         Some((job.gang, job.warnings, job.managed_by_other))
     };
+
     let mut problems = Vec::new();
     for resource in Resource::all() {
         let Some(kind) = resource.job() else { continue };
@@ -51,6 +52,7 @@ fn every_used_field_of_every_job_kind_has_an_effect() {
         if resource.info().kind != "Pod" {
             [&BARE_POD, &ENV, &RESOURCES].into_iter().for_each(|shared| coverage.skip(shared));
         }
+
         let mut count = 0;
         for example in &examples {
             if Resource::of_manifest(example).ok() != Some(resource) {
@@ -62,12 +64,14 @@ fn every_used_field_of_every_job_kind_has_an_effect() {
                 Err(rejection) => problems.push(rejection.to_string()),
             }
         }
+
         let info = resource.info();
         let missing = coverage.missing();
         if count == 0 || !missing.is_empty() {
             problems.push(format!("{} {}, {count} examples: {missing:?}", info.kind, info.version));
         }
     }
+
     assert!(problems.is_empty(), "every_field.yaml shows no effect of:\n{}", problems.join("\n"));
 }
 

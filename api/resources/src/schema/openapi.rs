@@ -22,6 +22,7 @@ pub(crate) fn schemas(
         "kind".into(),
         json!({"type": "string", "description": format!("Always {}.", info.kind)}),
     );
+
     let mut pending = Vec::new();
     let spec = spec.map(|spec| used("spec", Type::Object(spec)));
     for field in [used("metadata", Type::Object(&METADATA))].iter().chain(&spec).chain(fields) {
@@ -30,6 +31,7 @@ pub(crate) fn schemas(
             with_description(field, schema(field.kind, prefix, &mut pending)),
         );
     }
+
     if info.subresource("status").is_some() {
         let status = json!({
             "type": "object",
@@ -38,6 +40,7 @@ pub(crate) fn schemas(
         });
         top_level.insert("status".into(), status);
     }
+
     let mut found = Map::new();
     found.insert(info.kind.into(), json!({"type": "object", "properties": top_level}));
     while let Some(object) = pending.pop() {
@@ -53,6 +56,7 @@ pub(crate) fn schemas(
         let properties: Map<String, Value> = fields.collect();
         found.insert(object.name.into(), json!({"type": "object", "properties": properties}));
     }
+
     found
 }
 

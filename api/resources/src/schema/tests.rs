@@ -42,6 +42,7 @@ fn every_type_is_checked_with_its_path() {
         })),
         none
     );
+
     for (value, expected) in [
         (json!([]), "o: must be an object, found a list"),
         (

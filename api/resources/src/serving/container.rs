@@ -22,11 +22,13 @@ pub(super) fn overlay(base: &mut Value, user: &Value) {
             variable.clone_from(own);
         }
     }
+
     for field in ["livenessProbe", "readinessProbe", "startupProbe", "ports"] {
         if !user[field].is_null() && user[field] != json!([]) {
             merge(base, &json!({field: null}));
         }
     }
+
     // The runtime's request must not exceed the user's limit, nor its limit undercut the user's
     // request.
     for (given, other) in [("limits", "requests"), ("requests", "limits")] {
@@ -43,6 +45,7 @@ pub(super) fn overlay(base: &mut Value, user: &Value) {
             }
         }
     }
+
     merge(base, user);
     if !args.is_empty() {
         merge(base, &json!({"args": args}));

@@ -96,16 +96,19 @@ fn read_node(node: &JsonCursor<'_>, nodes: &JsonCursor<'_>, findings: &mut Findi
     if router.nonempty().is_none() {
         findings.required(router.path(), "set it to Sequence, Splitter, Ensemble or Switch");
     }
+
     let kind = match keyword(&router, &["Sequence", "Splitter", "Ensemble", "Switch"], findings) {
         Some("Splitter") => NodeKind::Splitter,
         Some("Ensemble") => NodeKind::Ensemble,
         Some("Switch") => NodeKind::Switch,
         _ => NodeKind::Sequence,
     };
+
     let list = node.field("steps");
     if list.items().count() == 0 {
         findings.required(list.path(), "list at least one step");
     }
+
     let mut names = BTreeSet::new();
     let mut steps = Vec::new();
     for step in list.items() {
@@ -115,11 +118,13 @@ fn read_node(node: &JsonCursor<'_>, nodes: &JsonCursor<'_>, findings: &mut Findi
         }
         steps.extend(read_step(&step, kind, nodes, findings));
     }
+
     let weights: Option<Vec<i64>> = list.items().map(|step| step.field("weight").int()).collect();
     let total = weights.map(|weights| weights.into_iter().fold(0, i64::saturating_add));
     if let Some(total) = total.filter(|total| kind == NodeKind::Splitter && *total != 100) {
         findings.invalid(list.path(), total, "the weights of a Splitter must add up to 100");
     }
+
     GraphNode { kind, steps }
 }
 
@@ -138,6 +143,7 @@ fn read_step(
         (NodeKind::Splitter, true) | (_, false) => {}
         (_, true) => findings.note(weight.path(), "only a Splitter uses weights"),
     }
+
     match (kind, condition.nonempty()) {
         (NodeKind::Splitter | NodeKind::Ensemble, Some(_)) => {
             findings.note(condition.path(), "only a Switch and a Sequence use conditions");
@@ -147,16 +153,19 @@ fn read_step(
         }
         _ => {}
     }
+
     if let Some(text) = condition.nonempty()
         && let Err(rule) = check_condition(text)
     {
         findings.invalid(condition.path(), text, rule);
     }
+
     let data = step.field("data");
     if data.nonempty().is_some_and(|text| text != "$request" && text != "$response") {
         findings
             .note(data.path(), "only $request and $response are known; the step gets the request");
     }
+
     let is_hard = keyword(&step.field("dependency"), &["Soft", "Hard"], findings) == Some("Hard");
     let weight = number(&weight, 0..=100, findings).unwrap_or(0);
     Some(GraphStep {
@@ -202,6 +211,7 @@ fn target(
             findings.forbidden(step.path(), "set only one of serviceName, serviceUrl and nodeName")
         }
     }
+
     None
 }
 

@@ -200,6 +200,7 @@ fn choose_named<'r>(
             format!("there is no ServingRuntime or ClusterServingRuntime {name}; {advice}");
         return Err(Unservable { reason: FailureReason::RuntimeNotRecognized, message });
     };
+
     let refusal = |reason, problem: &str| {
         let message = format!("the runtime {name} {problem}; change it, or name another one");
         Unservable { reason, message }
@@ -210,6 +211,7 @@ fn choose_named<'r>(
     if runtime.flag("multiModel") {
         return Err(refusal(FailureReason::NoSupportingRuntime, "needs ModelMesh (multiModel)"));
     }
+
     let protocol = wanted.protocols().into_iter().find(|protocol| runtime.speaks(protocol));
     match protocol
         .filter(|_| name == stock::UNIVERSAL_RUNTIME || !runtime.matching(wanted).is_empty())

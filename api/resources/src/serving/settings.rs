@@ -67,6 +67,7 @@ fn scaling(component: &ComponentSpec<'_>, findings: &mut Findings) -> Scaling {
     let has_hpa = is_standard
         || class.text() == Some("hpa")
         || component.annotation(KNATIVE_CLASS).text() == Some("hpa.autoscaling.knative.dev");
+
     let mut scaling = Scaling::default();
     for (key, value) in component.annotations().iter().flat_map(JsonCursor::entries) {
         let text = value.text().unwrap_or_default();
@@ -80,16 +81,19 @@ fn scaling(component: &ComponentSpec<'_>, findings: &mut Findings) -> Scaling {
             }
         }
     }
+
     // KServe starts every revision once, which shows whether its model loads.
     scaling.initial = scaling.initial.max(1);
     if has_hpa && !component.annotation(KNATIVE_METRIC).is_set() {
         scaling.metric = ScaleMetric::Cpu;
     }
+
     read_metric(component, &mut scaling, findings);
     read_limits(spec, &mut scaling, findings);
     if is_standard && scaling.max.is_none() {
         scaling.max = Some(scaling.min.max(1));
     }
+
     if class.text() == Some("keda") {
         let advice = "there is no KEDA; remove the annotation, and set scaleMetric and scaleTarget";
         findings.forbidden(class.path(), advice);
@@ -99,6 +103,7 @@ fn scaling(component: &ComponentSpec<'_>, findings: &mut Findings) -> Scaling {
         scaling.min = scaling.min.max(1);
         scaling.max = Some(scaling.min);
     }
+
     scaling
 }
 
@@ -108,18 +113,21 @@ fn read_metric(component: &ComponentSpec<'_>, scaling: &mut Scaling, findings: &
     if let Some(second) = metrics.items().nth(1) {
         findings.forbidden(second.path(), "a component scales by one metric");
     }
+
     let first = metrics.items().next().unwrap_or_else(|| metrics.field("0"));
     let resource = first.field("resource");
     keyword(&first.field("type"), &["Resource"], findings);
     for kind in [spec.field("scaleMetricType"), resource.field("target").field("type")] {
         keyword(&kind, &["Utilization"], findings);
     }
+
     for name in
         [component.annotation(AUTOSCALER_METRIC), spec.field("scaleMetric"), resource.field("name")]
     {
         let name = keyword(&name, &["concurrency", "rps", "cpu", "memory"], findings);
         scaling.metric = name.and_then(ScaleMetric::named).unwrap_or(scaling.metric);
     }
+
     let is_share = matches!(scaling.metric, ScaleMetric::Cpu | ScaleMetric::Memory);
     let utilization = component.annotation(TARGET_UTILIZATION);
     if let Some(text) = utilization.text() {
@@ -131,6 +139,7 @@ fn read_metric(component: &ComponentSpec<'_>, scaling: &mut Scaling, findings: &
             _ => findings.invalid(utilization.path(), text, "must be between 1 and 100"),
         }
     }
+
     let highest = if is_share { 100 } else { MAX_COUNT };
     for target in [spec.field("scaleTarget"), resource.field("target").field("averageUtilization")]
     {
@@ -177,6 +186,7 @@ fn logging(component: &ComponentSpec<'_>, findings: &mut Findings) -> Option<Log
     if url.nonempty().is_none() && !logger.field("storage").is_set() {
         findings.note(url.path(), "nothing is logged, because there is no default broker; set it");
     }
+
     let service = &component.service;
     let mut attributes: BTreeMap<String, String> = [
         ("inferenceservicename", service.name()),
@@ -187,6 +197,7 @@ fn logging(component: &ComponentSpec<'_>, findings: &mut Findings) -> Option<Log
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
     .collect();
+
     let annotations: serde_json::Map<_, _> = (logger.field("metadataAnnotations").texts())
         .into_iter()
         .filter_map(|key| component.annotation(&key).value().map(|value| (key, value.clone())))
@@ -194,6 +205,7 @@ fn logging(component: &ComponentSpec<'_>, findings: &mut Findings) -> Option<Log
     if !annotations.is_empty() {
         attributes.insert("annotations".into(), serde_json::Value::from(annotations).to_string());
     }
+
     Some(Logging {
         url: http_url(&url, findings)?.to_owned(),
         requests: mode != Some("response"),

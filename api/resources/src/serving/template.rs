@@ -115,6 +115,7 @@ pub(super) fn render(
         containers: Vec::new(),
         models: Vec::new(),
     };
+
     let mut runtime = None;
     let mut protocol = None;
     let mut format = "";
@@ -129,10 +130,12 @@ pub(super) fn render(
         Some((_, alibi)) => draft.containers.push(alibi_container(alibi)),
         None => {}
     }
+
     draft.put_server_first();
     if let Some((_, model)) = &model {
         draft.add_model(model);
     }
+
     draft.add_metadata(&component.service.metadata("labels"), &component.annotations()[0]);
     draft.add(&component.spec);
     draft.put_server_first();
@@ -141,10 +144,12 @@ pub(super) fn render(
     if let Some(protocol) = protocol {
         draft.expand_templates(component, format, protocol);
     }
+
     let (mut ports, is_http2) = draft.ports();
     if component.kind != Component::Predictor {
         ports.predictor = Some(draft.connect_to_predictor(component, ports.http, &backend));
     }
+
     draft.add_probes(ports.http);
     draft.add_variables(component, ports.http);
     if runtime != Some(RuntimeName::Cluster(stock::UNIVERSAL_RUNTIME.into())) {
@@ -152,11 +157,13 @@ pub(super) fn render(
         let has_limits = !["huggingface", "vLLM"].contains(&format);
         container::add_default_resources(draft.server(), has_limits);
     }
+
     backend.is_http2 = is_http2;
     backend.grpc_endpoint = ports.grpc.map(|_| GRPC_ENDPOINT.to_owned());
     let predict_path = predict_path(&draft.containers[0], component, protocol);
     let Draft { metadata, mut spec, containers, models } = draft;
     spec["containers"] = containers.into();
+
     let replica = ReplicaTemplate {
         pod: json!({"metadata": metadata, "spec": spec}),
         ports,
@@ -165,6 +172,7 @@ pub(super) fn render(
         runtime,
         predict_path,
     };
+
     Ok(Template { replica, backend })
 }
 
@@ -346,6 +354,7 @@ impl Draft {
                 return (Ports { http, grpc: None, is_socket: true, predictor: None }, false);
             }
         }
+
         let entry = &self.containers[entry];
         let is_grpc = |port: &&Value| {
             port["name"].as_str().is_some_and(|name| name == "h2c" || name.contains("grpc"))
@@ -353,6 +362,7 @@ impl Draft {
         let (grpc, http): (Vec<&Value>, Vec<&Value>) =
             items(&entry["ports"]).iter().partition(is_grpc);
         let [grpc, http] = [grpc, http].map(|ports| ports.into_iter().find_map(port_number));
+
         let (first, second) = match (http, grpc) {
             (None, Some(grpc)) => (grpc, None),
             (Some(http), grpc) => (http, grpc.or_else(|| port_option(entry, "--grpc_port"))),
@@ -361,6 +371,7 @@ impl Draft {
                 Some(port_option(entry, "--grpc_port").unwrap_or(GRPC_PORT)),
             ),
         };
+
         let second = second.filter(|second| *second != first);
         let ports = Ports { http: first, grpc: second, is_socket: false, predictor: None };
         (ports, http.is_none() && grpc.is_some())
@@ -381,6 +392,7 @@ impl Draft {
         let name = component.service.name();
         let local = format!("127.0.0.1:{port}");
         let server = self.server();
+
         // The predictor's host name in Kubernetes does not resolve here.
         let host = format!("{name}-predictor");
         let is_predictor =
@@ -394,6 +406,7 @@ impl Draft {
                 _ => text.to_owned(),
             });
         }
+
         // With a declared port for gRPC alone, the server's HTTP port is another one.
         let is_http = items(&server["ports"]).iter().all(|port| port["name"] != "h2c");
         let defaults = [
@@ -405,6 +418,7 @@ impl Draft {
                 backend.concurrency.filter(|_| !is_built_in(server)).map(|n| n.to_string()),
             ),
         ];
+
         for (name, value) in defaults {
             if let Some(value) = value
                 && option(server, name).is_none()
@@ -412,6 +426,7 @@ impl Draft {
                 container::append_args(server, [name.to_owned(), value]);
             }
         }
+
         port
     }
 

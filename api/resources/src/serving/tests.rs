@@ -226,6 +226,7 @@ fn runtimes_are_chosen_by_name_then_by_scope_then_by_priority() {
             "supportedModelFormats: [{{name: sklearn, autoSelect: true, priority: {priority}}}]"
         )
     };
+
     let near = runtime("ServingRuntime", "near", &offer(1));
     let far = runtime("ClusterServingRuntime", "far", &offer(9));
     let off = runtime("ClusterServingRuntime", "kserve-sklearnserver", "disabled: true");
@@ -236,6 +237,7 @@ fn runtimes_are_chosen_by_name_then_by_scope_then_by_priority() {
             Err(error) => format!("{}: {error}", error.reason),
         }
     };
+
     let sklearn = "modelFormat: {name: sklearn}";
     for (model, runtimes, expected) in [
         (sklearn, vec![], "Cluster(\"kserve-sklearnserver\")"),

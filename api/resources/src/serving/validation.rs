@@ -58,6 +58,7 @@ fn check_component(
     settings::unavailable(&spec.field("deploymentStrategy"), findings);
     number(&spec.field("canaryTrafficPercent"), 0..=100, findings);
     keyword(&spec.field("restartPolicy"), &["Always"], findings);
+
     let name = spec.field("name");
     if let Some(text) = name.nonempty().filter(|text| !is_dns_label(text)) {
         findings.invalid(name.path(), text, DNS_LABEL);
@@ -65,6 +66,7 @@ fn check_component(
     if !check_form(component, findings) {
         return;
     }
+
     check_storage(component, findings);
     let mut runtime = None;
     match component.model() {
@@ -80,6 +82,7 @@ fn check_component(
         }
         _ => {}
     }
+
     check_pod(component, runtime, findings);
     if findings.errors() == 0 {
         check_built_in(component, runtimes, findings);
@@ -174,6 +177,7 @@ fn check_storage(component: &ComponentSpec<'_>, findings: &mut Findings) {
                 .forbidden(list.path(), "list every model here, and remove storageUri and storage");
         }
     }
+
     for container in component.spec.field("containers").items() {
         let is_address =
             |variable: &JsonCursor<'_>| variable.field("name").text() == Some(STORAGE_VARIABLE);
@@ -184,9 +188,11 @@ fn check_storage(component: &ComponentSpec<'_>, findings: &mut Findings) {
             check_uri(&variable.field("value"), findings);
         }
     }
+
     if let Some(excess) = list.items().nth(MAX_ENTRIES) {
         return findings.forbidden(excess.path(), format!("list at most {MAX_ENTRIES} models"));
     }
+
     let mut paths = BTreeSet::new();
     for entry in list.items() {
         let uri = entry.field("uri");
@@ -214,6 +220,7 @@ fn check_built_in(
     let (Some((_, model)), Ok(template)) = (component.model(), component.template(runtimes)) else {
         return;
     };
+
     let server = &template.replica.pod["spec"]["containers"][0];
     let version = model.field("runtimeVersion");
     let is_tensorflow =
@@ -225,6 +232,7 @@ fn check_built_in(
              annotation muster.dev/packages changes it",
         );
     }
+
     match template.replica.models.first().map(|first| &first.location) {
         None if is_built_in(server) && items(&server["volumeMounts"]).is_empty() => {
             findings.required(model.field("storageUri").path(), "name the model's address");
@@ -253,6 +261,7 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
     let mut containers = items(&spec["containers"]).to_vec();
     let model_index = containers.len();
     containers.extend(model.as_ref().and_then(JsonCursor::value).cloned());
+
     for (index, container) in containers.iter_mut().enumerate() {
         let is_unnamed = container["name"].as_str().is_none_or(str::is_empty);
         if index == model_index || (model.is_none() && index == 0 && is_unnamed) {
@@ -268,12 +277,14 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
             merge(container, &json!({"ports": base["ports"]}));
         }
     }
+
     let mut volumes = items(&spec["volumes"]).to_vec();
     let is_new =
         |volume: &&Value| items(&spec["volumes"]).iter().all(|own| own["name"] != volume["name"]);
     volumes.extend(items(&runtime["volumes"]).iter().filter(is_new).cloned());
     spec["volumes"] = volumes.into();
     spec["containers"] = containers.into();
+
     let metadata = json!({
         "labels": component.spec.field("labels").value(),
         "annotations": component.spec.field("annotations").value(),
@@ -284,6 +295,7 @@ fn check_pod(component: &ComponentSpec<'_>, runtime: Option<&Value>, findings: &
         PodRules::PLAIN,
         &mut found,
     );
+
     let root = FieldPath::root();
     let here = component.spec.path();
     let model_path = root.field("spec").field("containers").index(model_index);
@@ -306,10 +318,12 @@ fn check_canaries(
     if let Some(excess) = list.items().nth(MAX_ENTRIES) {
         return findings.forbidden(excess.path(), format!("list at most {MAX_ENTRIES} canaries"));
     }
+
     let percent = stable.field("canaryTrafficPercent");
     if percent.is_set() && list.items().count() > 0 {
         findings.forbidden(percent.path(), "use either this field or spec.canary");
     }
+
     // A canary inherits the stable predictor's mistakes, which are reported already.
     let is_stable_valid = findings.errors() == 0;
     let mut names: BTreeSet<&str> = stable.field("name").nonempty().into_iter().collect();
@@ -324,6 +338,7 @@ fn check_canaries(
             }
             Some(_) => {}
         }
+
         total += number(&entry.field("trafficPercent"), 0..=100, findings).unwrap_or(0);
         for field in FIELDS_EXCLUDED_FROM_CANARIES
             .map(|name| predictor.field(name))
@@ -333,6 +348,7 @@ fn check_canaries(
             findings
                 .forbidden(field.path(), "a canary has a fixed size and share; set minReplicas");
         }
+
         let own =
             ComponentSpec { kind: Component::Predictor, service: service.clone(), spec: predictor };
         if is_stable_valid && (own.models().len() < 2 || check_form(&own, findings)) {
@@ -341,6 +357,7 @@ fn check_canaries(
             findings.absorb(found, |path| path);
         }
     }
+
     if total > 100 {
         findings.invalid(list.path(), total, "the sum of trafficPercent must be at most 100");
     }

@@ -49,12 +49,14 @@ impl SchedulerConfig {
         if !self.has_classes() {
             return Ok(Priority::default());
         }
+
         let allows = |class: &PriorityClass| {
             class.is_global_default
                 || (class.users.is_empty() && class.namespaces.is_empty())
                 || class.users.contains(&user.0)
                 || class.namespaces.iter().any(|name| name == namespace.as_str())
         };
+
         let of_pods = &self.priority_classes;
         let of_workloads = &self.workload_priority_classes;
         let usable = || {
@@ -66,6 +68,7 @@ impl SchedulerConfig {
             Some(_) => Err(QueueWait::ForbiddenClass { name: name.clone(), known: usable() }),
             None => Err(QueueWait::UnknownClass { name: name.clone(), known: usable() }),
         };
+
         // Either field may name either kind of class, so that one `--priority` option serves both.
         let of_pod = match &policy.priority_class {
             Some(name) => check(name, of_pods.get(name).or_else(|| of_workloads.get(name)))?,

@@ -116,6 +116,7 @@ impl Scaling {
             let duration = parse_duration(value).filter(|span| (min..=MAX_WINDOW).contains(span));
             duration.ok_or(Value(expected))
         };
+
         let percentage = || number(1.0, 100.0, "a number from 1 to 100").map(|share| share as u32);
         let delay = || duration(Millis(0), "a duration of at most 1h, such as 90s or 15m");
         let count =
@@ -156,6 +157,7 @@ impl Scaling {
             }
             _ => return Err(Ignored("the autoscaler has no such setting")),
         }
+
         Ok(())
     }
 }

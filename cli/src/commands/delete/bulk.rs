@@ -31,15 +31,18 @@ pub(super) async fn run(
         print_message("nothing found");
         return Ok(ExitCode::SUCCESS);
     }
+
     let report = |object: &api::Ref, outcome: &str| {
         let has_namespace = args.all_namespaces && !object.namespace.is_empty();
         let place = if has_namespace { format!(" in {}", object.namespace) } else { String::new() };
         line(format!("{}/{}{place} {outcome}", object.kind.to_lowercase(), object.name));
     };
+
     if args.dry_run {
         selected.iter().for_each(|object| report(object, "would be deleted"));
         return Ok(ExitCode::SUCCESS);
     }
+
     let mut pending = selected.iter().cloned();
     let mut deletions = JoinSet::new();
     loop {
@@ -53,6 +56,7 @@ pub(super) async fn run(
             Err(error) => return Err(error.into()),
         }
     }
+
     if !args.no_wait {
         // Most objects are gone at once, so one list finds the few to wait for. Their phase may
         // have changed.
@@ -65,6 +69,7 @@ pub(super) async fn run(
             }
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -73,6 +78,7 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
     if [&args.selector, &args.phase].into_iter().flatten().any(|text| text.trim().is_empty()) {
         return Err(Failure::usage("a filter is empty; use --all to delete everything"));
     }
+
     let request = |selection: Selection| {
         let Selection { kind, names } = selection;
         let resource =
@@ -84,6 +90,7 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
                 args.jobs.join(" ")
             )));
         };
+
         let stored_as = resource.info().qualified();
         // The owners of runs and of cached results do not depend on them.
         let is_independent = stored_as == RUNS || stored_as == RESULTS;
@@ -93,9 +100,11 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
                 "--older-than does not apply to {kind}, which never end"
             )));
         }
+
         if !is_job(&kind) && resource.source() != Source::Stored {
             return Err(Failure::usage(format!("{kind} cannot be deleted in bulk")));
         }
+
         Ok(api::ListRequest {
             kind,
             namespace: if args.all_namespaces { String::new() } else { global.namespace.clone() },
@@ -107,6 +116,7 @@ fn list_requests(global: &Global, args: &Delete) -> Result<Vec<api::ListRequest>
             ..api::ListRequest::default()
         })
     };
+
     Selection::parse_all(&args.jobs)?.into_iter().map(request).collect()
 }
 

@@ -120,6 +120,7 @@ pub(super) fn history(results: &Results) -> SvgResult {
                 0.5..last,
                 with_margin(&range(results.measured().map(|measured| measured.result))),
             )?;
+
         chart
             .configure_mesh()
             .light_line_style(TRANSPARENT)
@@ -128,6 +129,7 @@ pub(super) fn history(results: &Results) -> SvgResult {
             .x_label_formatter(&|at| format_number(*at))
             .y_label_formatter(&|at| format_number(*at))
             .draw()?;
+
         let point = |measured: Measured<'_>| {
             Circle::new(
                 (measured.number as f64, measured.result),
@@ -136,6 +138,7 @@ pub(super) fn history(results: &Results) -> SvgResult {
             )
         };
         chart.draw_series(results.measured().map(point))?;
+
         let best = results.best_so_far().into_iter().map(|(number, best)| (number as f64, best));
         chart.draw_series(LineSeries::new(best, BEST_COLOUR.stroke_width(2)))?;
         Ok(())
@@ -152,11 +155,13 @@ pub(super) fn slice(results: &Results, parameter: &str) -> SvgResult {
             .x_label_area_size(40)
             .y_label_area_size(64)
             .build_cartesian_2d(with_margin(&axis.range), result_range)?;
+
         let labels = if axis.categories.is_empty() {
             6
         } else {
             axis.categories.len().min(MAX_LABELS) * 2 + 1
         };
+
         chart
             .configure_mesh()
             .light_line_style(TRANSPARENT)
@@ -166,6 +171,7 @@ pub(super) fn slice(results: &Results, parameter: &str) -> SvgResult {
             .x_label_formatter(&|at| axis.label(*at))
             .y_label_formatter(&|at| format_number(*at))
             .draw()?;
+
         let point = |measured: Measured<'_>| {
             let at = axis.coordinate(&measured, parameter)?;
             Some(Circle::new((at, measured.result), 3, POINT_COLOUR.mix(0.6).filled()))
@@ -186,6 +192,7 @@ pub(super) fn parallel(results: &Results) -> SvgResult {
             &results.metric,
             Axis { categories: Vec::new(), is_logarithmic: false, range: result_range },
         ));
+
         let right = axes.len() as f64 - 0.5;
         let mut chart =
             ChartBuilder::on(area).margin(12).build_cartesian_2d(-0.5..right, -0.12..1.1)?;
@@ -194,6 +201,7 @@ pub(super) fn parallel(results: &Results) -> SvgResult {
         if !results.maximizes {
             order.reverse();
         }
+
         // The best tenth is drawn last, over the others.
         let first_highlighted = order.len() - order.len().div_ceil(10);
         for (index, measured) in order.iter().enumerate() {
@@ -209,11 +217,13 @@ pub(super) fn parallel(results: &Results) -> SvgResult {
                 let fraction = if size > 0.0 { (at - axis.range.start) / size } else { 0.5 };
                 Some((column as f64, fraction))
             };
+
             let line: Vec<(f64, f64)> = axes.iter().enumerate().filter_map(height).collect();
             let colour =
                 if index < first_highlighted { GRAY.mix(0.35) } else { BEST_COLOUR.mix(0.9) };
             chart.draw_series(LineSeries::new(line, colour.stroke_width(1)))?;
         }
+
         for (column, (name, axis)) in axes.iter().enumerate() {
             let at = column as f64;
             chart.draw_series(LineSeries::new([(at, 0.0), (at, 1.0)], BLACK.mix(0.6)))?;
@@ -226,6 +236,7 @@ pub(super) fn parallel(results: &Results) -> SvgResult {
                 write(axis.label(axis.range.start), at - 0.08, -0.02)?;
                 write(axis.label(axis.range.end), at - 0.08, 1.04)?;
             }
+
             for (index, text) in axis.categories.iter().enumerate().take(MAX_LABELS) {
                 let last_index = (axis.categories.len() - 1).max(1) as f64;
                 let height =
@@ -233,6 +244,7 @@ pub(super) fn parallel(results: &Results) -> SvgResult {
                 write(text.clone(), at + 0.02, height)?;
             }
         }
+
         Ok(())
     })
 }

@@ -19,6 +19,7 @@ pub(super) fn render(results: &Results) -> Result<String, Box<dyn Error + Send +
          {metric} of {} trials</h1>",
         results.trials.len()
     );
+
     let mut add = |title: &str, class: &str, drawings: &str| {
         let _ = write!(page, "<h2>{title}</h2><div class=\"{class}\">{drawings}</div>");
     };
@@ -28,6 +29,7 @@ pub(super) fn render(results: &Results) -> Result<String, Box<dyn Error + Send +
         "",
         &drawing::parallel(results)?,
     );
+
     let slices: Result<Vec<String>, _> =
         results.parameters.iter().map(|parameter| drawing::slice(results, parameter)).collect();
     add("Slices: the result by the value of each parameter", "slices", &slices?.concat());
@@ -37,6 +39,7 @@ pub(super) fn render(results: &Results) -> Result<String, Box<dyn Error + Send +
     } else {
         add(title, "", &drawing::importance(results)?)
     }
+
     Ok(page)
 }
 

@@ -47,10 +47,12 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
     if let Some(missing) = cordon_all(client, &args.names, true, &mut cordoned).await? {
         return Err(missing);
     }
+
     let mut status_bar = StatusBar::new();
     for name in &args.names {
         status_bar.print_message(&format!("node/{name} cordoned"));
     }
+
     let mut evicted = BTreeMap::new();
     let work = evict_all(client, args, &mut status_bar, &mut evicted);
     let ended = match args.timeout.filter(|timeout| !timeout.is_zero()) {
@@ -61,9 +63,11 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
         },
     };
     ended?;
+
     for reference in evicted.values() {
         report_evicted(client, reference, &status_bar).await;
     }
+
     drop(status_bar);
     let mut drained = Vec::new();
     for name in &args.names {
@@ -71,6 +75,7 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
             api::GetRequest { kind: "node".into(), name: name.clone(), ..Default::default() };
         drained.push((client.get(request).await?, "drained".to_owned()));
     }
+
     print_changes(&drained, args.output.output)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -88,12 +93,14 @@ async fn evict_all(
         if remaining.gangs.is_empty() {
             return Ok(());
         }
+
         for name in remaining.unreachable.iter().filter(|name| !warned.contains(*name)) {
             status_bar.print_message(&format!(
                 "node {name} is unreachable, and its ranks may still be running: start its agent, \
                  or, if the machine is permanently gone, use `muster nodes remove {name}`"
             ));
         }
+
         warned = remaining.unreachable.clone();
         check_restart_policies(&remaining, args)?;
         for (uid, gang) in gangs_to_evict(&remaining, args, evicted) {
@@ -107,6 +114,7 @@ async fn evict_all(
             }
             evict(client, args, uid, &gang.node).await?;
         }
+
         status_bar.show(&progress_line(&remaining), false);
         tokio::time::sleep(POLL_INTERVAL).await;
     }

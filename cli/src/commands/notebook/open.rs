@@ -34,6 +34,7 @@ pub(super) async fn open(
     if let Some(port) = local_port {
         return show_link(&link_url(&link, port), format, args.no_open);
     }
+
     let listener = NotebookProxy::bind().await?;
     let mut signals = Signals::listen()?;
     show_link(&link_url(&link, listener.local_addr()?.port()), format, args.no_open)?;

@@ -96,6 +96,7 @@ pub(super) async fn lineage(
             print_rows(&TextTable { header, rows: sorted(artifacts.values().map(row)) });
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

@@ -74,6 +74,7 @@ pub(super) async fn follow(
                 return Ok(ExitCode::from(EXIT_INTERRUPTED));
             }
         };
+
         let Some(next) = next else { break };
         for warning in &next.warnings {
             if !shown_warnings.contains(warning) {
@@ -81,11 +82,13 @@ pub(super) async fn follow(
                 shown_warnings.push(warning.clone());
             }
         }
+
         last = next;
         if !view.show(|height| graph::lines(run, &last, height)) {
             graph::changes(&last, &mut printed_states).iter().for_each(print_message);
         }
     }
+
     drop(view);
     report_outcome(run, &last, format)
 }
@@ -126,6 +129,7 @@ fn report_outcome(
             }
         }
     }
+
     match &*last.state {
         "SUCCEEDED" => {
             print_message(format!("{run} succeeded"));

@@ -22,6 +22,7 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
         let what = [KIND.to_owned()].into_iter().chain(args.what).collect();
         return get::run(global, &Get { what, ..args }).await;
     }
+
     let client = connect(global)?;
     let request = api::ListRequest {
         kind: KIND.into(),
@@ -29,6 +30,7 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
         selector: args.selector,
         ..api::ListRequest::default()
     };
+
     let mut runs: Vec<(Listed, api::Object)> = (client.list(request).await?.items.into_iter())
         .map(|run| (serde_json::from_slice(&run.json).unwrap_or_default(), run))
         .collect();
@@ -36,6 +38,7 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
         print_message("no pipeline runs; `muster pipeline run FILE` starts one");
         return Ok(ExitCode::SUCCESS);
     }
+
     runs.sort_by(|(a, _), (b, _)| a.text("creationTimestamp").cmp(b.text("creationTimestamp")));
     let (listed, runs): (Vec<Listed>, Vec<api::Object>) = runs.into_iter().unzip();
     let options = TableOptions { namespaces: args.all_namespaces, ..TableOptions::of(format) };
@@ -47,6 +50,7 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
         row.push(activity(&client, run).await.unwrap_or_default());
         has_details = true;
     }
+
     table.header.extend(has_details.then_some("detail"));
     print_rows(&table);
     Ok(ExitCode::SUCCESS)

@@ -55,6 +55,7 @@ pub(super) async fn run(global: &Global, args: &PipelineLogs) -> Result<ExitCode
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     let progress = progress(&client, global, &args.run).await?;
     let mut attempts = attempts(&progress, args);
     let count = attempts.len();
@@ -63,6 +64,7 @@ pub(super) async fn run(global: &Global, args: &PipelineLogs) -> Result<ExitCode
         Some(number) => attempt.number == number as usize,
         None => args.all_attempts || is_latest(attempt),
     });
+
     if attempts.is_empty() {
         return match (args.attempt, last) {
             (Some(number), Some(last)) => {
@@ -71,6 +73,7 @@ pub(super) async fn run(global: &Global, args: &PipelineLogs) -> Result<ExitCode
             _ => report_no_steps(&progress, args).map(|()| ExitCode::SUCCESS),
         };
     }
+
     for attempt in &attempts {
         if attempts.len() > 1 {
             line(format!("==> {} <==", attempt.title()));
@@ -85,6 +88,7 @@ pub(super) async fn run(global: &Global, args: &PipelineLogs) -> Result<ExitCode
             print_message(format!("{} failed: {reason}", attempt.title()));
         }
     }
+
     if args.attempt.is_none() && attempts.len() < count {
         print_message("there were earlier attempts; --all-attempts or --attempt N shows them");
     }
@@ -167,16 +171,19 @@ async fn follow_all(client: &Client, global: &Global, args: &PipelineLogs) -> Re
                 return Ok(());
             }
         }
+
         is_first = false;
         while let Some(Ok(printed)) = readers.try_join_next() {
             if printed? == Printed::Interrupted {
                 return Ok(());
             }
         }
+
         if follow::is_over(&progress) && seen_jobs.is_empty() {
             report_no_steps(&progress, args)?;
         }
     }
+
     while let Some(Ok(printed)) = readers.join_next().await {
         printed?;
     }

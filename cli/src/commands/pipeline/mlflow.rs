@@ -38,11 +38,13 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         namespace: global.namespace.clone(),
         name: NAME.into(),
     };
+
     if TcpStream::connect(socket).await.is_ok() && client.get(get_job).await.is_err() {
         return Err(Failure::usage(format!(
             "another program listens at {socket}; choose a --port"
         )));
     }
+
     let folder = data_dir(global)?.join(NAME).to_string_lossy().into_owned();
     let address = format!("http://127.0.0.1:{}", args.port);
     let command = [
@@ -58,12 +60,14 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         "--artifacts-destination",
         &format!("{folder}/artifacts"),
     ];
+
     let settings = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": {"name": NAME},
         "data": {"MLFLOW_TRACKING_URI": address, "MLFLOW_DISABLE_TELEMETRY": "true"},
     });
+
     let container = json!({
         "name": "main",
         "image": "python",
@@ -73,6 +77,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         "command": command,
         "volumeMounts": [{"name": "data", "mountPath": folder}],
     });
+
     let server = json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -89,6 +94,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
             },
         },
     });
+
     let manifest = Manifest {
         name: NAME.into(),
         bytes: json!({"apiVersion": "v1", "kind": "List", "items": [settings, server]})
@@ -97,10 +103,12 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         directory: std::env::current_dir()?,
         folder: None,
     };
+
     let reply = submit(&client, &manifest, &global.namespace, ApplyOptions::default()).await?;
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &reply.refused));
     }
+
     let job = Target { kind: "jobs.batch".into(), name: NAME.into() };
     wait::until_running(&client, &global.namespace, &job).await?;
     let listens = async {
@@ -108,6 +116,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
+
     if Spinner::show_during("starting MLflow", tokio::time::timeout(START_TIMEOUT, listens))
         .await
         .is_err()
@@ -119,6 +128,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         ))
         .into());
     }
+
     line(&address);
     print_message(
         "steps that start from now on log to this server; muster delete job mlflow stops it and \

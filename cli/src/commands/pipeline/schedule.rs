@@ -21,6 +21,7 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
         (Some(cron), _) => spec["cron"] = cron.into(),
         (None, every) => spec["intervalSeconds"] = every.unwrap_or_default().as_secs().into(),
     }
+
     spec["historyLimit"] = args.history.into();
     spec["maxConcurrency"] = args.max_concurrency.into();
     spec["noCatchup"] = (!args.catch_up).into();
@@ -31,17 +32,20 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
         "metadata": {"name": name},
         "spec": spec,
     });
+
     let client = start::connect(global).await?;
     start::apply(&client, global, &manifest, &object, ApplyOptions::default()).await?;
     let request =
         api::GetRequest { kind: RECURRING.into(), namespace: global.namespace.clone(), name };
     print_one(&client.get(request).await?, args.output.output)?;
+
     if !args.pipeline.no_cache && args.pipeline.max_cache_age.is_none() {
         print_message(
             "steps whose inputs have not changed are taken from earlier runs; --no-cache or \
              --max-cache-age prevents that",
         );
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

@@ -150,6 +150,7 @@ async fn start(
         "metadata": metadata,
         "spec": spec,
     });
+
     let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
     let applied = apply(client, global, manifest, &object, options).await?;
     let run = applied.r#ref.unwrap_or_default().name;
@@ -162,6 +163,7 @@ async fn start(
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     follow::follow(client, global, &run, args.output.output, applied.warnings).await
 }
 
@@ -182,6 +184,7 @@ fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value
             problems.push(format!("-p {argument}: write it as NAME=VALUE"));
             continue;
         };
+
         let Some(spec) = inputs.get(name) else {
             let names: Vec<&str> = inputs.keys().map(String::as_str).collect();
             problems.push(format!(
@@ -190,11 +193,13 @@ fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value
             ));
             continue;
         };
+
         match read_value(text, spec.kind()) {
             Ok(value) => drop(parameters.insert(name.to_owned(), value)),
             Err(reason) => problems.push(format!("-p {name}: {reason}")),
         }
     }
+
     if problems.is_empty()
         && let Err(found) = pipeline.parameters(&parameters)
     {
@@ -206,6 +211,7 @@ fn parameters(pipeline: &Pipeline, given: &[String]) -> Result<Map<String, Value
             found.0.iter().map(describe).collect::<Vec<_>>().join("\n"),
         ));
     }
+
     if problems.is_empty() { Ok(parameters) } else { Err(Failure::usage(problems.join("\n"))) }
 }
 

@@ -33,43 +33,51 @@ pub(super) async fn run(
     if args.dry_run {
         return print_manifests(&team, format);
     }
+
     let client = connect(global)?;
     let queues = objects(&client, CLUSTER_QUEUES, "").await?;
     let mut existing = queues.iter().filter(|queue| metadata(queue, "name") == args.name);
     existing.try_for_each(refuse_queue_of_team)?;
+
     let locals = objects(&client, LOCAL_QUEUES, namespace).await?;
     let default = locals.iter().find(|local| metadata(local, "name") == DEFAULT_QUEUE);
     if default.is_some_and(|local| local["spec"]["clusterQueue"] != args.name) {
         team.local_name = Some(args.name.clone());
     }
+
     let mut manifests = team.manifests();
     // The owner may have changed the flavor, which other queues share.
     let flavors = objects(&client, "resourceflavors", "").await?;
     if flavors.iter().any(|flavor| metadata(flavor, "name") == metadata(&manifests[0], "name")) {
         manifests.remove(0);
     }
+
     let manifest = Manifest {
         name: format!("queue {}", args.name),
         bytes: manifests.iter().flat_map(|object| format!("{object}\n").into_bytes()).collect(),
         directory: PathBuf::new(),
         folder: None,
     };
+
     let reply = submit(&client, &manifest, namespace, ApplyOptions::default()).await?;
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &reply.refused));
     }
+
     let mut results = Vec::new();
     for applied in reply.applied {
         show_warnings(&applied);
         let outcome = outcome_word(&applied);
         results.push(result(&applied.r#ref.unwrap_or_default(), outcome));
     }
+
     if let Some(name) = &team.local_name {
         print_message(format!(
             "namespace {namespace} already has a default queue; jobs use this one with `muster run \
              --queue {name}`"
         ));
     }
+
     print_results(results, format)
 }
 

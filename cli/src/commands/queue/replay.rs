@@ -30,15 +30,18 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
     if format == Format::Name {
         return Err(Failure::usage("a replay has no names to print: use -o json or -o yaml"));
     }
+
     let config = read_config(&args.filename)?;
     let mut trace = read_jobs(&args.trace)?;
     warn_of_similar_teams(&trace);
     select_teams(&mut trace, &args.teams)?;
+
     let rows = trace.len();
     trace.retain(|job| job.gpu_millis > 0);
     if trace.is_empty() {
         return Err(refusal("no job of the trace has GPUs".into()));
     }
+
     let without_gpus = rows - trace.len();
     if without_gpus > 0 {
         print_message(format!("warning: jobs without GPUs are left out: {without_gpus}"));
@@ -46,6 +49,7 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
     for job in &mut trace {
         job.submitted.0 = (job.submitted.0 as f64 / args.speed) as u64;
     }
+
     let gpus = args.gpus;
     let gpus_per_node = args.gpus_per_node;
     let setup = Setup { gpus, gpus_per_node, config, is_preemptible: args.preemptible };
@@ -57,15 +61,18 @@ pub(super) fn run(args: &ReplayTrace, format: Format) -> Result<ExitCode, Failur
              LocalQueue in the namespace of its name"
         ));
     }
+
     for unscheduled in &report.unscheduled {
         let jobs = unscheduled.jobs;
         let cause = &unscheduled.cause;
         print_message(format!("warning: jobs that never started are left out: {jobs}; {cause}"));
     }
+
     match format {
         Format::Json | Format::Yaml => print_value(&to_json(&report, gpus), format)?,
         _ => print_report(&report),
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -143,6 +150,7 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
         pod_defaults: Vec::new(),
         services: BTreeSet::new(),
     };
+
     let mut manifests = Vec::new();
     let mut errors = Vec::new();
     for file in files::read_all(paths)? {
@@ -162,6 +170,7 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
                 Ok(resource) => resource.admit(&document.value, &context),
                 Err(unknown) => Err(unknown.into()),
             };
+
             match admission {
                 Ok(admission) => {
                     for warning in admission.warnings() {
@@ -173,6 +182,7 @@ fn read_config(paths: &[PathBuf]) -> Result<SchedulerConfig, Failure> {
             }
         }
     }
+
     if errors.is_empty() {
         Ok(config_of(&manifests))
     } else {

@@ -56,6 +56,7 @@ impl Attachments {
                 Err(problem) => problems.push(format!("--volume {text}: {problem}")),
             }
         }
+
         for text in &flags.secret {
             if let Some((name, _)) = text.split_once('=') {
                 problems.push(format!(
@@ -73,6 +74,7 @@ impl Attachments {
                 ));
             }
         }
+
         attachments
     }
 
@@ -95,10 +97,12 @@ impl Attachments {
             mounts
                 .push(json!({"name": name, "mountPath": volume.target, "readOnly": is_read_only}));
         }
+
         if !volumes.is_empty() {
             pod["volumes"] = volumes.into();
             pod["containers"][0]["volumeMounts"] = mounts.into();
         }
+
         let own_secret =
             if self.secret_variables.is_empty() { None } else { Some(&self.own_secret) };
         let secrets = self.secrets.iter().chain(own_secret);
@@ -143,9 +147,11 @@ impl Attachments {
                 print_message(format!("created the claim {name}"));
             }
         }
+
         if self.secret_variables.is_empty() {
             return Ok(());
         }
+
         let names = self.secret_variables.iter();
         let values: BTreeMap<&String, String> =
             names.map(|name| (name, std::env::var(name).unwrap_or_default())).collect();
@@ -155,12 +161,14 @@ impl Attachments {
             "name": job.name,
             "uid": job.uid,
         });
+
         let secret = json!({
             "apiVersion": "v1",
             "kind": "Secret",
             "metadata": {"name": self.own_secret, "ownerReferences": [owner]},
             "stringData": values,
         });
+
         create_if_missing(client, job, "--secret", &secret).await.map(drop)
     }
 }

@@ -58,12 +58,14 @@ pub(super) fn find(
     if is_explicit {
         return from_flags(flags, directory, is_shared, problems);
     }
+
     // An interpreter that is given by its path is always used.
     if let Some(python) = python.filter(|python| python.contains('/')) {
         let prefix =
             prefix_of(&directory.join(python)).unwrap_or_else(|| SYSTEM_PREFIXES[0].into());
         return host(&prefix, "the Python of the command");
     }
+
     let active = virtual_environment();
     if !active.is_empty() {
         let mut resolved = host(Path::new(&active), "the active virtual environment");
@@ -75,10 +77,12 @@ pub(super) fn find(
         }
         return resolved;
     }
+
     if let Some(project) = uv::Project::containing(directory) {
         let resolved = host(&project.environment(), "the uv project");
         return ResolvedEnvironment { project: Some(project), ..resolved };
     }
+
     match python {
         Some(python) => from_requirements(python, directory, is_shared, problems),
         None => ResolvedEnvironment {
@@ -110,13 +114,16 @@ fn from_flags(
             }
             return from_interpreter(python, directory, problems);
         }
+
         if let Some(image) = &image {
             problems
                 .push(format!("--python {python}: the image {image} has its own; leave one out"));
         }
+
         packages.push(PYTORCH_PACKAGES.to_owned());
         image = Some(format!("python:{python}"));
     }
+
     for file in &flags.requirements {
         // The path is relative to the shell's working directory.
         match std::path::absolute(file) {
@@ -132,16 +139,19 @@ fn from_flags(
             Err(error) => problems.push(format!("--requirements {}: {error}", file.display())),
         }
     }
+
     packages.extend(flags.packages.iter().cloned());
     let list = packages.join(", ");
     if let Err(errors) = Requirement::parse_list(&list, Some(directory)) {
         problems.extend(errors.iter().map(ToString::to_string));
     }
+
     let mut resolved = from_image(image.as_deref().unwrap_or(PYTORCH_IMAGE), &list);
     if image.is_some() {
         // The user named this image, so no other environment may replace it.
         resolved.environment.annotations.push((IMAGE, "required".to_owned()));
     }
+
     resolved
 }
 

@@ -68,6 +68,7 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
         let name =
             if new["kind"] == "Experiment" { new["metadata"]["name"].as_str() } else { None };
         let Some(name) = name else { continue };
+
         let namespace = new["metadata"]["namespace"].as_str().unwrap_or(&global.namespace);
         // If the name is invalid, the submission says so.
         match Earlier::fetch(client, namespace, name).await.ok().flatten() {
@@ -82,9 +83,11 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
             earlier => ended.extend(earlier),
         }
     }
+
     if ended.is_empty() {
         return Ok(());
     }
+
     let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
     let mut refusals = submit(client, manifest, &global.namespace, options).await?.refused;
     refusals.retain(is_bad_manifest);
@@ -94,6 +97,7 @@ async fn make_way(client: &Client, global: &Global, manifest: &Manifest) -> Resu
     for earlier in ended {
         earlier.replace(client, global).await?;
     }
+
     Ok(())
 }
 
@@ -110,12 +114,14 @@ pub(super) async fn follow_all(
             line(format!("experiment/{}", experiment.name));
             continue;
         }
+
         let ended = follow(client, experiment).await?;
         let failed = condition(&ended, "Failed");
         if let Some(reason) = &failed {
             print_message(format!("{}: {reason}", experiment.name));
             exit = ExitCode::from(EXIT_JOB_FAILED);
         }
+
         let best_job = best_job(client, experiment, &ended).await;
         if matches!(args.output.output, Format::Json | Format::Yaml) {
             results.push(ended);
@@ -126,8 +132,10 @@ pub(super) async fn follow_all(
             print_message(format!("{}: no trial has reported the objective", experiment.name));
             exit = ExitCode::from(EXIT_JOB_FAILED);
         }
+
         clean_up(client, args, experiment, best_job.as_ref()).await?;
     }
+
     if !results.is_empty() {
         print_value(&Value::Array(results), args.output.output)?;
     }
@@ -201,10 +209,12 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         name: experiment.name.clone(),
         ..api::WatchRequest::default()
     };
+
     let spinner = Spinner::start(&format!("{}: Ctrl-C leaves it running", experiment.name));
     let mut last_progress = String::new();
     let mut last_printed = None::<Instant>;
     let mut has_shown_failure = false;
+
     let mut events = client.watch(request.clone()).await?;
     loop {
         let event = match events.next().await {
@@ -215,10 +225,12 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
                 continue;
             }
         };
+
         if event.r#type() == Type::Deleted {
             let message = format!("{} was deleted", experiment.name);
             return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         }
+
         let Some(object) = event.object else { continue };
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
         if let Some(failure) = object["status"]["firstFailure"].as_str()
@@ -230,9 +242,11 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
                 spinner.println(PACKAGES_ADVICE);
             }
         }
+
         if has_ended(&object) {
             return Ok(object);
         }
+
         let current = progress(&object);
         // Without a terminal, avoid printing a line for every trial.
         let is_due = stderr_is_terminal()

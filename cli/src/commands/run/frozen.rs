@@ -78,6 +78,7 @@ pub(super) fn freeze(
             ),
         )
     };
+
     // `-I` keeps the working directory off the path, because its modules are not installed
     // packages.
     let output =
@@ -86,12 +87,14 @@ pub(super) fn freeze(
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
+
     let text = String::from_utf8_lossy(&output.stdout);
     let listing: Listing = serde_json::from_str(text.lines().last().unwrap_or_default())
         .map_err(|error| failed(error.to_string()))?;
     for package in &listing.left_behind {
         print_message(format!("warning: the nodes do not get {package}"));
     }
+
     let version = &listing.python;
     let count = listing.requirements.len();
     let resolved = from_image(&format!("python:{version}"), &listing.requirements.join(", "));
@@ -100,6 +103,7 @@ pub(super) fn freeze(
     if !listing.local.is_empty() {
         description.push_str(&format!("; sent with the folder: {}", listing.local.join(", ")));
     }
+
     Ok(ResolvedEnvironment { description, local_packages: listing.packages, ..resolved })
 }
 

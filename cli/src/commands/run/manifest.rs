@@ -99,6 +99,7 @@ impl TrainingSpec {
         if !self.is_launcher {
             metadata["annotations"][LAUNCHER] = "agent".into();
         }
+
         // A number would be multiplied into the world size, even for a launcher that starts no
         // further processes.
         let processes = if self.is_launcher && self.gpus > 0 {
@@ -106,6 +107,7 @@ impl TrainingSpec {
         } else {
             self.processes.to_string()
         };
+
         let restart = match self.limits.restarts {
             // An error in the program ends the job. A rank that was killed, or lost with its node,
             // is restarted.
@@ -113,11 +115,13 @@ impl TrainingSpec {
             Some(0) => "Never",
             Some(_) => "OnFailure",
         };
+
         let worker = json!({
             "replicas": self.nodes,
             "restartPolicy": restart,
             "template": self.template(),
         });
+
         let mut manifest = json!({
             "apiVersion": "kubeflow.org/v1",
             "kind": "PyTorchJob",
@@ -127,10 +131,12 @@ impl TrainingSpec {
                 "pytorchReplicaSpecs": {"Worker": worker},
             },
         });
+
         if self.min_nodes < self.nodes {
             manifest["spec"]["elasticPolicy"] =
                 json!({"minReplicas": self.min_nodes, "maxReplicas": self.nodes});
         }
+
         if let Some(restarts) = self.limits.restarts {
             manifest["spec"]["runPolicy"]["backoffLimit"] = restarts.into();
         }
@@ -140,6 +146,7 @@ impl TrainingSpec {
         if let Some(seconds) = self.limits.ttl_seconds {
             manifest["spec"]["runPolicy"]["ttlSecondsAfterFinished"] = seconds.into();
         }
+
         manifest
     }
 
@@ -150,24 +157,29 @@ impl TrainingSpec {
             "image": self.environment.image,
             "command": command,
         });
+
         let variable =
             |(name, value): &(String, String)| json!({"name": name, "value": escape(value)});
         if !self.env.is_empty() {
             container["env"] = self.env.iter().map(variable).collect();
         }
+
         let mut limits = Map::new();
         if self.gpus > 0 && self.gpu_share.is_none() {
             limits.insert("nvidia.com/gpu".into(), self.gpus.into());
         }
+
         let sizes = [("cpu", &self.cpus), ("memory", &self.memory)];
         for (name, size) in sizes {
             if let Some(size) = size {
                 limits.insert(name.into(), size.as_str().into());
             }
         }
+
         if !limits.is_empty() {
             container["resources"] = json!({"limits": limits});
         }
+
         let mut template = json!({});
         for (name, text) in &self.environment.annotations {
             template["metadata"]["annotations"][name] = text.as_str().into();
@@ -178,10 +190,12 @@ impl TrainingSpec {
         if self.origin == JobOrigin::CommandLine {
             template["metadata"]["annotations"][ORIGIN] = JobOrigin::COMMAND_LINE.into();
         }
+
         if let Some(share) = self.gpu_share {
             template["metadata"]["annotations"][GPU_FRACTION] =
                 show_gpu_millis(share.into()).into();
         }
+
         if self.nodes > 1 {
             template["metadata"]["annotations"][SPREAD] = "true".into();
         }

@@ -43,6 +43,7 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
+
     if written.may_have_moved {
         let name = &job.name;
         let option = namespace_option(job);
@@ -53,9 +54,11 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         );
         return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
     }
+
     let history = RunHistory::of(global, &job.namespace, &job.name)?;
     let saved_root = history.files_folder();
     let folder = history.new_files_folder();
+
     // Programs may write secrets.
     DirBuilder::new().recursive(true).mode(0o700).create(&saved_root)?;
     let max_bytes = MAX_SAVED_BYTES.saturating_sub(size_of_tree(&saved_root)?);
@@ -68,6 +71,7 @@ pub(super) async fn save(client: &Client, global: &Global, job: &api::Ref) -> Re
         ));
         return Ok(());
     }
+
     let _ = fs::remove_dir_all(&folder);
     fetched.map(drop).map_err(|failure| {
         let name = &job.name;
@@ -104,6 +108,7 @@ pub(super) async fn report(client: &Client, job: &api::Ref, is_deleted: bool) {
         }
         _ => (format!("any files that {name} wrote"), Some(format!("{name}:PATH"))),
     };
+
     if is_deleted {
         print_message(format!(
             "warning: --rm deletes {files}; add `--fetch DIR` to keep them next time"

@@ -32,11 +32,13 @@ pub(super) async fn run(
         processes: 1,
         ..training
     };
+
     // Before the program starts, Ctrl-C deletes the job to release its resources.
     let interrupts = Interrupts::listen()?;
     let job = rerun::create(client, global, placeholder, explicit_name).await?;
     attachments.create_or_delete_job(client, &job).await?;
     let target = Target { kind: job.kind.clone(), name: job.name.clone() };
+
     let program = Exec {
         job: format!("{}/{}", job.kind, job.name),
         replica: None,
@@ -45,6 +47,7 @@ pub(super) async fn run(
         tty: true,
         command,
     };
+
     let ended = tokio::select! {
         running = wait::until_running(client, &job.namespace, &target) => match running {
             Ok(()) => exec::run(global, &program).await,
@@ -52,6 +55,7 @@ pub(super) async fn run(
         },
         () = interrupts.reached(1) => Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
+
     delete::delete(client, &job.namespace, &target, DeleteOptions::IMMEDIATE).await?;
     ended
 }

@@ -40,10 +40,12 @@ impl Record {
             .as_array()?;
         let mut command: Vec<String> =
             words.iter().filter_map(Value::as_str).map(unescape).collect();
+
         // The job of an interactive program only stores the program's name.
         if command == PLACEHOLDER_COMMAND {
             command = vec![program.to_owned()];
         }
+
         let is_interrupted = summary.phase == "Suspended";
         let transition_time = |kind: &str| {
             let mut conditions = job["status"]["conditions"].as_array()?.iter();
@@ -51,6 +53,7 @@ impl Record {
             let at = condition["lastTransitionTime"].as_str()?.parse::<jiff::Timestamp>().ok()?;
             u64::try_from(at.as_millisecond()).ok()
         };
+
         // The summary of a suspended job has no start or end time.
         let started = Some(summary.started_ms).filter(|at| *at > 0).unwrap_or(summary.created_ms);
         let ended = Some(summary.completed_ms).filter(|at| *at > 0);

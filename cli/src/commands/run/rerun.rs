@@ -47,6 +47,7 @@ pub(super) async fn create(
         None => EarlierRun::of_program(client, global, &training).await.ok().flatten(),
     };
     let resumable = resumable.filter(EarlierRun::is_unfinished);
+
     if let Some(EarlierRun { job, latest: Some(checkpoint), .. }) = &resumable {
         print_message(format!(
             "this run starts from the beginning; {0} has a checkpoint of step {1}, and `--resume \
@@ -54,6 +55,7 @@ pub(super) async fn create(
             job.name, checkpoint.step
         ));
     }
+
     let mut number = 1;
     let mut running = None;
     let mut other = None;
@@ -75,6 +77,7 @@ pub(super) async fn create(
             let job = reply.applied.into_iter().find_map(|applied| applied.r#ref);
             return Ok(job.unwrap_or_default());
         };
+
         let Some(job) = refusal.r#ref.clone().filter(|_| is_name_taken(&refusal.code)) else {
             return Err(refused(&manifest, &with_flags(reply.refused)));
         };
@@ -111,6 +114,7 @@ pub(super) async fn create(
             NameHolder::Active => drop(running.get_or_insert(job.name)),
             NameHolder::Other => drop(other.get_or_insert(job.name)),
         }
+
         number += 1;
         training.name = format!("{}-{number}", training.run);
     }

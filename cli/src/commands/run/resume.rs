@@ -62,6 +62,7 @@ impl EarlierRun {
                 // A numbered name may also be too long to be valid.
                 Ok(None) | Err(_) => break,
             };
+
             let options = JobOptions::of(&run.manifest);
             if options.run == Some(&*training.run)
                 && options.submit_dir == Some(&*training.directory)
@@ -70,6 +71,7 @@ impl EarlierRun {
                 newest = Some(run);
             }
         }
+
         Ok(newest)
     }
 
@@ -90,6 +92,7 @@ impl EarlierRun {
             Failure::refused(ErrorCode::NOT_FOUND, message)
         };
         fetch_existing(client, &job).await?.ok_or_else(missing)?;
+
         reopen::wait_until_stopped(client, &job).await?;
         let run = Self::fetch(client, job).await?.ok_or_else(missing)?;
         if !matches!(&*run.summary.phase, "Succeeded" | "Failed" | "Suspended") {
@@ -100,6 +103,7 @@ impl EarlierRun {
             );
             return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
         }
+
         if run.latest.is_none() {
             let message = format!(
                 "{name} has no checkpoint to resume from; a program saves them with \
@@ -107,6 +111,7 @@ impl EarlierRun {
             );
             return Err(Failure::refused(ErrorCode::NOT_FOUND, message));
         }
+
         Ok(run)
     }
 
@@ -161,6 +166,7 @@ pub(super) async fn program(
             })?
         }
     };
+
     let earlier = EarlierRun::prepare(client, job).await?;
     let options = JobOptions::of(&earlier.manifest);
     if let Some(directory) = options.submit_dir.filter(|path| *path != training.directory) {
@@ -170,13 +176,16 @@ pub(super) async fn program(
             earlier.job.name
         )));
     }
+
     if earlier.has_sent_folder() && training.folder.is_none() {
         training.folder = Some(folder::send(client, global, training.directory.as_ref()).await?);
     }
+
     training.name.clone_from(&earlier.job.name);
     if let Some(run) = options.run {
         run.clone_into(&mut training.run);
     }
+
     let mut document = training.manifest();
     reopen::request(&mut document);
     let manifest =
@@ -185,6 +194,7 @@ pub(super) async fn program(
     if !reply.refused.is_empty() {
         return Err(refused(&manifest, &with_flags(reply.refused)));
     }
+
     reply.applied.iter().for_each(show_warnings);
     earlier.confirm(client).await?;
     Ok(jobs_of(reply.applied))
@@ -214,15 +224,18 @@ pub(super) async fn manifests(
             }
             bytes.extend(format!("{document}\n").into_bytes());
         }
+
         let name = manifest.name.clone();
         let directory = manifest.directory.clone();
         updates.push(Manifest { name, bytes, directory, folder: sent });
     }
+
     if runs.is_empty() {
         return Err(Failure::usage(
             "--resume continues jobs, and the manifests have none with a name",
         ));
     }
+
     let mut jobs = Vec::new();
     for manifest in &updates {
         let reply = submit(client, manifest, &global.namespace, ApplyOptions::default()).await?;
@@ -232,6 +245,7 @@ pub(super) async fn manifests(
         reply.applied.iter().for_each(show_warnings);
         jobs.extend(jobs_of(reply.applied));
     }
+
     for run in &runs {
         run.confirm(client).await?;
     }

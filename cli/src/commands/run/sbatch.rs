@@ -50,11 +50,13 @@ impl Translation {
             Some(name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-"))
         });
         self.rename("--nodes", "--nodes", |range| Some(range.replace('-', ":")));
+
         let total_tasks = self.take("--ntasks", |text| per_node(count(text)?));
         let tasks = self.take("--ntasks-per-node", count).or(total_tasks).unwrap_or(1);
         if tasks > 1 {
             self.add("--nproc-per-node", tasks.to_string());
         }
+
         let gpus = self
             .take("--gres", |text| Gpus::parse(text.strip_prefix("gpu:")?, Some))
             .or_else(|| self.take("--gpus-per-node", |text| Gpus::parse(text, Some)))
@@ -62,21 +64,25 @@ impl Translation {
             .or_else(|| {
                 self.take("--gpus-per-task", |text| Gpus::parse(text, |n| n.checked_mul(tasks)))
             });
+
         if let Some(gpus) = gpus {
             self.add("--gpus", gpus.per_node.to_string());
             if let Some(model) = gpus.model {
                 self.add("--gpu-model", model);
             }
         }
+
         self.rename("--cpus-per-task", "--cpus", |text| {
             Some(count(text)?.checked_mul(tasks)?.to_string())
         });
+
         // The default unit is megabytes, and 0 means all memory.
         self.rename("--mem", "--memory", |size| match size.parse::<u64>() {
             Ok(0) => None,
             Ok(megabytes) => Some(format!("{megabytes}M")),
             Err(_) => same(size),
         });
+
         self.rename("--time", "--time", same);
         self.rename("--signal", "--signal", |signal| signal.rsplit(':').next().and_then(same));
         self.rename("--array", "--array", same);
@@ -87,6 +93,7 @@ impl Translation {
         self.rename("--export", "--export", |value| {
             Some(value.to_ascii_lowercase()).filter(|value| value == "all" || value == "none")
         });
+
         self.rename("--nodelist", "--node-selector", |name| {
             (!name.contains([',', '['])).then(|| format!("kubernetes.io/hostname={name}"))
         });

@@ -108,6 +108,7 @@ impl Scheduling {
                 .map_err(|problem| problems.push(format!("--array {text}: {problem}")))
                 .ok()
         });
+
         let mut after = Vec::new();
         for text in &flags.after {
             match text.parse::<Dependency>() {
@@ -125,6 +126,7 @@ impl Scheduling {
                 Err(error) => problems.push(format!("--after: {error}")),
             }
         }
+
         for (option, name) in [("--queue", &flags.queue), ("--priority", &flags.priority)] {
             if let Some(name) =
                 name.as_ref().filter(|name| !is_dns1123_subdomain(name) || !is_label_value(name))
@@ -135,6 +137,7 @@ impl Scheduling {
                 ));
             }
         }
+
         Self {
             array,
             after,

@@ -98,6 +98,7 @@ pub(super) fn training(
         directory.to_owned()
     });
     let mut program = Program::new(&flags.command, flags.module.as_deref());
+
     // With an image, the script may be one of the image's files.
     let has_no_image = flags.image.is_none() && directory.is_dir();
     let script = program.script(&directory).filter(|script| has_no_image && !script.exists());
@@ -107,6 +108,7 @@ pub(super) fn training(
             script.display()
         ));
     }
+
     let outside = program.script(&directory).and_then(|script| std::fs::canonicalize(script).ok());
     if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(&directory)) {
         problems.push(format!(
@@ -116,6 +118,7 @@ pub(super) fn training(
             directory.display()
         ));
     }
+
     let is_launcher = muster_kinds::is_launcher(&program.command);
     if let Some(number) = flags.nproc_per_node.as_ref()
         && is_launcher
@@ -126,6 +129,7 @@ pub(super) fn training(
              to it instead"
         ));
     }
+
     if let Some(number) = flags.nproc_per_node.as_ref()
         && flags.pty
     {
@@ -134,6 +138,7 @@ pub(super) fn training(
              says how many GPUs it has, and torchrun starts processes there"
         ));
     }
+
     let per_gpu = program.python().is_some() && !is_launcher;
     let selection = Selection::read(flags, cluster_nodes, &mut problems);
     let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
@@ -146,16 +151,19 @@ pub(super) fn training(
     if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
         problems.push(format!("--name: {}", NameError::Label(name.clone())));
     }
+
     let limits = Limits::read(flags, &mut problems).with_self_deletion(args.detach && args.rm);
     let resolved =
         environment::find(flags, program.interpreter(), &directory, is_shared, &mut problems);
     if !problems.is_empty() {
         return Err(Failure::usage(problems.join("\n")));
     }
+
     hints::print(flags, &directory);
     if let Some(message) = default_gpus.describe(gpus) {
         print_message(message);
     }
+
     let is_local = is_shared
         && !cluster_nodes.is_empty()
         && cluster_nodes.iter().all(LabelledNode::is_this_machine);
@@ -166,6 +174,7 @@ pub(super) fn training(
         Some(project) if !project.is_installed() => print_message("`uv sync` installs it"),
         _ => {}
     }
+
     let resolved = match resolved.prefix.as_deref().filter(|_| !is_shared) {
         Some(prefix) => frozen::freeze(prefix, &directory, &resolved.description)?,
         None => resolved,
@@ -176,11 +185,13 @@ pub(super) fn training(
         // they build.
         "python3".clone_into(&mut program.command[0]);
     }
+
     let name = flags.name.clone().unwrap_or_else(|| match scheduling.array {
         // An array is a job of another kind, and one name for two jobs would be ambiguous.
         Some(_) => format!("{}-array", program.name()),
         None => program.name(),
     });
+
     Ok(TrainingSpec {
         run: name.clone(),
         name,
@@ -248,6 +259,7 @@ pub(super) async fn print(
         ),
         None => (nodes::this_machine(), KnownNames::default()),
     };
+
     let training = training(args, &cluster_nodes, &known, true)?;
     if !training.attachments.secret_variables.is_empty() {
         let name = &training.attachments.own_secret;
@@ -255,6 +267,7 @@ pub(super) async fn print(
             "the manifest needs the Secret {name}, which is not created or printed"
         ));
     }
+
     let manifest = match search {
         Some(search) => search.manifest(&SearchSpec::name(args, &training), &training),
         None => training.manifest(),
@@ -262,6 +275,7 @@ pub(super) async fn print(
     if let Some(client) = client {
         check(&client, global, &manifest).await?;
     }
+
     let format = if args.output.output == Format::Json { Format::Json } else { Format::Yaml };
     print_value(&manifest, format)
 }

@@ -39,6 +39,7 @@ impl SearchSpec {
         if flags.parameters.is_empty() {
             return Ok(None);
         }
+
         let mut parameters = Vec::<Parameter>::new();
         let mut problems = Vec::new();
         for text in &flags.parameters {
@@ -50,12 +51,14 @@ impl SearchSpec {
                 Err(problem) => problems.push(format!("--search {text}: {problem}")),
             }
         }
+
         let metrics: Vec<&String> = metric_names(flags).collect();
         if flags.minimize.is_empty() && flags.maximize.is_empty() {
             problems.push(
                 "--search needs a goal, such as --minimize loss or --maximize accuracy".into(),
             );
         }
+
         for (index, name) in metrics.iter().enumerate() {
             if name.trim().is_empty()
                 || name.contains([',', '='])
@@ -66,9 +69,11 @@ impl SearchSpec {
                 ));
             }
         }
+
         if !problems.is_empty() {
             return Err(Failure::usage(problems.join("\n")));
         }
+
         let wanted = u64::from(flags.trials.unwrap_or(DEFAULT_TRIALS));
         let size = parameters.iter().try_fold(1_u64, |size, next| size.checked_mul(next.count?));
         let default =
@@ -95,9 +100,11 @@ impl SearchSpec {
                 annotations[key] = value;
             }
         }
+
         if let Some(metadata) = job["metadata"].as_object_mut() {
             metadata.shift_remove("name");
         }
+
         let pod = &mut job["spec"]["pytorchReplicaSpecs"]["Worker"]["template"]["spec"];
         let container = &mut pod["containers"][0];
         self.parameters.iter().for_each(|parameter| parameter.pass_to(container));
@@ -108,6 +115,7 @@ impl SearchSpec {
                 annotations[key] = names.join(", ").into();
             }
         }
+
         let metrics: Vec<&String> = metric_names(&self.flags).collect();
         let strategies = metrics.iter().map(|name| json!({"name": name, "value": "latest"}));
         let names = self.parameters.iter().map(|parameter| &parameter.name);
@@ -133,6 +141,7 @@ impl SearchSpec {
         if self.flags.stop_early {
             spec["earlyStopping"] = json!({"algorithmName": "medianstop"});
         }
+
         json!({
             "apiVersion": "kubeflow.org/v1beta1",
             "kind": "Experiment",
@@ -153,10 +162,12 @@ impl SearchSpec {
         if args.detach && args.rm {
             print_message("warning: --rm has no effect on a search with --detach");
         }
+
         let lock = rerun::lock_names(global).await?;
         let stem = Self::name(args, training);
         let namespace = &global.namespace;
         let mut name = stem.clone();
+
         let mut number = 1;
         let earlier = loop {
             let earlier = Earlier::fetch(client, namespace, &name).await?;
@@ -169,6 +180,7 @@ impl SearchSpec {
             if earlier.as_ref().is_none_or(is_replaced) {
                 break earlier;
             }
+
             let taken = format!("the experiment {name} is still running, or is another program's");
             if args.program.name.is_some() {
                 let advice = format!(
@@ -179,16 +191,19 @@ impl SearchSpec {
                     format!("{taken}; {advice}"),
                 ));
             }
+
             print_message(taken);
             number += 1;
             name = format!("{stem}-{number}");
         };
+
         let manifest = Manifest {
             name: format!("the search {name}"),
             bytes: self.manifest(&name, training).to_string().into_bytes(),
             directory: training.directory.clone().into(),
             folder: None,
         };
+
         if let Some(earlier) = earlier {
             let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
             let mut refusals = submit(client, &manifest, namespace, options).await?.refused;
@@ -198,16 +213,19 @@ impl SearchSpec {
             }
             earlier.replace(client, global).await?;
         }
+
         let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
         let reply = submit(client, &manifest, namespace, options).await?;
         drop(lock);
         if !reply.refused.is_empty() {
             return Err(refused(&manifest, &with_flags(reply.refused)));
         }
+
         reply.applied.iter().for_each(show_warnings);
         let created =
             reply.applied.into_iter().find_map(|applied| applied.r#ref).unwrap_or_default();
         training.attachments.create_or_delete_job(client, &created).await?;
+
         let ranges: Vec<&str> =
             self.parameters.iter().map(|parameter| &*parameter.description).collect();
         print_message(format!(
@@ -216,6 +234,7 @@ impl SearchSpec {
             self.algorithm,
             ranges.join("; ")
         ));
+
         experiment::follow_all(client, args, &[created]).await
     }
 }

@@ -30,6 +30,7 @@ impl Selection {
         let values_of = |key: &str| -> BTreeSet<String> {
             nodes.iter().filter_map(|node| node.labels.get(key).cloned()).collect()
         };
+
         let mut selection = Self::default();
         for text in &flags.node_selector {
             let Some((key, value)) = text.split_once('=') else {
@@ -48,6 +49,7 @@ impl Selection {
                 problems.push(format!("--node-selector {text}: {key} can have only one value"));
             }
         }
+
         let known = values_of(GPU_MODEL_LABEL);
         for model in &flags.gpu_model {
             let matching: Vec<String> =
@@ -61,6 +63,7 @@ impl Selection {
                 problems.push(format!("--gpu-model {model}: no ready node has such a GPU{known}"));
             }
         }
+
         if are_labels_known && selection.sizes(nodes).is_empty() {
             problems.push(
                 "no ready node satisfies all of --node-selector and --gpu-model; `muster get nodes \
@@ -68,6 +71,7 @@ impl Selection {
                     .to_owned(),
             );
         }
+
         selection
     }
 

@@ -46,6 +46,7 @@ impl Size {
             Some(_) => Some(1),
             None => parse_count("--gpus", gpu_text, 0, problems).map(u64::from),
         };
+
         let max_gpus = node.map_or(u64::MAX, |node| node.gpus);
         if let Some(gpus) = gpu_text
             && requested_gpus > Some(max_gpus)
@@ -57,9 +58,11 @@ impl Size {
             problems
                 .push(format!("--gpus {gpus}: {}; {advice}", describe_shortage(max_gpus, nodes)));
         }
+
         let available_gpus = requested_gpus.or(node.map(|node| node.gpus)).unwrap_or(0);
         let processes =
             processes(&ProcessRequest { flags, node, available_gpus, per_gpu, nodes }, problems);
+
         // With an explicit number of processes, the remaining GPUs are left to other jobs.
         let is_number =
             flags.nproc_per_node.as_deref().is_some_and(|text| text.parse::<u32>().is_ok());
@@ -317,6 +320,7 @@ mod tests {
              --cpus -1: write a number of cores, such as 4 or 0.5\n\
              --memory 16: write a number with its unit, such as 16G or 500M"
         );
+
         for (options, gpus, expected) in [
             (
                 &[("nproc", "8")][..],

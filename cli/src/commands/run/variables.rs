@@ -47,6 +47,7 @@ fn parse_file(
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
         let line = line.strip_prefix("export ").unwrap_or(line);
         if is_name(line) {
             // As in Docker, a bare name takes its value from this shell, if it is set.
@@ -55,6 +56,7 @@ fn parse_file(
             }
             continue;
         }
+
         let pair = line.split_once('=');
         let location = format!("--env-file {}, line {}", file.display(), index + 1);
         match pair.map(|(name, value)| (name.trim(), unquote(value.trim()))) {

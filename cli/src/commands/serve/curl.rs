@@ -41,12 +41,14 @@ pub(super) async fn command(
     if let Some(file) = write_settings(client, global, url).await? {
         words.extend(["-K".to_owned(), file.display().to_string()]);
     }
+
     let has_proxy = ["http_proxy", "all_proxy", "ALL_PROXY"]
         .iter()
         .any(|name| std::env::var_os(name).is_some());
     if has_proxy && url.starts_with("http://") {
         words.extend(["--noproxy".to_owned(), "*".to_owned()]);
     }
+
     // Asking with curl also shows whether the command will work.
     let answer = tokio::process::Command::new("curl")
         .args(&words[1..])
@@ -55,16 +57,19 @@ pub(super) async fn command(
         .stdin(Stdio::null())
         .output()
         .await;
+
     if let Some(failed) = answer.as_ref().ok().filter(|answer| !answer.status.success()) {
         let reason = String::from_utf8_lossy(&failed.stderr);
         print_message(format!("warning: {name} cannot be called from here: {}", reason.trim()));
     }
+
     let example =
         answer.ok().and_then(|answer| serde_json::from_slice::<Example>(&answer.stdout).ok());
     let example = example.filter(|example| example.path.starts_with('/')).unwrap_or_else(|| {
         Example { path: format!("/v1/models/{name}:predict"), body: json!({"instances": [[0]]}) }
     });
     let curl = |arguments: &[&str]| format!("{} {}", shell_line(&words), shell_line(arguments));
+
     let target = format!("{url}{}", example.path);
     Ok(match example.body {
         Value::Null => {
@@ -87,6 +92,7 @@ async fn write_settings(
     if scheme == "http" && (global.token_file.is_none() || is_notebook) {
         return Ok(None);
     }
+
     let address = rest.split('/').next().unwrap_or(rest);
     let folder = config_folder().map_or_else(|| data_dir(global), Ok)?;
     let stem = address.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
@@ -95,6 +101,7 @@ async fn write_settings(
         let written = write_private(&file, text);
         written.map(|()| file).map_err(|error| Failure::usage(error.to_string()))
     };
+
     let proof = proof(global)?;
     let mut options = vec![match &proof {
         Proof::Token(token) => ("header", format!("Authorization: Bearer {token}")),
@@ -104,6 +111,7 @@ async fn write_settings(
         let authority = write("ca.pem", &authority(client, &proof).await?)?;
         options.push(("cacert", authority.display().to_string()));
     }
+
     let lines = options.iter().map(|(name, value)| format!("{name} = {}\n", json!(value)));
     write("curl", &lines.collect::<String>()).map(Some)
 }

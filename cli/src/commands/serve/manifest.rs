@@ -48,6 +48,7 @@ impl<'a> Service<'a> {
                 ));
             }
         }
+
         secrets.extend((!variables.is_empty()).then(|| format!("{name}-storage")));
         if secrets.len() > 1 {
             problems.push("--secret: name either one Secret, or variables".to_owned());
@@ -55,6 +56,7 @@ impl<'a> Service<'a> {
         if args.max_replicas.is_some_and(|max| max < args.min_replicas.max(1)) {
             problems.push("--max-replicas must be at least 1 and --min-replicas".to_owned());
         }
+
         if problems.is_empty() {
             Ok(Self { name, args, secret: secrets.pop(), variables })
         } else {
@@ -73,15 +75,18 @@ impl<'a> Service<'a> {
                 annotations.insert("serving.muster.dev/requested-at", now.as_millis().to_string())
             }
         };
+
         if !args.packages.is_empty() {
             annotations.insert(PACKAGES, args.packages.join(", "));
         }
+
         let gpus = args.gpus.filter(|gpus| *gpus > 0).map(|gpus| gpus.to_string());
         let amounts = [("cpu", &args.cpus), ("memory", &args.memory), ("nvidia.com/gpu", &gpus)];
         let limits: BTreeMap<&str, &String> = amounts
             .into_iter()
             .filter_map(|(name, amount)| Some((name, amount.as_ref()?)))
             .collect();
+
         let mut predictor = json!({
             "annotations": annotations,
             "minReplicas": args.min_replicas,
@@ -95,6 +100,7 @@ impl<'a> Service<'a> {
         if !limits.is_empty() {
             predictor["model"]["resources"] = json!({"requests": limits, "limits": limits});
         }
+
         if let Some(percent) = args.canary {
             predictor["canaryTrafficPercent"] = percent.into();
         }
@@ -102,6 +108,7 @@ impl<'a> Service<'a> {
         if let Some(secret) = &self.secret {
             metadata["annotations"] = json!({"serving.kserve.io/storageSecretName": secret});
         }
+
         json!({"apiVersion": API_VERSION, "kind": SERVICE_KIND, "metadata": metadata, "spec": {"predictor": predictor}})
     }
 

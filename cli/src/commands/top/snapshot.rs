@@ -111,6 +111,7 @@ impl Snapshot {
                     ResourceUsage::between(before.and_then(|before| before.usage.as_ref()), now)
                 }),
             });
+
             for rank in &node.replicas {
                 let old = before.and_then(|before| {
                     let is_same_replica = |old: &&api::ReplicaUsage| {
@@ -118,18 +119,21 @@ impl Snapshot {
                     };
                     before.replicas.iter().find(is_same_replica)?.usage.as_ref()
                 });
+
                 let now = rank.usage.clone().unwrap_or_default();
                 let rank_now = Rank {
                     name: rank.replica.clone(),
                     node: node.name.clone(),
                     used: ResourceUsage::between(old, &now),
                 };
+
                 let is_owner = |job: &&mut Job| Some(&job.job) == rank.job.as_ref();
                 if let Some(job) = jobs.iter_mut().find(is_owner) {
                     job.ranks.push(rank_now);
                 }
             }
         }
+
         Self { usage, nodes, jobs }
     }
 
@@ -241,17 +245,20 @@ mod tests {
             memory: 1 << 30,
             memory_total: 8 << 30,
         };
+
         let usage = api::Usage {
             at_ms,
             cpu_ms,
             memory: 3 << 29,
             gpus: vec![gpu(0, Some(87)), gpu(1, None)],
         };
+
         let rank = api::ReplicaUsage {
             job: Some(job),
             replica: "worker-0".into(),
             usage: Some(usage.clone()),
         };
+
         let capacity = [("cpu".to_owned(), 8000), ("memory".to_owned(), 16 << 30)];
         let node = api::NodeUsage {
             name: "box".into(),
@@ -259,6 +266,7 @@ mod tests {
             usage: Some(usage),
             replicas: vec![rank],
         };
+
         let silent = api::NodeUsage { name: "old".into(), ..Default::default() };
         let job = |job: api::Ref, phase: &str, detail: &str| api::ActiveJob {
             job: Some(job),
@@ -268,6 +276,7 @@ mod tests {
                 ..Default::default()
             }),
         };
+
         let waiting = api::Ref { name: "next".into(), ..Default::default() };
         let train = node.replicas[0].job.clone().unwrap_or_default();
         api::GetUsageReply {

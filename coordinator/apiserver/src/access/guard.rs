@@ -290,6 +290,7 @@ mod tests {
             grants: Arc::new([viewer]),
             rules: [].into(),
         };
+
         let cases = [
             ("/muster.v1.Peers/Deliver", [true, false, false, false]),
             ("/muster.v1.Agents/Session", [false, true, false, false]),
@@ -306,6 +307,7 @@ mod tests {
             ("/muster.v1.Muster/Apply", [false, false, false, true]),
             ("/muster.v1.Other/Thing", [false, false, false, true]),
         ];
+
         for (path, expected) in cases {
             let is_allowed = |caller: &Caller| authorize_service(caller, path).is_ok();
             let found = [

@@ -162,6 +162,7 @@ impl Rbac {
                 objects.push((key, value));
             }
         }
+
         for (key, role) in &objects {
             let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array();
             let is_aggregated = |candidate: &&(&ObjectKey, Value)| {
@@ -170,6 +171,7 @@ impl Rbac {
                     && candidate.0 != *key
                     && selectors.into_iter().flatten().any(|selector| selects(selector, labels))
             };
+
             let parts =
                 objects.iter().filter(is_aggregated).flat_map(|(_, part)| part["rules"].as_array());
             let own = if selectors.is_none() { role["rules"].as_array() } else { None };
@@ -184,6 +186,7 @@ impl Rbac {
                 roles.insert((&key.namespace, &key.name), rules.map(rule).collect());
             }
         }
+
         for (key, binding) in &objects {
             let namespace = Namespace::new(key.namespace.as_str()).ok();
             let role = &binding["roleRef"]["name"];
@@ -195,6 +198,7 @@ impl Rbac {
             } else {
                 None
             };
+
             let permissions = match (built_in, roles.get(&(role_namespace, role))) {
                 (Some(role), _) => Permissions::Role(role),
                 (None, Some(rules)) => Permissions::Rules(rules.clone()),
@@ -211,6 +215,7 @@ impl Rbac {
                 // A binding grants nothing while its role does not exist.
                 (None, None) => continue,
             };
+
             let subject = |subject: &Value| {
                 let name = subject["name"].as_str()?;
                 Some(match subject["kind"].as_str()? {
@@ -221,10 +226,12 @@ impl Rbac {
                     _ => name.to_owned(),
                 })
             };
+
             let subjects = binding["subjects"].as_array().into_iter().flatten();
             let subjects = subjects.filter_map(subject).collect();
             bindings.push(Binding { namespace, subjects, permissions });
         }
+
         Self { bindings, accounts }
     }
 
@@ -349,10 +356,12 @@ mod tests {
             ("rolebindings", "team", "later", bind("Role", "missing", account)),
             ("roles", "team", "reads", rules),
         ]);
+
         let team = Namespace::new("team").unwrap();
         let grants = rbac.grants("ada", &[]);
         assert_eq!(Grant::role_in(&grants, Some(&team)), Some(AccessRole::Editor));
         assert_eq!(Grant::role_in(&grants, None), Some(AccessRole::Editor), "not an admin");
+
         let bot = rbac.rules(&account_user("team", "bot"), &[]);
         let action = Action {
             verb: "get",
@@ -362,6 +371,7 @@ mod tests {
             namespace: Some(&team),
         };
         assert!(bot.len() == 1 && bot[0].allows(action));
+
         let others = [
             Action { verb: "delete", ..action },
             Action { resource: "pods", ..action },

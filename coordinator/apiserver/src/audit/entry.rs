@@ -85,6 +85,7 @@ impl Entry {
             code: String::new(),
             dry_run: false,
         };
+
         let attempted = Vec::new();
         let applied = Vec::new();
         let is_authenticated = false;

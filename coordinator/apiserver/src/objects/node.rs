@@ -25,6 +25,7 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
         NodePhase::Ready { since } => (true, since),
         NodePhase::Unreachable { since } => (false, since),
     };
+
     let reserved = state.reserved(id);
     let mut object = json!({
         "apiVersion": "v1",
@@ -54,6 +55,7 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
             "nodeInfo": node_info(node),
         },
     });
+
     let shared: Vec<String> = state.shared_gpus(id).free().map(show_gpu_millis).collect();
     if !shared.is_empty() {
         object["status"]["freeGpuShares"] = json!(shared);
@@ -64,6 +66,7 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
     if !node.all_reduces.is_empty() {
         object["status"]["allReduces"] = json!(node.all_reduces);
     }
+
     Some(with_version(object, state.tables().nodes.version(&id)))
 }
 

@@ -90,6 +90,7 @@ fn pending_pod(
     if job.gang.parallelism.is_some_and(|parallelism| id.rank.0 >= parallelism) {
         return None;
     }
+
     let mut annotations = job.gang.role(role).pod.annotations.clone();
     annotations.insert(RANK.into(), id.rank.to_string());
     let metadata = json!({
@@ -101,6 +102,7 @@ fn pending_pod(
         "annotations": annotations,
         "ownerReferences": owner_references(job),
     });
+
     // Report a missing reference as the kubelet does. A missing claim is the exception: Kubernetes
     // does not schedule such a pod either.
     let is_missing_claim = |lack: &MissingRef| matches!(lack, MissingRef::Object { source, .. } if source.kind == SourceKind::PersistentVolumeClaim);
@@ -120,6 +122,7 @@ fn pending_pod(
         }
         _ => Value::Null,
     };
+
     Some(json!({
         "apiVersion": "v1",
         "kind": "Pod",
@@ -205,6 +208,7 @@ fn container(container: &ContainerSpec) -> Value {
             rendered[field] = json!(values);
         }
     }
+
     if let Some(directory) = &container.working_dir {
         rendered["workingDir"] = directory.as_str().into();
     }
@@ -229,8 +233,10 @@ fn container(container: &ContainerSpec) -> Value {
                 json!({"name": variable.name, "valueFrom": {field: reference}})
             }
         });
+
         rendered["env"] = env.collect();
     }
+
     if !container.env_from.is_empty() {
         let from = container.env_from.iter().map(|from| {
             let field = match from.source.kind {
@@ -242,6 +248,7 @@ fn container(container: &ContainerSpec) -> Value {
         });
         rendered["envFrom"] = from.collect();
     }
+
     if !container.ports.is_empty() {
         let ports = container
             .ports
@@ -249,6 +256,7 @@ fn container(container: &ContainerSpec) -> Value {
             .map(|port| json!({"name": port.name, "containerPort": port.port}));
         rendered["ports"] = ports.collect();
     }
+
     let mut resources = serde_json::Map::new();
     for (field, amounts) in [("requests", &container.requests), ("limits", &container.limits)] {
         let amounts: serde_json::Map<String, Value> = amounts
@@ -259,6 +267,7 @@ fn container(container: &ContainerSpec) -> Value {
             resources.insert(field.into(), amounts.into());
         }
     }
+
     rendered["resources"] = resources.into();
     rendered
 }
@@ -278,6 +287,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let index = job.gang.place(id.rank).map_or(0, |(_, index)| index);
     let reference = pod_ref(job, replica, id);
     let labels = replica_labels(&job.key, &job.gang, id.rank);
+
     let mut annotations = role.pod.annotations.clone();
     annotations.extend([
         (ATTEMPT.into(), replica.fence.attempt.to_string()),
@@ -285,6 +295,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
         (RANK.into(), id.rank.to_string()),
         (ROLE_INDEX.into(), index.to_string()),
     ]);
+
     let node = state.node(replica.node);
     let phase = match &replica.phase {
         ReplicaPhase::Assigned | ReplicaPhase::Ready { .. } => "Pending",
@@ -292,18 +303,21 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
         ReplicaPhase::Exited { exit, .. } if exit.status.is_success() => "Succeeded",
         ReplicaPhase::Exited { .. } => "Failed",
     };
+
     let stopping = matches!(gang.phase, GangPhase::Stopping { .. })
         || matches!(replica.index_phase(), Some(IndexPhase::Stopping { .. }));
     let placed = replica.index.as_ref().map(|index| index.since);
     let mut spec = spec(role, job);
     spec["priority"] = gang.admission.as_ref().map_or(0, |admission| admission.priority).into();
     spec["nodeName"] = node.map(|node| node.name.as_str()).into();
+
     let is_running = matches!(replica.phase, ReplicaPhase::Running { .. });
     let is_ready = is_ready(role, replica) == Some(true);
     let running_since = match &replica.phase {
         ReplicaPhase::Running { since } => Some(*since),
         _ => None,
     };
+
     let container_status = |container: &ContainerSpec, ready: bool, state: Value| {
         json!({
             "name": container.name,
@@ -315,6 +329,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
             "state": state,
         })
     };
+
     let main = role.pod.main_container();
     let sidecars = role.pod.containers.iter().filter(|container| container.name != main.name);
     // Sidecars have no state of their own: they start and stop with the main container.
@@ -328,10 +343,12 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     ))
     .chain(sidecars)
     .collect();
+
     if job.gang.is_service() && matches!(gang.phase, GangPhase::Backoff { .. }) {
         let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
         statuses[0]["lastState"] = std::mem::replace(&mut statuses[0]["state"], waiting);
     }
+
     let mut is_reached = replica.phase != ReplicaPhase::Assigned;
     let init_statuses = role.pod.init_containers.iter().map(|init| {
         let state = match replica.phase.exit().map(|exit| &exit.status) {
@@ -344,6 +361,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
         };
         container_status(init, is_reached, state)
     });
+
     let init_statuses: Vec<Value> = init_statuses.collect();
     let condition = |kind: &str, is_true: bool| {
         json!({
@@ -352,6 +370,7 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
             "lastTransitionTime": rfc3339(running_since.unwrap_or(job.created)),
         })
     };
+
     Some(json!({
         "apiVersion": "v1",
         "kind": "Pod",

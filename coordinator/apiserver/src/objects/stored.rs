@@ -118,6 +118,7 @@ pub fn objects_of(
         let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         objects_by_name.insert((String::new(), name), object);
     }
+
     if resource.source() == Source::Namespaces {
         let tables = state.tables();
         let used = state.job_namespaces().map(Namespace::as_str);
@@ -128,6 +129,7 @@ pub fn objects_of(
             ((String::new(), name.to_owned()), implied_namespace(resource, name, cluster))
         }));
     }
+
     let overview = Overview::has_status(resource).then(|| Overview::of(state));
     for (key, _) in stored {
         if let Some(mut object) = stored_object(state, resource, key) {
@@ -137,5 +139,6 @@ pub fn objects_of(
             objects_by_name.insert((key.namespace.clone(), key.name.clone()), object);
         }
     }
+
     objects_by_name.into_values().collect()
 }

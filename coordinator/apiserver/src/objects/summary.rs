@@ -30,6 +30,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         succeeded: tally.succeeded,
         failed: tally.failed,
     });
+
     let pending = if state.is_pending(id) { leader.waits.get(id) } else { None };
     let pending = pending.as_ref();
     let admission = gang.admission.as_ref();
@@ -40,6 +41,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
             admission.map(|terms| terms.priority),
         ),
     };
+
     let reader = Reader::Namespace(&job.key.namespace);
     Some(wire::JobSummary {
         user: job.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -94,6 +96,7 @@ fn detail(
         return "managed by another controller (runPolicy.managedBy); Muster does nothing about it"
             .into();
     }
+
     let message_of = |kind: ConditionType| {
         let found = status.conditions.iter().find(|condition| condition.kind == kind);
         found.map(|condition| condition.message.clone()).unwrap_or_default()
@@ -104,6 +107,7 @@ fn detail(
     if job.deleting.is_some() && gang.phase == GangPhase::Released {
         return deletion_detail(job);
     }
+
     match (status.phase, gang.phase) {
         (JobPhase::Failed, _) => message_of(ConditionType::Failed),
         (JobPhase::Succeeded, _) => message_of(ConditionType::Succeeded),

@@ -19,6 +19,7 @@ impl Overview {
                 (fault.name(), QueueWait::Inactive { queue: name.clone(), fault }.to_string())
             })
         };
+
         object["status"] = match key.resource.as_str() {
             CLUSTER_QUEUES => {
                 let name = QueueName(key.name.clone());

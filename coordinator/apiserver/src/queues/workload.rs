@@ -32,6 +32,7 @@ pub fn workload_object(state: &State, waits: &PendingReasons, id: JobId) -> Opti
     if let Some(name) = policy.queue.as_deref().or(queue.map(|_| DEFAULT_QUEUE)) {
         spec["queueName"] = name.into();
     }
+
     if let Some(name) = &policy.workload_priority_class {
         spec["priorityClassRef"] =
             json!({"group": "kueue.x-k8s.io", "kind": "WorkloadPriorityClass", "name": name});
@@ -39,14 +40,17 @@ pub fn workload_object(state: &State, waits: &PendingReasons, id: JobId) -> Opti
         spec["priorityClassRef"] =
             json!({"group": "scheduling.k8s.io", "kind": "PriorityClass", "name": name});
     }
+
     if let Some(limit) = policy.execution_limit {
         spec["maximumExecutionTimeSeconds"] = (limit.0 / 1000).into();
     }
+
     let wait = match &pending {
         Some(pending) => (pending.cause.name(), pending_message(state, job, pending)),
         None if status.phase == JobPhase::Suspended => ("Suspended", "the job is suspended".into()),
         None => ("PendingEvaluation", Wait::NotTriedYet.to_string()),
     };
+
     let suffix: String = job.uid.0.chars().take(5).collect();
     let workload = json!({
         "apiVersion": API_VERSION,
@@ -62,6 +66,7 @@ pub fn workload_object(state: &State, waits: &PendingReasons, id: JobId) -> Opti
         "spec": spec,
         "status": workload_status(job, gang, status, wait),
     });
+
     Some(with_version(workload, Some(state.job_version(id))))
 }
 
@@ -76,6 +81,7 @@ fn workload_status(job: &Job, gang: &Gang, status: &JobStatus, wait: (&str, Stri
             "lastTransitionTime": rfc3339(at),
         })
     };
+
     let mut rendered = json!({});
     let mut conditions = Vec::new();
     let has_finished = status.phase.is_final();
@@ -94,17 +100,20 @@ fn workload_status(job: &Job, gang: &Gang, status: &JobStatus, wait: (&str, Stri
     } else if !has_finished {
         conditions.push(condition("QuotaReserved", false, wait.0, &wait.1, gang.since));
     }
+
     if let Some(preemption) = gang.preemption.as_ref().filter(|found| found.ranks.is_empty()) {
         let cause = format!("{:?}", preemption.cause);
         let message = "the job gave up its place";
         conditions.push(condition("Evicted", true, "Preempted", message, preemption.at));
         conditions.push(condition("Preempted", true, &cause, message, preemption.at));
     }
+
     if has_finished {
         let reason = if status.phase == JobPhase::Succeeded { "Succeeded" } else { "Failed" };
         let at = status.completed.unwrap_or(gang.since);
         conditions.push(condition("Finished", true, reason, "the job has ended", at));
     }
+
     if let Some(run_time) = status.run_time.filter(|run_time| run_time.earlier.0 > 0) {
         rendered["accumulatedPastExecutionTimeSeconds"] = (run_time.earlier.0 / 1000).into();
     }

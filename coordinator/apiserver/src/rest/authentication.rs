@@ -56,11 +56,13 @@ fn impersonate(
             Some(name) => Err(ApiStatus::bad_request(format!("{name} needs Impersonate-User"))),
         };
     };
+
     let supported = ["impersonate-user", "impersonate-group"];
     if let Some(other) = header_names.find(|name| !supported.contains(&name.as_str())) {
         let message = format!("{other}: only users and groups can be impersonated");
         return Err(ApiStatus::bad_request(message));
     }
+
     let user = user.to_str().ok().filter(|user| !user.is_empty());
     let user = user.ok_or_else(|| ApiStatus::bad_request("Impersonate-User must name a user"))?;
     if caller.require(AccessRole::Admin, None, "act as another").is_err() {
@@ -71,6 +73,7 @@ fn impersonate(
         );
         return Err(ApiStatus::new(StatusReason::Forbidden, message));
     }
+
     let groups = headers.get_all("impersonate-group").into_iter();
     let groups: Vec<String> =
         groups.map(|group| String::from_utf8_lossy(group.as_bytes()).into()).collect();

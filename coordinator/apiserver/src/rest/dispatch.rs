@@ -36,22 +36,26 @@ pub async fn respond(
     {
         return response;
     }
+
     let (group, version, rest) = match &segments[..] {
         ["api", version, rest @ ..] => ("", *version, rest),
         ["apis", group, version, rest @ ..] => (*group, *version, rest),
         _ => return Err(ApiStatus::no_such_resource()),
     };
+
     let target = route::target(group, version, rest)?;
     let is_review = target.source() == Source::Reviews;
     if is_review {
         audit::set_change(false);
     }
+
     if !is_review && let Some(leader) = forward::destination(context, &received) {
         // If the leader's stream fails, end the body, as a direct connection to the leader would.
         let response = forward::to_leader(context, &leader, received).await?;
         return Ok(response
             .map(|body| Body::from_stream(body.into_data_stream().take_while(Result::is_ok))));
     }
+
     let ReceivedRequest { caller, method, headers, bytes, .. } = received;
     let request = ResourceRequest { caller, target, query, headers, bytes };
     handle_resource(context, &method, request).await
@@ -105,6 +109,7 @@ async fn handle_resource(
         (&Method::DELETE, false) => "delete",
         _ => return Err(not_allowed(method, target)),
     };
+
     if target.source() == Source::Reviews {
         return if verb == "create" {
             review::create(context, &request)
@@ -112,15 +117,18 @@ async fn handle_resource(
             Err(not_allowed(method, target))
         };
     }
+
     if target.namespace.is_none() && info.namespaced && verb == "create" {
         return Err(not_allowed(method, target));
     }
+
     // A user who may read within a namespace may also read the namespace object.
     let named_namespace = muster_model::Namespace::new(target.name.as_str()).ok();
     let namespace = match target.source() {
         Source::Namespaces if method == Method::GET => named_namespace.as_ref(),
         _ => target.namespace.as_ref(),
     };
+
     // A list or watch that selects a single name is authorized for that object.
     let selector =
         if matches!(verb, "list" | "watch") { request.query.get("fieldSelector") } else { None };
@@ -134,6 +142,7 @@ async fn handle_resource(
         verb,
         namespace,
     };
+
     require(&request.caller, access_request).inspect_err(|_| {
         // The name of a new object is only in the body.
         if verb == "create"
@@ -144,6 +153,7 @@ async fn handle_resource(
             audit::object(&info.qualified(), target.namespace_text(), name);
         }
     })?;
+
     let supports = |verb| info.verbs.contains(&verb);
     match (verb, target.source(), &*target.subresource) {
         ("get", _, "log") => log::log(context, &request).await,

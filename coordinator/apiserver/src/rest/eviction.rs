@@ -29,6 +29,7 @@ pub(super) async fn create(
         || options["dryRun"].as_array().is_some_and(|values| !values.is_empty());
     let success =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"});
+
     // A pod that has not been placed needs no eviction.
     let node = if dry_run { None } else { pod.object["spec"]["nodeName"].as_str() };
     let Some(node) = node else { return Ok(response::json(201, &success)) };
@@ -36,6 +37,7 @@ pub(super) async fn create(
         delete_pod(context, request, &pod.object, grace_of(options)).await?;
         return Ok(response::json(201, &success));
     };
+
     evict(context, replica.job, node, options).await.map_err(|error| match error {
         // Clients retry on this status until the job has finished.
         DriverError::Rejected(reason @ Reason::RestartForbidden { .. }) => {
@@ -46,6 +48,7 @@ pub(super) async fn create(
         }
         other => driver_status(&other),
     })?;
+
     Ok(response::json(201, &success))
 }
 

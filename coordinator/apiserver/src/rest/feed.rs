@@ -179,6 +179,7 @@ impl Feed {
         let queues = Arc::clone(&self.queues);
         let is_inline = updated_jobs.is_empty()
             && older.as_ref().is_some_and(|older| is_small_change(older, &state));
+
         let render = move || {
             let mut changed = ChangedRecords::between(older.as_deref(), &state);
             changed.jobs.extend(updated_jobs);
@@ -196,6 +197,7 @@ impl Feed {
         if is_inline {
             return Ok(render());
         }
+
         tokio::task::spawn_blocking(render).await.map_err(|_| DriverError::Stopping)
     }
 
@@ -215,6 +217,7 @@ impl Feed {
             keys.insert(Origin::Job(id), job.key.clone());
             history.load(job.key, job.object, None);
         }
+
         // Remove first, because a new object may reuse the name of a removed one.
         take_removed(keys, &batch).iter().for_each(|key| history.remove(key));
         let mut put = |rendered: RenderedObject| {
@@ -226,10 +229,12 @@ impl Feed {
             }
             key
         };
+
         if is_initial {
             // Load built-in objects first, so that stored objects of the same name replace them.
             render::all_shipped().for_each(|rendered| drop(put(rendered)));
         }
+
         let mut archived = Vec::new();
         for (origin, rendered) in batch.rendered {
             let Some(key) = rendered.map(&mut put) else { continue };
@@ -240,9 +245,11 @@ impl Feed {
                 keys.insert(origin, key);
             }
         }
+
         for key in &archived {
             history.unload(key);
         }
+
         let resource = render::namespaces();
         for name in batch.namespaces {
             let key = (resource, String::new(), name);
@@ -369,6 +376,7 @@ impl ChangedRecords {
                 object_events: tables.object_events.iter().map(|(id, _)| id.clone()).collect(),
             };
         };
+
         let old = older.tables();
         let jobs = tables.jobs.changed_since(&old.jobs);
         let jobs = jobs.chain(tables.archive.changed_since(&old.archive));
@@ -377,6 +385,7 @@ impl ChangedRecords {
             jobs.chain(tables.gangs.changed_since(&old.gangs)).copied().collect();
         let replicas: BTreeSet<ReplicaId> =
             tables.replicas.changed_since(&old.replicas).copied().collect();
+
         // A node shows its free resources, which change with its replicas.
         let nodes_of_replicas = |state: &State| {
             let node = |id: &ReplicaId| state.replica(*id).map(|replica| replica.node);
@@ -385,6 +394,7 @@ impl ChangedRecords {
         let mut nodes: BTreeSet<NodeId> = tables.nodes.changed_since(&old.nodes).copied().collect();
         nodes.extend(nodes_of_replicas(older));
         nodes.extend(nodes_of_replicas(state));
+
         let mut objects: BTreeSet<ObjectKey> =
             tables.objects.changed_since(&old.objects).cloned().collect();
         // A quota shows the usage of the jobs in its namespace.
@@ -392,6 +402,7 @@ impl ChangedRecords {
         let namespaces: BTreeSet<_> = jobs.iter().filter_map(namespace).collect();
         let quotas = namespaces.into_iter().flat_map(|namespace| state.quotas(namespace.as_str()));
         objects.extend(quotas.map(|(key, _)| key.clone()));
+
         Self {
             is_initial: false,
             jobs,
@@ -436,12 +447,14 @@ fn render(
         objects,
         object_events,
     } = changed;
+
     let mut rendered = Vec::new();
     let mut namespaces = BTreeSet::new();
     if is_initial {
         namespaces.insert("default".to_owned());
         namespaces.extend(state.job_namespaces().map(ToString::to_string));
     }
+
     // A standalone pod shows the status of its replica.
     jobs.extend(replicas.iter().map(|id| id.job).filter(|id| render::is_pod(state, *id)));
     for id in jobs {
@@ -460,21 +473,25 @@ fn render(
         } else {
             pod_inputs.remove(&id);
         }
+
         rendered.push((Origin::Job(id), object));
         let workload = is_recent.then(|| render::workload(state, waits, id)).flatten();
         rendered.push((Origin::Workload(id), workload));
         rendered.push((Origin::Wait(id), render::waiting(state, waits, id)));
     }
+
     for id in replicas {
         let pod = (!state.is_archived(id.job)).then(|| render::pod(state, waits, id));
         rendered.push((Origin::Pod(id), pod.flatten()));
     }
+
     let nodes = nodes.into_iter().map(|id| (Origin::Node(id), render::node(state, id)));
     rendered.extend(nodes);
     for id in events {
         let event = (!state.is_archived(id.0)).then(|| render::event(state, id));
         rendered.push((Origin::Event(id), event.flatten()));
     }
+
     for key in objects {
         let mut object = render::object(state, &key).or_else(|| render::shipped(&key));
         if let Some(rendered) = &mut object {
@@ -485,9 +502,11 @@ fn render(
         }
         rendered.push((Origin::Object(key), object));
     }
+
     for id in object_events {
         let object = render::object_event(state, &id);
         rendered.push((Origin::ObjectEvent(id), object));
     }
+
     (rendered, namespaces)
 }

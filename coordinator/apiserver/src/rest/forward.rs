@@ -70,6 +70,7 @@ pub async fn to_leader(
             return Err(ApiStatus::bad_request(format!("{other} is not allowed to use this API")));
         }
     };
+
     let header_pair = |name: &HeaderName| {
         let value = received.headers.get(name)?.to_str().ok()?;
         Some((name.as_str().to_owned(), value.to_owned()))
@@ -79,6 +80,7 @@ pub async fn to_leader(
         serde_json::json!(received.caller.impersonated_groups()).to_string(),
     );
     let origin = (ORIGIN_HEADER.to_owned(), serde_json::json!(audit::origin()).to_string());
+
     // `attach` forwards a read on behalf of a request that this member records.
     let is_recorded_by_leader = !received.method.is_safe() || !audit::is_change();
     let request = wire::ForwardRequest {
@@ -88,6 +90,7 @@ pub async fn to_leader(
         headers: FORWARDED_HEADERS.iter().filter_map(header_pair).chain([groups, origin]).collect(),
         body: received.bytes,
     };
+
     let mut client = context.dial.client(address).map_err(|error| unreachable(&error))?;
     let messages =
         client.forward(request).await.map_err(|status| unreachable(&status.message()))?;
@@ -98,10 +101,12 @@ pub async fn to_leader(
     if is_recorded_by_leader {
         audit::forwarded();
     }
+
     let chunks = messages.map(|result| result.map(|message| Bytes::from(message.body)));
     let mut response = Response::new(Body::from_stream(chunks));
     let status = u16::try_from(head.status).ok().and_then(|code| StatusCode::from_u16(code).ok());
     *response.status_mut() = status.unwrap_or(StatusCode::BAD_GATEWAY);
+
     for header in head.headers {
         if let (Ok(name), Ok(value)) =
             (HeaderName::try_from(header.name), HeaderValue::from_bytes(&header.value))
@@ -109,6 +114,7 @@ pub async fn to_leader(
             response.headers_mut().append(name, value);
         }
     }
+
     Ok(response)
 }
 
@@ -132,6 +138,7 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
         let name = HeaderName::try_from(name).map_err(|_| invalid(()))?;
         headers.insert(name, HeaderValue::try_from(value).map_err(|_| invalid(()))?);
     }
+
     let received = ReceivedRequest {
         caller: context.guard.forwarded_caller(&request.user, &groups.unwrap_or_default()),
         method: Method::try_from(&*request.method).map_err(|_| invalid(()))?,
@@ -140,6 +147,7 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
         bytes: request.body,
         is_forwarded: true,
     };
+
     let accepts_gzip = compression::is_accepted(&received.headers);
     let entry = Entry::http(context.guard.audit_log(), &received.method, received.path(), None);
     let response = entry.with_origin(origin.unwrap_or_default()).record(async move {
@@ -149,12 +157,14 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
         audit::conclude_http(status.unwrap_or_else(|status| status.code()));
         response
     });
+
     let response = match response.await {
         Ok(response) if accepts_gzip => {
             compression::gzip(response, compression::MIN_API_BYTES).await
         }
         other => other,
     };
+
     let response = response.unwrap_or_else(|status| response::error(&status));
     let (parts, body) = response.into_parts();
     let headers = parts.headers.iter().map(|(name, value)| wire::ForwardHeader {
@@ -163,6 +173,7 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
     });
     let head =
         wire::ForwardHead { status: parts.status.as_u16().into(), headers: headers.collect() };
+
     let (sender, stream) = mpsc::channel(CHANNEL_CAPACITY);
     context.tasks.spawn(FORWARD_TASK, async move {
         let first = wire::ForwardAnswer { head: Some(head), body: Bytes::new().into() };
@@ -170,6 +181,7 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
         if sender.send(Ok(first)).await.is_err() {
             return Ok::<(), Infallible>(());
         }
+
         loop {
             let chunk = tokio::select! {
                 chunk = chunks.next() => chunk,
@@ -183,5 +195,6 @@ pub async fn serve_forwarded<F: Future<Output = Result<HttpResponse, ApiStatus>>
             }
         }
     });
+
     Ok(ReceiverStream::new(stream))
 }

@@ -66,12 +66,14 @@ pub(super) async fn log(
     let source =
         context.driver.read_linearizable(move |state| find_source(state, replica, &uid)).await;
     let source = source.map_err(|error| driver_status(&error))?;
+
     let containers: Vec<&str> = entry.object["spec"]["containers"]
         .as_array()
         .into_iter()
         .flatten()
         .filter_map(|container| container["name"].as_str())
         .collect();
+
     let first = containers.first().copied().unwrap_or("main").to_owned();
     let is_trial = entry.object["metadata"]["labels"]["katib.kubeflow.org/trial"].is_string();
     let container = match query.get("container") {
@@ -81,11 +83,13 @@ pub(super) async fn log(
         Some(named) => named,
         None => &first,
     };
+
     let waiting = |reason: &str| {
         ApiStatus::bad_request(format!(
             "container {container:?} in pod {name:?} is waiting to start: {reason}"
         ))
     };
+
     let source = source.ok_or_else(|| waiting("the pod has not been scheduled yet"))?;
     if !source.containers.iter().any(|candidate| candidate == container) {
         return Err(ApiStatus::bad_request(format!(
@@ -93,6 +97,7 @@ pub(super) async fn log(
             source.containers.join(", ")
         )));
     }
+
     options.container =
         if *container == source.main { String::new() } else { container.to_owned() };
     let generation = if query.flag("previous") {
@@ -106,6 +111,7 @@ pub(super) async fn log(
     } else {
         return Err(waiting("ContainerCreating"));
     };
+
     let follow = query.flag("follow");
     let call = LogCall {
         job_uid: source.job_uid,
@@ -115,6 +121,7 @@ pub(super) async fn log(
         tail,
         container: Some(options.container.clone()),
     };
+
     let mut reader = context.calls.read_log(Some(source.node), call);
     // Read the first lines before responding, so that a failure becomes an error status.
     let first = reader.next().await.map_err(|error| ApiStatus {
@@ -126,11 +133,13 @@ pub(super) async fn log(
             format!("the log of pod {name:?} cannot be read: {error}"),
         )
     })?;
+
     let (chunks, stream) = mpsc::channel(CHANNEL_CAPACITY);
     context.tasks.spawn(LOG_TASK, async move {
         send(first, reader, options, chunks).await;
         Ok::<(), Infallible>(())
     });
+
     let mut response =
         Response::new(Body::from_stream(ReceiverStream::new(stream).map(Ok::<_, Infallible>)));
     let content_type = HeaderValue::from_static("text/plain");
@@ -263,6 +272,7 @@ mod tests {
             source: source.into(),
             ..LogLine::default()
         };
+
         let second = 1_700_000_000_000_000_000;
         let lines = [
             line(second - 1, "early", ""),
@@ -271,12 +281,14 @@ mod tests {
             LogLine { partial: true, ..line(second + 6, "half ", "") },
             line(second + 7, "whole", ""),
         ];
+
         let options = LogOptions {
             timestamps: false,
             since_ns: second,
             limit: None,
             container: String::new(),
         };
+
         let written = |options: &LogOptions| {
             let mut text = Vec::new();
             lines.iter().for_each(|line| options.write(line, &mut text));

@@ -25,6 +25,7 @@ pub(super) async fn patch(
     if !accepted.contains(&&*media_type) {
         return Err(body::unsupported(&media_type, &accepted));
     }
+
     let patch = body::json(&request.bytes)?;
     let dry_run = is_dry_run(request)?;
     // Report a missing node before validating the patch.
@@ -34,6 +35,7 @@ pub(super) async fn patch(
     let mut causes = Vec::new();
     let empty = serde_json::Map::new();
     let top = patch.as_object().unwrap_or(&empty);
+
     for (section, fields) in top {
         for (field, value) in fields.as_object().unwrap_or(&empty) {
             match (section.as_str(), field.as_str()) {
@@ -64,6 +66,7 @@ pub(super) async fn patch(
             }
         }
     }
+
     if !causes.is_empty() {
         return Err(ApiStatus::invalid(request.target.info(), &name, causes));
     }
@@ -73,6 +76,7 @@ pub(super) async fn patch(
     for change in bodies {
         context.driver.submit(None, change).await.map_err(|error| driver_status(&error))?;
     }
+
     let object = target_object(context, request).await?;
     Ok(response::json(200, &object))
 }

@@ -63,6 +63,7 @@ impl ObjectWatch {
                     (objects.collect(), history.version())
                 })
             });
+
             match found.await? {
                 Ok((changes, reached)) => {
                     self.version = Some(reached);
@@ -81,6 +82,7 @@ impl ObjectWatch {
                     return Ok(ObjectUpdate::Snapshot(objects));
                 }
             }
+
             // The sender lives as long as the feed.
             let _ = self.updates.changed().await;
         }

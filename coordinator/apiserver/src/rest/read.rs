@@ -161,10 +161,12 @@ impl OutputFormat {
                 return response::json(200, &table);
             }
         };
+
         let mut text =
             json!({"kind": kind, "apiVersion": version, "metadata": list_metadata}).to_string();
         text.pop();
         text.push_str(",\"items\":[");
+
         let mut bytes = text.into_bytes();
         for (index, object) in objects.iter().enumerate() {
             if index > 0 {
@@ -176,6 +178,7 @@ impl OutputFormat {
             };
             written.expect("writing JSON with string keys to memory cannot fail");
         }
+
         bytes.extend_from_slice(b"]}");
         response::bytes(200, "application/json", bytes)
     }
@@ -412,6 +415,7 @@ pub(super) async fn list(
     let format = OutputFormat::negotiate(&request.headers, &request.query);
     let limit = request.query.number("limit").map_err(bad_request)?.filter(|limit| *limit > 0);
     let limit = limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
+
     let after = match request.query.get("continue") {
         None => None,
         Some(text) => Some(
@@ -422,11 +426,13 @@ pub(super) async fn list(
             })?,
         ),
     };
+
     let read = context.feed.scan(|history| page(history, request, &filter, limit, after.as_ref()));
     let mut page = read.await.map_err(|error| driver_status(&error))?;
     run_blocking_if_large(page.archive.0.tables().archive.len(), || {
         page.add_archived(request, limit, after.as_ref().map(|after| &after.last));
     });
+
     if after.is_none()
         && let Some(requested) = requested_version(&request.query)?
     {
@@ -438,6 +444,7 @@ pub(super) async fn list(
             return Err(ApiStatus::expired(requested, page.version));
         }
     }
+
     let version = after.as_ref().map_or(page.version, |after| after.version);
     let listed = after.map_or(0, |after| after.listed).saturating_add(page.objects.len());
     let mut list_metadata = json!({"resourceVersion": version.to_string()});
@@ -451,6 +458,7 @@ pub(super) async fn list(
             list_metadata["remainingItemCount"] = total.saturating_sub(listed).max(1).into();
         }
     }
+
     Ok(run_blocking_if_large(page.objects.len(), || {
         let objects = visible(&request.caller, request, page.objects);
         format.list(request.target.resource, &objects, list_metadata)

@@ -53,6 +53,7 @@ pub(super) async fn serve(
     let ["api", version, rest @ ..] = &segments[..] else {
         return Err(ApiStatus::no_such_resource());
     };
+
     let target = route::target("", version, rest)?;
     let query = Query::parse(request.uri().query().unwrap_or_default());
     // The arguments may be secret.
@@ -65,6 +66,7 @@ pub(super) async fn serve(
         namespace: target.namespace.as_ref(),
     };
     require(&caller, access_request)?;
+
     if request.method() != Method::GET {
         // Clients fall back to SPDY when a WebSocket is rejected, and show the error from this
         // attempt.
@@ -79,6 +81,7 @@ pub(super) async fn serve(
             "programs in pods are reached over WebSockets only; kubectl has them since 1.30",
         ));
     }
+
     let upgrade = request.extract_parts::<WebSocketUpgrade>().await.map_err(bad_request)?;
     let connect_request = ConnectRequest { caller, target, query };
     match &*connect_request.target.subresource {

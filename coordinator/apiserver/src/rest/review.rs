@@ -22,6 +22,7 @@ pub(super) fn create(
     if !review.is_object() {
         return Err(ApiStatus::bad_request(format!("the body must be a {}", info.kind)));
     }
+
     review["kind"] = info.kind.into();
     review["apiVersion"] = info.api_version().into();
     let spec = &review["spec"];
@@ -33,6 +34,7 @@ pub(super) fn create(
             AccessRequest { resource, name: "", subresource: "", verb: "create", namespace };
         require(&request.caller, access_request)?;
     }
+
     review["status"] = match info.kind {
         "SelfSubjectAccessReview" => access(&request.caller, spec, None),
         "SubjectAccessReview" | "LocalSubjectAccessReview" => {
@@ -52,6 +54,7 @@ pub(super) fn create(
             "groups": groups(&request.caller),
         }}),
     };
+
     Ok(response::json(201, &review))
 }
 
@@ -83,11 +86,13 @@ fn access(caller: &Caller, spec: &Value, scope: Option<&Namespace>) -> Value {
         let is_read = spec["nonResourceAttributes"]["verb"] == "get";
         return json!({"allowed": is_read});
     }
+
     let matches = |candidate: &Resource| {
         let info = candidate.info();
         (resource == "*" || info.plural == resource) && (group == "*" || info.group == group)
     };
     let resources: Vec<Resource> = Resource::all().filter(matches).collect();
+
     let namespace = scope.cloned().or_else(|| namespace_of(attributes));
     let allowed = !resources.is_empty()
         && resources.iter().all(|resource| {
@@ -98,11 +103,13 @@ fn access(caller: &Caller, spec: &Value, scope: Option<&Namespace>) -> Value {
                     info.subresource(subresource).map_or(&[][..], |subresource| subresource.verbs)
                 }
             };
+
             let mut verbs = supported
                 .iter()
                 .map(|verb| verb.name())
                 .filter(|candidate| verb == "*" || *candidate == verb)
                 .peekable();
+
             verbs.peek().is_some()
                 && verbs.all(|verb| {
                     let namespace = namespace.as_ref();
@@ -110,6 +117,7 @@ fn access(caller: &Caller, spec: &Value, scope: Option<&Namespace>) -> Value {
                         .is_allowed(caller)
                 })
         });
+
     // Omit the reason for an ordinary denial: `kubectl auth can-i` would print it after `no`, which
     // breaks scripts that compare the output.
     let reason = if resources.is_empty() { "Muster has no such resource" } else { "" };
@@ -123,11 +131,13 @@ fn rules(request: &ResourceRequest, spec: &Value) -> Value {
     if let Caller::User { rules, .. } = &mut by_role {
         *rules = [].into();
     }
+
     let subresources = |info: &'static ResourceInfo| {
         let subresources =
             info.subresources.iter().map(|subresource| (subresource.name, subresource.verbs));
         std::iter::once(("", info.verbs)).chain(subresources)
     };
+
     for resource in Resource::all() {
         let info = resource.info();
         for (subresource, verbs) in subresources(info) {
@@ -137,6 +147,7 @@ fn rules(request: &ResourceRequest, spec: &Value) -> Value {
                 AccessRequest { resource, name: "", subresource, verb, namespace }
                     .is_allowed(&by_role)
             };
+
             let verbs: Vec<&str> =
                 verbs.iter().filter(is_allowed).map(|verb| verb.name()).collect();
             if !verbs.is_empty() {
@@ -150,6 +161,7 @@ fn rules(request: &ResourceRequest, spec: &Value) -> Value {
             }
         }
     }
+
     if let Caller::User { rules: granted, .. } = &request.caller {
         rules.extend(granted.iter().filter_map(|rule| rule.to_resource_rule(namespace.as_ref())));
     }

@@ -49,12 +49,14 @@ pub(super) fn target(group: &str, version: &str, segments: &[&str]) -> Result<Ta
         }
         other => (None, other.to_vec()),
     };
+
     let (plural, name, subresource) = match &rest[..] {
         [plural] => (*plural, "", ""),
         [plural, name] => (*plural, *name, ""),
         [plural, name, subresource] => (*plural, *name, *subresource),
         _ => return Err(missing()),
     };
+
     let resource = Resource::at(group, version, plural).ok_or_else(missing)?;
     let info = resource.info();
     let is_scope_valid = match (info.namespaced, &namespace) {
@@ -62,6 +64,7 @@ pub(super) fn target(group: &str, version: &str, segments: &[&str]) -> Result<Ta
         (false, Some(_)) => false,
         _ => true,
     };
+
     if is_scope_valid
         && subresource == "scale"
         && resource.source() == Source::Jobs
@@ -71,6 +74,7 @@ pub(super) fn target(group: &str, version: &str, segments: &[&str]) -> Result<Ta
             job with the number that you want";
         return Err(ApiStatus::new(StatusReason::MethodNotAllowed, message).about(info, name));
     }
+
     if !is_scope_valid || (!subresource.is_empty() && info.subresource(subresource).is_none()) {
         return Err(missing());
     }

@@ -30,6 +30,7 @@ pub(super) async fn create(
         "authentication.k8s.io/v1",
         "TokenRequest",
     )?;
+
     let bound = &token_request["spec"]["boundObjectRef"];
     if !bound.is_null() {
         let cause = Cause {
@@ -39,6 +40,7 @@ pub(super) async fn create(
         };
         return Err(ApiStatus::invalid(request.target.info(), &request.target.name, vec![cause]));
     }
+
     let requested = &token_request["spec"]["expirationSeconds"];
     let lifetime =
         if requested.is_null() { Some(DEFAULT_LIFETIME_SECS) } else { requested.as_u64() };
@@ -52,6 +54,7 @@ pub(super) async fn create(
         };
         return Err(ApiStatus::invalid(request.target.info(), &request.target.name, vec![cause]));
     };
+
     let user = account_user(request.target.namespace_text(), &request.target.name);
     let name = AccountToken { user, uid: uid(&account).to_owned() }.name(&name_suffix());
     // No CA fingerprint is needed, because clients trust the CA in their kubeconfig.
@@ -67,16 +70,19 @@ pub(super) async fn create(
         result.map_err(|error| driver_status(&error))?;
         context.driver.broadcast_commit().await.map_err(|error| driver_status(&error))?;
     }
+
     let expiry = Timestamp(Clock.now().0).plus(Millis(lifetime * 1000));
     token_request["spec"]["expirationSeconds"] = lifetime.into();
     token_request["status"] = serde_json::json!({
         "token": token.bearer(),
         "expirationTimestamp": rfc3339(expiry),
     });
+
     let mut response = response::json(201, &token_request);
     if !token_request["spec"]["audiences"][0].is_null() {
         let warning = "spec.audiences: ignored; anyone who has the token can use it with this API";
         response::warn(&mut response, &[warning.into()]);
     }
+
     Ok(response)
 }

@@ -80,18 +80,21 @@ pub(super) async fn watch(
              allowWatchBookmarks=true",
         ));
     }
+
     let since = requested_version(query)?;
     let filter = Filter::of_request(&request)?;
     let duration =
         query.number("timeoutSeconds").map_err(bad_request)?.filter(|seconds| *seconds > 0);
     let duration = duration.map_or(MAX_WATCH_DURATION, Duration::from_secs).min(MAX_WATCH_DURATION);
     let format = OutputFormat::negotiate(&request.headers, query);
+
     // A watch must start from a state that is as recent as a list would be.
     let current_version = context.feed.read(|history| history.version()).await;
     let current_version = current_version.map_err(|error| driver_status(&error))?;
     if let Some(since) = since.filter(|since| *since > current_version) {
         return Err(version_too_large(since, current_version));
     }
+
     let (events, stream) = mpsc::channel(CHANNEL_CAPACITY);
     let send_existing =
         send_initial_events || since.is_none() && request.query.get("sendInitialEvents").is_none();
@@ -106,6 +109,7 @@ pub(super) async fn watch(
         events,
         unsent: Vec::new(),
     };
+
     let follower = context.hub.register_http_watcher();
     context.tasks.spawn(WATCH_TASK, async move {
         let _follower = follower;
@@ -118,6 +122,7 @@ pub(super) async fn watch(
         .await;
         Ok::<(), Infallible>(())
     });
+
     let lines = ReceiverStream::new(stream).map(Ok::<_, Infallible>);
     let mut response = Response::new(Body::from_stream(lines));
     let kind = HeaderValue::from_static("application/json");
@@ -149,6 +154,7 @@ impl Watch {
         if send_initial_events {
             self.bookmark(true).await?;
         }
+
         let mut next_bookmark = Instant::now() + BOOKMARK_INTERVAL;
         loop {
             updates.borrow_and_update();
@@ -158,6 +164,7 @@ impl Watch {
                 .context
                 .feed
                 .peek(|history| history.since(resource, version, MAX_BATCH_CHANGES));
+
             let (changes, reached) = match found {
                 Some(Ok(found)) => found,
                 Some(Err(status)) => return self.error(&status).await,
@@ -167,10 +174,12 @@ impl Watch {
             for change in &changes {
                 self.send_change(change).await?;
             }
+
             self.version = reached;
             if !changes.is_empty() {
                 continue;
             }
+
             self.flush().await?;
             tokio::select! {
                 changed = updates.changed() => {
@@ -208,6 +217,7 @@ impl Watch {
             found.sort_by_key(|(version, _)| *version);
             (found, history.version(), history.archive.clone())
         });
+
         let Some((found, version, archive)) = found else { return Err(Closed) };
         let archived: Vec<JobId> =
             archive.jobs(self.filter.archive_query(&self.request), JobId(0)).collect();
@@ -218,6 +228,7 @@ impl Watch {
             }
             tokio::task::yield_now().await;
         }
+
         for (_, object) in found {
             self.event("ADDED", &object).await?;
         }

@@ -67,6 +67,7 @@ fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Va
     if !object.is_object() || !(object["metadata"].is_null() || object["metadata"].is_object()) {
         return Err(ApiStatus::bad_request(format!("the body must be a {}", info.kind)));
     }
+
     for (field, expected) in [("apiVersion", info.api_version()), ("kind", info.kind.to_owned())] {
         match object.get(field).and_then(Value::as_str).unwrap_or_default() {
             "" => object[field] = expected.into(),
@@ -79,6 +80,7 @@ fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Va
             }
         }
     }
+
     let namespace = request.target.namespace_text();
     match object["metadata"]["namespace"].as_str().unwrap_or_default() {
         "" => {}
@@ -90,6 +92,7 @@ fn check_against_path(request: &ResourceRequest, mut object: Value) -> Result<Va
             )));
         }
     }
+
     Ok(object)
 }
 
@@ -180,6 +183,7 @@ pub(super) async fn patch(
             return Err(body::unsupported(other, &accepted));
         }
     };
+
     write(context, request, Change::Patch(patch)).await
 }
 
@@ -213,6 +217,7 @@ pub(super) async fn write(
         name: target.name.clone(),
         change,
     };
+
     let name = write.namespace_and_name().1.unwrap_or_default().to_owned();
     let key = (target.resource.collection(), target.namespace_text().into(), target.name.clone());
     let before = context.feed.peek(|history| history.find(&key).map(|entry| entry.object));
@@ -224,9 +229,11 @@ pub(super) async fn write(
                 .unwrap_or_else(|| write_error_status(info, &name, error)));
         }
     };
+
     let Some(written) = result.written.first() else {
         return Err(ApiStatus::new(StatusReason::InternalError, "nothing was written"));
     };
+
     let name = &written.name;
     // A dry run has no applied index to wait for.
     let current = if options.dry_run {
@@ -234,6 +241,7 @@ pub(super) async fn write(
     } else {
         find_entry_at(context, request, name, result.state.applied()).await?
     };
+
     let current = current.map(|entry| entry.object);
     let object = if options.dry_run {
         let cluster = context.writer.cluster();
@@ -256,6 +264,7 @@ pub(super) async fn write(
             .or_else(|| before.flatten().map(without_finalizers))
             .unwrap_or_else(|| Arc::new(response::deleted(info, name, &written.uid.0)))
     };
+
     let code = if written.outcome == Outcome::Created { 201 } else { 200 };
     let mut response = response::json(code, &object);
     warn(&mut response, &written.warnings);
@@ -318,6 +327,7 @@ pub(super) async fn delete(
     } else {
         None
     };
+
     let deleted = match context.writer.delete(None, &deletion).await {
         Ok(uid) => uid,
         Err(error) => {
@@ -326,6 +336,7 @@ pub(super) async fn delete(
                 .unwrap_or_else(|| write_error_status(info, name, error)));
         }
     };
+
     if !deletion.dry_run {
         // Compare uids, because a built-in runtime of the same name may have reappeared.
         let remaining = find_entry(context, request, name).await?;
@@ -334,6 +345,7 @@ pub(super) async fn delete(
             return Ok(response::json(200, &terminating.object));
         }
     }
+
     let last_version = before.filter(|before| uid(&before.object) == deleted.0);
     let last_version = last_version.map(|before| (*before.object).clone());
     Ok(response::json(

@@ -162,6 +162,7 @@ pub(super) fn cause(error: &FieldError) -> Cause {
             ("FieldValueTooLong", format!("Too long: may not be more than {limit}"))
         }
     };
+
     let message = match &*error.advice {
         "" => summary,
         advice => format!("{summary}: {advice}"),

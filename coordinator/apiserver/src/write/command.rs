@@ -77,6 +77,7 @@ impl Accepted {
                 if !managed.is_null() {
                     manifest["metadata"]["managedFields"] = managed;
                 }
+
                 let based_on = old.and_then(|old| old.version);
                 let owner = if old
                     .filter(|old| old.version.is_some())
@@ -86,6 +87,7 @@ impl Accepted {
                 } else {
                     None
                 };
+
                 let json = manifest.to_string();
                 Apply::PutObject(Box::new(PutObject {
                     key,

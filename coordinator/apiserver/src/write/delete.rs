@@ -82,6 +82,7 @@ impl Writer {
             let actual = old.uid.clone();
             return Err(Refusal::UidMismatch { expected, actual }.into());
         }
+
         let is_namespace = resource.source() == Source::Namespaces;
         if is_namespace && name == "default" {
             return Err(Refusal::Forbidden("this namespace may not be deleted".into()).into());
@@ -89,6 +90,7 @@ impl Writer {
         if old.version.is_none() && !is_namespace {
             return Err(Refusal::Shipped.into());
         }
+
         let body = delete_command(deletion, &old)?;
         if deletion.dry_run {
             if old.version.is_some() {
@@ -96,6 +98,7 @@ impl Writer {
             }
             return Ok(old.uid);
         }
+
         if old.version.is_none() {
             self.store_namespace(deletion, &old).await?;
         }
@@ -104,6 +107,7 @@ impl Writer {
             Propagation::Foreground => self.add_foreground_finalizer(deletion, &old).await?,
             Propagation::Orphan => self.orphan_dependents(state, &old.uid).await?,
         }
+
         match self.driver.submit(request, body).await {
             Ok(_) | Err(DriverError::Rejected(Reason::BeingDeleted { .. })) => Ok(old.uid),
             Err(DriverError::Rejected(
@@ -148,6 +152,7 @@ impl Writer {
         if old.is_deleting || finalizers.iter().any(|finalizer| finalizer == FOREGROUND_FINALIZER) {
             return Ok(());
         }
+
         finalizers.push(FOREGROUND_FINALIZER.into());
         let metadata = json!({"uid": old.uid.0, "finalizers": finalizers});
         let write = Write {
@@ -157,6 +162,7 @@ impl Writer {
             name: deletion.name.clone(),
             change: Change::Patch(Patch::Merge(json!({"metadata": metadata}))),
         };
+
         let options = WriteOptions {
             user: None,
             manager: "garbage-collector".into(),
@@ -166,6 +172,7 @@ impl Writer {
             virtual_environment: String::new(),
             folder: String::new(),
         };
+
         self.commit(None, &[write], &options).await.map(drop)
     }
 
@@ -238,6 +245,7 @@ pub(super) fn orphan_commands(state: &State, owner: &Uid) -> Vec<Apply> {
             })))
         }
     };
+
     state.owned(owner).filter_map(orphan).collect()
 }
 

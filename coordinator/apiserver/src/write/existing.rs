@@ -62,6 +62,7 @@ pub(super) fn find(
             job: Some(ExistingJob { key: job.key.clone(), gang: job.gang.clone() }),
         });
     }
+
     let key = object_key(resource, namespace, name);
     if let Some(object) = state.tables().objects.get(&key) {
         let mut manifest: Value = serde_json::from_str(&object.json).unwrap_or_default();
@@ -78,12 +79,14 @@ pub(super) fn find(
             job: None,
         });
     }
+
     let is_implied = resource.source() == Source::Namespaces && is_in_use(state, name);
     let rendered = if is_implied {
         implied_namespace(resource, name, cluster)
     } else {
         shipped_object(resource, name)?
     };
+
     Some(Existing {
         uid: Uid(rendered["metadata"]["uid"].as_str().unwrap_or_default().to_owned()),
         manifest: rendered.clone(),

@@ -80,17 +80,20 @@ impl Planner<'_> {
         if !write.name.is_empty() {
             new["metadata"]["name"] = write.name.as_str().into();
         }
+
         // The selector is added when a Job is rendered, so clients send it back with what they
         // read.
         let selector = job_selector(new["metadata"]["name"].as_str().unwrap_or_default());
         if new["spec"]["selector"] == selector {
             strip_rendered_fields(&mut new["spec"], &json!({"selector": selector}), None);
         }
+
         self.set_origin(resource, &mut new, None);
         let has_default_queue = has_default_queue(self.state, write.namespace_and_name().0);
         resource.leave_start_to_queue(&mut new, None, has_default_queue);
         let managers = Managers::new(resource, &self.options.manager);
         managers.record_new(&mut new, matches!(write.change, Change::Apply { .. }));
+
         let managed = managers.take(&mut new);
         let admission = resource.admit(&new, context)?;
         self.check_owners(admission.manifest())?;
@@ -98,6 +101,7 @@ impl Planner<'_> {
         if let Admission::Job(job) = &admission {
             warnings.extend(self.gpu_warning(job, resource));
         }
+
         let user = self.options.user.clone();
         let accepted = Accepted { resource, admission, managed, uid: new_uid(), warnings, user };
         planned(accepted, Outcome::Created, None)
@@ -119,6 +123,7 @@ impl Planner<'_> {
         };
         check_preconditions(&new, old)?;
         check_finalizers(&new, old)?;
+
         // Applying a manifest again does not suspend the job. `muster suspend` sends the job as it
         // was read, with its uid.
         let is_applied_again = match change {
@@ -129,6 +134,7 @@ impl Planner<'_> {
             let has_default_queue = has_default_queue(self.state, job.key.namespace.as_str());
             resource.leave_start_to_queue(&mut new, Some(&old.manifest), has_default_queue);
         }
+
         if let Change::Apply { force, .. } = change {
             self.set_origin(resource, &mut new, Some(old));
             take_managers(&mut new);
@@ -139,12 +145,14 @@ impl Planner<'_> {
             strip_rendered_fields(&mut new, &old.rendered, Some(&old.manifest));
             managers.record_update(&base, &mut new);
         }
+
         // A patch or an apply configuration may omit these fields.
         for field in ["name", "namespace"] {
             if let Some(value) = old.manifest["metadata"].get(field) {
                 new["metadata"][field] = value.clone();
             }
         }
+
         let managed = managers.take(&mut new);
         let (admission, outcome) =
             match resource.admit_change(&old.manifest, &old.rendered["status"], &new, context)? {
@@ -163,14 +171,17 @@ impl Planner<'_> {
                     (Admission::Object(unchanged), Outcome::Unchanged)
                 }
             };
+
         if admission.manifest()["metadata"]["ownerReferences"]
             != old.manifest["metadata"]["ownerReferences"]
         {
             self.check_owners(admission.manifest())?;
         }
+
         if old.is_deleting && matches!(admission, Admission::Job(_)) {
             return Err(Refusal::BeingDeleted { uid: old.uid.clone() });
         }
+
         // An override needs its own uid. The built-in object reappears when the override is
         // deleted, and clients that wait for the deletion must be able to tell them apart.
         let is_builtin = old.version.is_none() && resource.source() == Source::Stored;
@@ -264,6 +275,7 @@ impl Planner<'_> {
         if !resource.starts_jobs() {
             return;
         }
+
         let manifest = old.map(|old| &old.manifest);
         virtual_environment::annotate(new, manifest, &self.options.virtual_environment);
         let before =
@@ -275,11 +287,13 @@ impl Planner<'_> {
         if options.submit_dir.is_empty() {
             return;
         }
+
         if !has_annotation(new, FOLDER)
             && let Some(before @ Value::String(_)) = before(FOLDER)
         {
             new["metadata"]["annotations"][FOLDER] = before;
         }
+
         if has_annotation(new, SUBMIT_DIR) {
             return;
         }

@@ -52,6 +52,7 @@ pub(super) fn review(
             update_config(Arc::make_mut(&mut config), &put.key, Some(&put.json));
         }
     }
+
     let mut waiting = WaitingJobs { state, config: &config, counts: BTreeMap::new() };
     let mut refusals = BTreeMap::new();
     for (index, item) in plan.iter_mut().enumerate() {
@@ -82,11 +83,13 @@ pub(super) fn review(
             }
             _ => continue,
         };
+
         match warnings {
             Ok(warnings) => item.written.warnings.extend(warnings),
             Err(refusal) => drop(refusals.insert(index, refusal)),
         }
     }
+
     if refusals.is_empty() { Ok(plan) } else { Err(refusals) }
 }
 
@@ -105,6 +108,7 @@ fn job_warnings(
             "queue {name:?} does not exist; this cluster has no queues, so the job runs without one"
         ));
     }
+
     if !config.has_classes() {
         for name in policy.workload_priority_class.iter().chain(&policy.priority_class) {
             warnings.push(format!(
@@ -113,6 +117,7 @@ fn job_warnings(
             ));
         }
     }
+
     let of_index = policy.array.and_then(|array| array.time_limit);
     let limits = [gang.run_policy.active_deadline, policy.execution_limit, of_index];
     let requested = limits.into_iter().flatten().min();
@@ -157,6 +162,7 @@ fn object_warnings(config: &SchedulerConfig, key: &ObjectKey) -> Result<Vec<Stri
         }
         _ => None,
     };
+
     Ok(warning.into_iter().collect())
 }
 

@@ -356,6 +356,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         let plan = plan(&member.state, "test", &[write], &as_manager("a"), &["s".into()]);
         plan.expect("it is accepted")[0].written.warnings.clone()
     };
+
     let without = job(json!({"name": "one"}));
     assert_eq!(warnings(&member, without.clone()), [""; 0]);
     member.submit(Body::RegisterNode(RegisterNode {
@@ -370,6 +371,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
         watch_address: None,
         members: Vec::new(),
     }));
+
     let messages = warnings(&member, without.clone());
     assert!(messages.len() == 1 && messages[0].contains("nvidia.com/gpu"), "{messages:?}");
     let mut with = without;
@@ -377,6 +379,7 @@ fn a_training_job_beside_idle_gpus_is_told_how_to_get_one() {
     with.pointer_mut(containers).expect("it is there")["resources"] =
         json!({"limits": {"nvidia.com/gpu": 1}});
     assert_eq!(warnings(&member, with.clone()), [""; 0]);
+
     let mut with_limit = |name: &str| {
         with.pointer_mut(containers).expect("it is there")["resources"] =
             json!({"limits": {name: 1}});

@@ -127,12 +127,14 @@ fn kinds_that_do_not_travel_and_unused_features_are_refused() {
     ] {
         assert!(matches!(refusal(&message(kind)), Some(Error::Malformed(_))), "{kind:?}");
     }
+
     let vote = |change: fn(&mut pb::Message)| {
         let mut vote = message(MessageType::MsgRequestVote);
         change(&mut vote);
         refusal(&vote)
     };
     assert_eq!(vote(|_| {}), None);
+
     let unused: [fn(&mut pb::Message); 7] = [
         |vote| vote.priority = i64::MIN,
         |vote| vote.deprecated_priority = 1,
@@ -142,6 +144,7 @@ fn kinds_that_do_not_travel_and_unused_features_are_refused() {
         |vote| vote.from = 0,
         |vote| vote.mut_entries().push(entry(1, 1)),
     ];
+
     for change in unused {
         assert!(matches!(vote(change), Some(Error::Malformed(_))));
     }
@@ -231,6 +234,7 @@ fn any_message() -> impl Strategy<Value = pb::Message> {
             message.commit_term = numbers[4];
             message.reject_hint = numbers[5];
             message.request_snapshot = numbers[6].saturating_sub(7);
+
             if message.get_msg_type() == MessageType::MsgAppend {
                 for (slot, term) in terms.into_iter().enumerate() {
                     let after = numbers[2].wrapping_add(1 + slot as u64);
@@ -242,6 +246,7 @@ fn any_message() -> impl Strategy<Value = pb::Message> {
                     message.mut_entries().push(entry);
                 }
             }
+
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 let meta = message.mut_snapshot().mut_metadata();
                 (meta.index, meta.term) = (numbers[7], numbers[8]);
@@ -251,6 +256,7 @@ fn any_message() -> impl Strategy<Value = pb::Message> {
                 state.set_voters_outgoing(outgoing);
                 state.auto_leave = auto;
             }
+
             message
         },
     )

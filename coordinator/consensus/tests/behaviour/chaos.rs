@@ -42,6 +42,7 @@ fn run_with_faults(plan: Plan) -> Result<Report, Violation> {
             .collect();
         return Err(Violation::Liveness(format!("did not converge: {leaderships:?}")));
     }
+
     let leader = world.leader().ok_or_else(|| Violation::Liveness("no leader".into()))?;
     let before = world.ledger.last();
     let node = world.member(leader.0).node.as_mut().expect("a leader is up");
@@ -53,6 +54,7 @@ fn run_with_faults(plan: Plan) -> Result<Report, Violation> {
     })? {
         return Err(Violation::Liveness("work after the storm is not done".into()));
     }
+
     Ok(Report {
         trace: world.ledger.trace,
         committed: world.ledger.last(),

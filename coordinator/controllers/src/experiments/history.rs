@@ -41,6 +41,7 @@ impl History {
                 .filter_map(|key| Some((&state.tables().objects.get(key)?.uid, key)))
                 .collect();
             changed.sort();
+
             for (uid, key) in changed {
                 match parsed.uids.binary_search(uid) {
                     Ok(position) => parsed.trials[position] = parse(key),
@@ -50,8 +51,10 @@ impl History {
                     }
                 }
             }
+
             parsed.seen = state.applied().0;
         };
+
         let parsed = self.0.entry(experiment.clone()).or_default();
         update(parsed);
         let count: usize =
@@ -61,6 +64,7 @@ impl History {
             *parsed = ParsedTrials::default();
             update(parsed);
         }
+
         &parsed.trials
     }
 }

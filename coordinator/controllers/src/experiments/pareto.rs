@@ -60,6 +60,7 @@ impl Experiment<'_> {
         if front.iter().any(|member| covers(&losses(member), &new)) {
             return;
         }
+
         front.retain(|member| !covers(&new, &losses(member)));
         let reported = objectives.iter().zip(&new).map(|(objective, loss)| Assignment {
             name: objective.objective_metric_name.clone(),
@@ -71,6 +72,7 @@ impl Experiment<'_> {
             objectives: reported.collect(),
         };
         front.insert(front.partition_point(|member| losses(member) < new), trial);
+
         if front.len() > MAX_FRONT_SIZE {
             // Remove the trial whose neighbours are closest together.
             let gap = |at: &usize| losses(&front[at + 1])[0] - losses(&front[at - 1])[0];

@@ -279,6 +279,7 @@ impl Experiment<'_> {
             trials_early_stopped: tally.stopped,
             trial_metrics_unavailable: tally.unavailable,
         };
+
         let best = &status.current_optimal_trial.best_trial_name;
         let is_gone = |name: &String| {
             !name.is_empty()
@@ -290,6 +291,7 @@ impl Experiment<'_> {
             status.pareto_front.clear();
             (status.memory.best, status.memory.seen) = (None, 0);
         }
+
         let seen = Index(status.memory.seen);
         let objects = &self.view.state.tables().objects;
         let ended = [phase::SUCCEEDED, phase::EARLY_STOPPED].into_iter().flat_map(|phase| {
@@ -298,11 +300,13 @@ impl Experiment<'_> {
                 .into_iter()
                 .flat_map(move |owned| owned.objects_since(TRIALS, phase, seen))
         });
+
         let mut ended: Vec<_> = ended.map(|key| (objects.version(key), key)).collect();
         // Among equal results, the one that ended first wins.
         ended.sort();
         let mut compared: Vec<String> = ended.iter().map(|(_, key)| key.name.clone()).collect();
         compared.extend(status.best_trial().map(str::to_owned));
+
         for (_, key) in ended {
             self.update_front(&mut status.pareto_front, key);
             let observation = trial::status(self.view, key).and_then(|status| status.observation);
@@ -316,6 +320,7 @@ impl Experiment<'_> {
                 // Texts, such as the architecture that `darts` has found, cannot be compared.
                 None => observation.has_result(objective) && status.best_trial().is_none(),
             };
+
             if is_best {
                 status.memory.best = value;
                 status.current_optimal_trial = Optimal {
@@ -325,6 +330,7 @@ impl Experiment<'_> {
                 };
             }
         }
+
         status.memory.seen = self.view.state.applied().0;
         compared.retain(|name| status.best_trial() != Some(name.as_str()));
         compared

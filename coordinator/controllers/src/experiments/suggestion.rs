@@ -32,10 +32,12 @@ impl Experiment<'_> {
         let tables = view.state.tables();
         let old = tables.objects.get(&key);
         let owners = view.state.owners_of(&Owned::Object(key.clone()));
+
         // A Suggestion of the same name may belong to something else.
         if old.is_some_and(|old| old.deleting.is_some() || !owners.contains(&view.object.uid)) {
             return None;
         }
+
         let before = old.and_then(|old| old.status.as_deref());
         let before: Option<SuggestionStatus> =
             before.and_then(|text| serde_json::from_str(text).ok());
@@ -44,6 +46,7 @@ impl Experiment<'_> {
         let count = experiment.trials_started();
         status.start_time.get_or_insert_with(|| rfc3339(now));
         status.conditions.set("Created", true, ("SuggestionCreated", "Suggestion is created"), now);
+
         let is_over =
             experiment.has_succeeded() && self.spec.resume_policy != ResumePolicy::LongRunning;
         if is_over {
@@ -65,6 +68,7 @@ impl Experiment<'_> {
                 now,
             );
         }
+
         let has_grown =
             count >= status.suggestion_count + 1 + status.suggestion_count / GROWTH_DIVISOR;
         if has_grown || experiment.is_completed() {
@@ -73,6 +77,7 @@ impl Experiment<'_> {
         if before.as_ref() == Some(&status) {
             return None;
         }
+
         let spec = &self.object["spec"];
         let mut manifest = json!({
             "apiVersion": API_VERSION,
@@ -91,6 +96,7 @@ impl Experiment<'_> {
         if let Value::Object(stopping) = &spec["earlyStopping"] {
             manifest["spec"]["earlyStopping"] = Value::Object(stopping.clone());
         }
+
         let object = PutObject {
             based_on: tables.objects.version(&key),
             key,
@@ -100,6 +106,7 @@ impl Experiment<'_> {
             quota: None,
             owner: None,
         };
+
         Some(PutOwned { object, status: serde_json::to_string(&status).ok() })
     }
 }

@@ -102,6 +102,7 @@ impl Experiment<'_> {
                         count,
                     )
                 };
+
                 let suggest = |trials: &[Trial]| match &earlier[..] {
                     [] => suggest_from(trials),
                     earlier => suggest_from(&[earlier, trials].concat()),
@@ -109,6 +110,7 @@ impl Experiment<'_> {
                 let suggestions = self.with_history(&self.view.object.uid, suggest);
                 Suggested { suggestions, settings: Vec::new() }
             };
+
         let template = self.template()?;
         let template = match (&self.spec.trial_template.trial_spec, &template) {
             (Some(job), _) => TemplateText::Inline(job),
@@ -118,6 +120,7 @@ impl Experiment<'_> {
             let checked = template.check_names(&self.spec.trial_template.trial_parameters);
             checked.map_err(|source| StartError::InvalidTemplate { source, is_inline: false })?;
         }
+
         let mut number = status.trials_started();
         let trials = suggestions.trials.iter().map(|suggestion| {
             number += 1;
@@ -206,15 +209,18 @@ impl Experiment<'_> {
         let assigned =
             assigned.map(|(name, value)| Assignment { name: name.clone(), value: value.clone() });
         let assignments: Vec<Assignment> = assigned.collect();
+
         let trial = TrialName { namespace, name: &name };
         let parameters = &spec.trial_template.trial_parameters;
         let is_inline = matches!(template, TemplateText::Inline(_));
+
         // The words of `muster run -- PROGRAM` have been through the user's shell already.
         let in_shell = is_started_by_shell(&spec.metrics_collector_spec)
             && JobOptions::of(object).run.is_none();
         let in_shell = in_shell.then_some(spec.trial_template.primary_container_name.as_str());
         let job = template.job(parameters, &assignments, trial, in_shell);
         let mut job = job.map_err(|source| StartError::InvalidTemplate { source, is_inline })?;
+
         let annotations = &object["metadata"]["annotations"];
         for name in INHERITED_ANNOTATIONS.into_iter().filter(|name| annotations[*name].is_string())
         {
@@ -222,6 +228,7 @@ impl Experiment<'_> {
                 job["metadata"]["annotations"][name] = annotations[name].clone();
             }
         }
+
         muster_kinds::inherit_scheduling(object, &mut job);
         admit(view, &job).map_err(|error| {
             let values = assignments
@@ -230,6 +237,7 @@ impl Experiment<'_> {
             let assignments = values.collect::<Vec<_>>().join(", ");
             StartError::InvalidJob { assignments, source: Box::new(error), is_inline }
         })?;
+
         let template = &spec.trial_template;
         let run = TrialSpec {
             objective: spec.objective.clone(),
@@ -242,11 +250,13 @@ impl Experiment<'_> {
             success_condition: template.success_condition.clone(),
             failure_condition: template.failure_condition.clone(),
         };
+
         let labels = object["metadata"]["labels"].as_object().cloned();
         let mut labels = Value::Object(labels.unwrap_or_default());
         for (name, value) in &suggestion.labels {
             labels[name] = value.as_str().into();
         }
+
         labels[EXPERIMENT_LABEL] = view.key.name.as_str().into();
         let manifest = json!({
             "apiVersion": API_VERSION,
@@ -259,6 +269,7 @@ impl Experiment<'_> {
             },
             "spec": serde_json::to_value(run).unwrap_or_default(),
         });
+
         let put = PutObject {
             key: self.trial_key(&name),
             based_on: None,
@@ -268,6 +279,7 @@ impl Experiment<'_> {
             quota: None,
             owner: None,
         };
+
         let status = serde_json::to_string(&TrialStatus::created(view.now)).ok();
         Ok(PutOwned { object: put, status })
     }

@@ -37,6 +37,7 @@ pub(super) fn remote(
         None if account_name == "default" || request.secret.is_some() => Value::Null,
         None => return Err(scope.missing("ServiceAccount", account_name)),
     };
+
     let secret = match request.secret {
         Some(name) => {
             let secret =
@@ -45,6 +46,7 @@ pub(super) fn remote(
         }
         None => account_secret(scope, &account, parsed)?,
     };
+
     let mut settings = BTreeMap::new();
     // A bucket of Google is not on the server that an account's S3 settings name.
     let of_account = if parsed == StorageUri::S3 { Some(&account) } else { None };
@@ -55,6 +57,7 @@ pub(super) fn remote(
             settings.extend(value.as_str().map(|value| (setting.to_owned(), value.to_owned())));
         }
     }
+
     Ok(super::remote(uri.to_owned(), secret.map(|(name, _)| name.to_owned()), settings))
 }
 
@@ -115,6 +118,7 @@ pub(super) fn from_storage_config(
     if named.is_some() && secret.is_none() {
         return Err(scope.missing("Secret", STORAGE_CONFIG));
     }
+
     let default = settings.get("type").map_or("default".into(), |kind| format!("default_{kind}"));
     let key = named.map_or(default, str::to_owned);
     let text = secret.and_then(|secret| entry(&secret, &key));
@@ -123,6 +127,7 @@ pub(super) fn from_storage_config(
     if named.is_some() && config.is_none() {
         return Err(ModelError::StorageKey(key));
     }
+
     let setting = |name: &str| {
         settings.get(name).map(String::as_str).or_else(|| config.as_ref()?[name].as_str())
     };
@@ -132,11 +137,13 @@ pub(super) fn from_storage_config(
     let path = storage["path"].as_str().unwrap_or_default().trim_start_matches('/');
     let uri = format!("{scheme}://{bucket}/{path}");
     StorageUri::parse(&uri)?;
+
     let location = ModelLocation::Remote {
         uri: uri.clone(),
         secret: config.is_some().then(|| STORAGE_CONFIG.to_owned()),
         secret_key: config.is_some().then_some(key),
         settings,
     };
+
     Ok((uri, location))
 }

@@ -150,11 +150,13 @@ pub(super) fn artifact(
             }
         }
     }
+
     let wanted = format!("{task}/{output}");
     let Some(uri) = uris.remove(&wanted) else {
         let found = uris.into_keys().take(20).collect();
         return Err(ModelError::NoArtifact { run: run.to_owned(), wanted, found });
     };
+
     let location = if let Some(path) = uri.strip_prefix(CLAIM_ROOT) {
         ModelLocation::Claim {
             name: ARTIFACT_CLAIM.to_owned(),
@@ -167,5 +169,6 @@ pub(super) fn artifact(
     } else {
         ModelLocation::Path(uri.strip_prefix("file://").unwrap_or(&uri).to_owned())
     };
+
     Ok(location.into())
 }

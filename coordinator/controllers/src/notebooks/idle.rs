@@ -82,16 +82,19 @@ pub(super) fn check(
     let previous = status.last_activity_check.as_deref().and_then(timestamp);
     let interval = timeout.map_or(CHECK_INTERVAL, |timeout| timeout.min(CHECK_INTERVAL));
     let due = previous.map_or(view.now, |at| at.plus(interval));
+
     // A timeout may be set at any time, and that does not wake the notebook.
     outcome.wake = Some(if view.now < due { due } else { view.now.plus(interval) });
     if view.now < due || timeout.is_none() && !holds_gpus(job) {
         return None;
     }
+
     let question = Question::Activity { job: id, base_path, previous };
     let Some(answer) = view.answers.get(&question) else {
         outcome.questions.push(question);
         return None;
     };
+
     status.last_activity_check = Some(rfc3339(view.now));
     // Without an answer, the notebook may well be in use.
     let latest = match answer {

@@ -78,6 +78,7 @@ impl Status {
             true => (Phase::Stopped, "The notebook is stopped.".into()),
             false => describe(view, replicas, pod),
         };
+
         let now = rfc3339(view.now);
         let is_ready = phase == Phase::Ready;
         let was_ready = self.phase == Phase::Ready;
@@ -93,6 +94,7 @@ impl Status {
                 last_transition_time: same.map_or(&now, |old| &old.last_transition_time).clone(),
             }
         };
+
         let is_scheduled = phase != Phase::Waiting;
         let conditions = vec![
             condition("Ready", is_ready),
@@ -100,6 +102,7 @@ impl Status {
             condition("Initialized", is_scheduled),
             condition("PodScheduled", is_scheduled),
         ];
+
         let container_state = match phase {
             Phase::Ready if was_ready => self.container_state.clone(),
             Phase::Ready => json!({"running": {"startedAt": now}}),
@@ -111,12 +114,14 @@ impl Status {
             }
             Phase::Waiting | Phase::Stopping | Phase::Stopped => json!({}),
         };
+
         // The time in which the notebook could not be used does not count as idle.
         let activity = |kept: &Option<String>| match (is_ready, was_ready) {
             (true, true) => kept.clone(),
             (true, false) => Some(now.clone()),
             (false, _) => None,
         };
+
         Self {
             conditions: if is_stopped { Vec::new() } else { conditions },
             ready_replicas: u32::from(is_ready),

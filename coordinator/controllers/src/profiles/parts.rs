@@ -41,11 +41,13 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
     if owner["kind"].is_null() {
         owner["kind"] = "User".into();
     }
+
     let manifest = json!({
         "apiVersion": "v1",
         "kind": "Namespace",
         "metadata": {"name": namespace, "labels": {"app.kubernetes.io/part-of": "kubeflow-profile"}},
     });
+
     let mut parts = vec![
         Part { manifest, is_owned: !is_adopted, managed_field: &[] },
         Part::owned(binding(OWNER_BINDING, AccessRole::Admin, &[owner]), &["subjects"]),
@@ -53,6 +55,7 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
     for role in [AccessRole::Viewer, AccessRole::Editor, AccessRole::Admin] {
         parts.push(Part::owned(member_binding(role), &[]));
     }
+
     for role in [AccessRole::Viewer, AccessRole::Editor] {
         let name = format!("default-{role}");
         let account =
@@ -61,10 +64,12 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
         parts.push(Part::owned(account, &[]));
         parts.push(Part::owned(binding(&name, role, &[subject]), &[]));
     }
+
     let mut limits = spec["resourceQuotaSpec"]["hard"].as_object().cloned().unwrap_or_default();
     if limits.is_empty() {
         return parts;
     }
+
     let gpus = limits.get(TEAM_GPUS).and_then(count);
     limits.retain(|name, _| name != TEAM_GPUS && is_quota_key(name));
     let quota = json!({

@@ -39,6 +39,7 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
     if run.retries > 0 {
         claims::check_exist(view, step)?;
     }
+
     let labels: BTreeMap<&str, String> =
         STEP_LABELS.into_iter().zip([view.key.name.clone(), label(&step.task)]).collect();
     let mut manifest = json!({
@@ -54,14 +55,17 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
         "spec": {"backoffLimit": 0, "template": template(view, run, step)?},
     });
     merge(&mut manifest["spec"]["template"]["metadata"]["labels"], json!(labels));
+
     if let Some(seconds) = step.settings.deadline {
         manifest["spec"]["activeDeadlineSeconds"] = seconds.into();
     }
+
     ranks::distribute(&mut manifest, step)?;
     let OnlyMetadata { metadata } = serde_json::from_str(&view.object.json).unwrap_or_default();
     muster_kinds::inherit_scheduling(&json!({"metadata": metadata}), &mut manifest);
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
+
     for volume in admitted.gang.roles.iter_mut().flat_map(|role| &mut role.pod.volumes) {
         if let VolumeSource::Claim { name, of_job, .. } = &mut volume.source {
             // These volumes have no PersistentVolumeClaim object to wait for.
@@ -69,6 +73,7 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
                 || *name == storage::ARTIFACT_CLAIM;
         }
     }
+
     admitted.gang.metrics = Some(StepOutputs::request(step.files.clone()));
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, Uid(step.id.0.clone()), String::new(), warnings))
@@ -80,6 +85,7 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
     let annotations = python::adapt(&mut program);
     shell::adapt(&mut program);
     check_size(&program, step)?;
+
     let env = mlflow_env(view, run, step).into_iter().chain(program.env.iter().cloned());
     let env = env.map(|(name, value)| json!({"name": name, "value": value}));
     let pod_fields = [("KFP_POD_NAME", "metadata.name"), ("KFP_POD_UID", "metadata.uid")]
@@ -94,12 +100,14 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
         ],
         "resources": {"requests": program.requests, "limits": program.limits},
     });
+
     // Without them, the image's own entrypoint and arguments apply.
     for (name, texts) in [("command", &program.command), ("args", &program.args)] {
         if !texts.is_empty() {
             container[name] = json!(texts);
         }
     }
+
     merge(&mut container, json!(step.settings.container));
     let mut template = json!({
         "metadata": {"annotations": annotations},
@@ -109,6 +117,7 @@ fn template(view: &View<'_>, run: &Run, step: &Step) -> Result<Value, StepError>
     if claims::is_claim_step(step) {
         claims::set_command(&mut template, step);
     }
+
     storage::attach(&mut template, run, step)?;
     Ok(template)
 }

@@ -50,6 +50,7 @@ pub(super) fn adapt(program: &mut Program) -> Value {
             *script = script.replace(VENV_LINES, &guarded);
         }
     }
+
     let rest: Vec<&str> = program.command[rest_starts_at..].iter().map(String::as_str).collect();
     let source = match rest[..] {
         ["sh", "-ec", script, source] if is_executor_script(script) => source.to_owned(),
@@ -57,12 +58,14 @@ pub(super) fn adapt(program: &mut Program) -> Value {
         ["python3", "-m", "kfp.dsl.executor_main"] => String::new(),
         _ => return annotations,
     };
+
     if !source.is_empty() {
         program.env.push(("_KFP_RUNTIME".into(), "true".into()));
         if !runs_pip {
             annotations[WARM] = WARM_MODULES.into();
         }
     }
+
     program.command.truncate(rest_starts_at);
     program.command.extend(["python3".into(), "-c".into(), RUNNER_SCRIPT.into(), source]);
     program.args = program.args.iter().flat_map(|argument| split(argument)).collect();

@@ -28,9 +28,11 @@ pub(super) fn latest_attempt(
             Record::Cached { id, folder, files },
         ));
     }
+
     if let Some(reason) = status.impossible.get(path) {
         return Some((first, Record::permanent_failure(reason.clone())));
     }
+
     (0..=run.retries).rev().find_map(|run_retries| {
         let (attempt, job) = attempts(state, &run.id, path, run_retries).last()?;
         let record = match record(state, job) {
@@ -69,6 +71,7 @@ pub(super) fn record(state: &State, id: JobId) -> Record {
     if job.deleting.is_some() {
         return Record::Canceled;
     }
+
     match status.phase {
         JobPhase::Succeeded => {
             let outputs = state.step_outputs(job);
@@ -90,6 +93,7 @@ pub(super) fn record(state: &State, id: JobId) -> Record {
                         .map(|last| last.message.clone())
                         .unwrap_or_default(),
                 };
+
             let failure = state.gang(id).and_then(|gang| gang.failure.as_ref());
             let message =
                 failure.and_then(|failure| storage::explain(&failure.status)).unwrap_or(message);
@@ -98,12 +102,14 @@ pub(super) fn record(state: &State, id: JobId) -> Record {
                 "" => message,
                 lines => format!("{message}\n{lines}"),
             };
+
             let cause = match failure.map(|failure| &failure.status) {
                 Some(
                     ExitStatus::Lost | ExitStatus::NeverStarted | ExitStatus::StartFailed { .. },
                 ) => FailureCause::Node,
                 _ => FailureCause::Program,
             };
+
             Record::Failed { reason, at: status.completed.map(|at| at.0), cause }
         }
         _ => Record::Running,

@@ -47,6 +47,7 @@ pub(super) fn attach(template: &mut Value, run: &Run, step: &Step) -> Result<(),
         |path: &str| json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}});
     let folder = &step.folder;
     let is_local = folder.starts_with('/');
+
     let is_in_claim = folder.starts_with(CLAIM_ROOT);
     if is_in_claim {
         mount_from_claim(pod, ARTIFACT_CLAIM, folder, folder);
@@ -55,6 +56,7 @@ pub(super) fn attach(template: &mut Value, run: &Run, step: &Step) -> Result<(),
     } else if !in_bucket(folder) {
         return Err(StepError::InvalidRoot { root: run.root.clone() });
     }
+
     // The workspace is at the same depth as the folders of steps, so it is cleaned up with them.
     let workspace = format!("{}/_workspace/files", run.folder());
     if step.uses_workspace && is_in_claim {
@@ -67,14 +69,17 @@ pub(super) fn attach(template: &mut Value, run: &Run, step: &Step) -> Result<(),
         };
         mount(pod, WORKSPACE_VOLUME, WORKSPACE, volume);
     }
+
     let inputs = step.artifacts.values().flatten().filter(|artifact| !artifact.no_file);
     let inputs: BTreeSet<&String> = inputs.map(|artifact| &artifact.uri).collect();
     if let Some(image) = inputs.iter().find(|uri| uri.starts_with("oci://")) {
         return Err(StepError::ImageInput { uri: (*image).clone() });
     }
+
     let input_volumes = mount_inputs(pod, &inputs);
     let fetched = inputs.into_iter().filter(|uri| in_bucket(uri));
     let uris: Vec<&String> = [folder].into_iter().chain(fetched).collect();
+
     // A function may write an artifact to a custom path, from which it must be copied.
     let has_custom_paths =
         |word: &String| word.contains("set_path") || word.contains("custom_path");
@@ -84,6 +89,7 @@ pub(super) fn attach(template: &mut Value, run: &Run, step: &Step) -> Result<(),
     if !input_volumes.is_empty() {
         template["metadata"]["annotations"][COPY_ON_WRITE] = input_volumes.join(", ").into();
     }
+
     Ok(())
 }
 

@@ -85,6 +85,7 @@ impl<'v> Deployment<'v> {
                 .map_err(|error| unrendered.insert(canary, Verdict::from(error)))
                 .ok()
         };
+
         let template = render(spec, None);
         let canaries =
             if spec.kind == Component::Predictor { service.canaries() } else { Vec::new() };
@@ -93,6 +94,7 @@ impl<'v> Deployment<'v> {
             template: render(&canary.component(service), Some(canary.name.clone())),
             percent: canary.percent,
         };
+
         let author = author(view, template.as_ref());
         let goal = Goal {
             author,
@@ -102,6 +104,7 @@ impl<'v> Deployment<'v> {
             canaries: canaries.iter().map(canary_goal).collect(),
             tags_latest: service.tags_latest(),
         };
+
         let mut deployment = Self {
             view,
             kind: spec.kind,
@@ -245,15 +248,18 @@ impl Deployment<'_> {
         if let Some(verdict) = self.unlocated.get(name) {
             return verdict.clone();
         }
+
         if let Some(problem) = &set.invalid {
             let message = format!("The pod of revision {name} is invalid: {problem}");
             return Verdict::failed(FailureReason::InvalidPredictorSpec, message, Some(name));
         }
+
         if let Some(failure) = set.failure.as_ref()
             && revision.is_failing
         {
             return Verdict::of_replica(failure, name, revision.has_loaded());
         }
+
         let waiting =
             set.waiting.clone().unwrap_or_else(|| format!("Revision {name} has no replica."));
         let is_being_created = set.jobs.len() < set.replicas as usize;
@@ -363,6 +369,7 @@ impl Deployment<'_> {
             };
             routing.backends.insert(BackendName(name), Box::new(backend));
         }
+
         let shares = self.routed_shares();
         let route_to = |shares: &[Share]| {
             let shares = || shares.iter().filter(|share| share.percent > 0);
@@ -372,12 +379,14 @@ impl Deployment<'_> {
                 shares().map(|share| (BackendName(share.revision.clone()), share.percent));
             Route { predict_path, ..Route::from(Target::Backends(weights.collect())) }
         };
+
         for share in &shares {
             if let Some(tag) = &share.tag {
                 let route = route_to(&[Share { percent: 1, ..share.clone() }]);
                 routing.routes.insert(self.tag_route(tag), Box::new(route));
             }
         }
+
         let route = match self.unrendered.get(&None).and_then(Verdict::failure) {
             Some(failure) if shares.is_empty() => {
                 Target::Unavailable(failure.message.clone()).into()
@@ -434,6 +443,7 @@ impl Deployment<'_> {
         let target_model_state = state(&track.created, target);
         let active = track.ready.as_ref().map(|name| self.verdict_of(name));
         let failure = target.failure().or(active.as_ref().and_then(Verdict::failure));
+
         ModelStatus {
             transition_status: match target.failure().map(|failure| failure.reason) {
                 None if *target == Verdict::Ready => TransitionStatus::UpToDate,

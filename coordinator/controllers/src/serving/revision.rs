@@ -116,11 +116,13 @@ impl Revision {
         if self.can_serve() || self.mounts.as_deref().is_some_and(is_pinned) {
             return Ok(());
         }
+
         let Ok(namespace) = Namespace::new(&*view.key.namespace) else { return Ok(()) };
         let replica = &self.template.replica;
         let account = ["serviceAccountName", "serviceAccount"]
             .into_iter()
             .find_map(|field| replica.pod["spec"][field].as_str().filter(|name| !name.is_empty()));
+
         let revision = format!("{}/{name}", view.object.uid);
         let mounts = replica.models.iter().map(|model| {
             let request = ModelRequest {
@@ -135,6 +137,7 @@ impl Revision {
             };
             resolve_model(view.state, &namespace, &request)
         });
+
         match mounts.collect::<Result<Vec<_>, _>>() {
             Ok(mounts) => {
                 let versions = mounts.iter().filter_map(|mount| secret_version(view, mount));
@@ -144,6 +147,7 @@ impl Revision {
             Err(error) if self.mounts.is_none() => return Err(error),
             Err(_) => {}
         }
+
         Ok(())
     }
 

@@ -132,6 +132,7 @@ impl Rollout {
             }
             return;
         }
+
         // Going back to a revision that still runs needs neither time nor room for a second copy.
         if let Some(known) = self.find(self.latest.ready.iter().chain(&self.stable), digests) {
             if goal.percent < 100 && self.stable.as_ref() == Some(&known) {
@@ -141,6 +142,7 @@ impl Rollout {
             self.latest.created = Some(known);
             return;
         }
+
         let promoted = removed.iter().find(|name| {
             self.revisions.get(*name).is_some_and(|it| it.digests.replica == digests.replica)
         });
@@ -154,6 +156,7 @@ impl Rollout {
             }
             None => self.create(goal, template, part_of_running(goal.percent)),
         };
+
         self.latest.created = Some(name);
     }
 
@@ -216,12 +219,14 @@ impl Rollout {
         let Some((latest, stable)) = self.latest.ready.as_ref().zip(self.stable.as_ref()) else {
             return Vec::new();
         };
+
         let share = |revision: &String, percent, tag: Option<&str>| Share {
             revision: revision.clone(),
             percent,
             is_latest: revision == latest,
             tag: tag.map(str::to_owned),
         };
+
         let progress = |name: &String| self.revisions.get(name).map(|revision| revision.progress);
         let can_serve = |name: &String| progress(name) == Some(Progress::Serving);
         let mut others = Vec::new();
@@ -233,6 +238,7 @@ impl Rollout {
             };
             others.push(share(stable, percent, Some(PREVIOUS_TAG)));
         }
+
         for canary in &goal.canaries {
             let Some(ready) = self.canaries.get(&canary.name).and_then(|it| it.ready.as_ref())
             else {
@@ -242,6 +248,7 @@ impl Rollout {
             let percent = if can_serve(ready) { canary.percent.min(left) } else { 0 };
             others.push(share(ready, percent, Some(&canary.name)));
         }
+
         let left = 100 - others.iter().map(|other| other.percent).sum::<u32>();
         others.insert(0, share(latest, left, goal.tags_latest.then_some(LATEST_TAG)));
         others

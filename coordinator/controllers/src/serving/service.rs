@@ -48,15 +48,18 @@ impl Controller for InferenceServices {
         if view.object.deleting.is_some() {
             return Outcome::finished();
         }
+
         let service = Service::new(&manifest);
         let stored = view.object.status.as_deref().map(serde_json::from_str::<Value>);
         let stored = stored.and_then(Result::ok).unwrap_or_default();
         let previous = ServiceStatus::deserialize(&stored).unwrap_or_default();
+
         // A newer leader may have stored what this one cannot read. Starting anew would give a
         // canary all requests.
         let Ok(rollouts) = Option::<Rollouts>::deserialize(&stored[ROLLOUTS_FIELD]) else {
             return Outcome::finished();
         };
+
         let mut rollouts = rollouts.unwrap_or_default();
         let mut outcome = Outcome::default();
         let url = routes::url(view, &view.key.name);
@@ -67,6 +70,7 @@ impl Controller for InferenceServices {
             deployment_mode: service.mode().as_str().to_owned(),
             ..ServiceStatus::default()
         };
+
         let mut conditions = if service.is_stopped() {
             stop(view, &service, &mut rollouts, &mut outcome)
         } else {
@@ -74,12 +78,14 @@ impl Controller for InferenceServices {
         };
         set_generations(&previous, &mut status, &mut conditions);
         status.conditions = Conditions::following(&previous.conditions, conditions, view.now);
+
         for event in changes(&previous, &status) {
             let mut events = outcome.step.events.iter();
             if !events.any(|other| other.message.starts_with(&event.message)) {
                 outcome.step.events.push(event);
             }
         }
+
         let mut stored = serde_json::to_value(&status).unwrap_or_default();
         stored[ROLLOUTS_FIELD] = serde_json::to_value(&rollouts).unwrap_or_default();
         outcome.step.status = Some(stored.to_string());
@@ -151,10 +157,12 @@ fn run(
         let rollout = rollouts.remove(&spec.kind).unwrap_or_default();
         deployments.push(Deployment::plan(view, service, &spec, &runtimes, rollout));
     }
+
     run_replicas(view, &mut deployments, outcome);
     let routing = routing(view, &deployments);
     let reachable = routes::verdict(view, &routing, outcome);
     outcome.step.routing = Some(routing);
+
     for deployment in &deployments {
         status.components.insert(deployment.kind, deployment.status());
         if deployment.kind == Component::Predictor {
@@ -169,6 +177,7 @@ fn run(
             }
         }
     }
+
     let conditions = conditions(&deployments, &reachable);
     *rollouts = deployments.into_iter().map(|it| (it.kind, it.rollout)).collect();
     conditions
@@ -267,6 +276,7 @@ fn changes(before: &ServiceStatus, after: &ServiceStatus) -> Vec<Notice> {
             ));
         }
     }
+
     let [old, new] = [before, after].map(|status| status.conditions.get(ConditionType::Ready));
     let is_short = |condition: &&Condition| condition.reason == MISSING_REPLICAS;
     if let (None, Some(short)) = (old.filter(is_short), new.filter(is_short)) {
@@ -275,6 +285,7 @@ fn changes(before: &ServiceStatus, after: &ServiceStatus) -> Vec<Notice> {
     let Some(new) = new.filter(|new| old.is_none_or(|old| old.status != new.status)) else {
         return events;
     };
+
     if new.status == ConditionStatus::True {
         let message = format!("Ready at {}", after.url.as_deref().unwrap_or_default());
         events.push(notice(Severity::Normal, "InferenceServiceReady", message));
@@ -284,6 +295,7 @@ fn changes(before: &ServiceStatus, after: &ServiceStatus) -> Vec<Notice> {
         let message = new.message.lines().next().unwrap_or_default().to_owned();
         events.push(notice(Severity::Warning, "InferenceServiceNotReady", message));
     }
+
     events
 }
 

@@ -38,10 +38,12 @@ pub(super) fn add_collector(
     if collector["kind"] != "Custom" {
         return Ok(());
     }
+
     let job = admit_job(view, &collector_job(&collector["customCollector"]))?;
     let mut container = job.gang.roles[0].pod.main_container().clone();
     let source = EnvSource::Value(view.key.name.clone());
     container.env.insert(0, EnvVar { name: TRIAL_VARIABLE.into(), source });
+
     let role = gang.place(rank).map_or(0, |(role, _)| role.0);
     let pod = &mut gang.roles[role].pod;
     let file = &spec.metrics_collector["source"]["fileSystemPath"];
@@ -51,6 +53,7 @@ pub(super) fn add_collector(
         }
         path => path,
     };
+
     let mount = folder.and_then(|folder| pod.mount_metrics_folder(folder));
     let mount = mount.filter(|mount| container.mounts.iter().all(|own| own.path != mount.path));
     container.mounts.extend(mount);

@@ -74,6 +74,7 @@ pub(super) fn reason_by_rules(
             },
         )
     };
+
     let reasons: Vec<String> = rules.iter().map(explain_if_met).collect::<Option<_>>()?;
     (!reasons.is_empty()).then(|| reasons.join("; "))
 }
@@ -90,6 +91,7 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
     let stopping = Stopping::new(config["algorithmName"].as_str()?, &settings(config)).ok()?;
     let measured = status::measured(view, metric)?;
     let Sample { number, value, .. } = &measured.latest;
+
     // The curve has only every `stride`-th report, so those up to the next one may be numbers.
     let last_finite = own_reports.last().map(|report| report.number + measured.stride - 1);
     if value.trim().parse().is_ok_and(|value: f64| !value.is_finite())
@@ -97,6 +99,7 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
     {
         return Some(format!("its {metric} after {number} reports is {value}"));
     }
+
     let owned = view.state.owned_index(&experiment.uid)?;
     let mut others = Vec::new();
     for phase in COMPARED_PHASES {
@@ -107,6 +110,7 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
             others.extend(reports.map(|reports| (reports, phase == phase::SUCCEEDED)));
         }
     }
+
     let curves = others.iter();
     let curves = curves.map(|(reports, is_complete)| Curve { reports, is_complete: *is_complete });
     let goal = match spec.objective.r#type {

@@ -142,16 +142,19 @@ fn an_experiment_ends_with_its_best_trial() {
     world.member.settle();
     assert_eq!(world.trials().len(), 3);
     world.finish(distance);
+
     let status = world.status();
     assert_eq!(world.last_condition().0, "ExperimentMaxTrialsReached");
     assert_eq!((&status["trials"], &status["trialsSucceeded"]), (&json!(12), &json!(12)));
     assert_eq!(world.node.ran.len(), 12);
+
     let best = &status["currentOptimalTrial"];
     let metric = &best["observation"]["metrics"][0];
     let rate: f64 = best["parameterAssignments"][0]["value"].as_str().unwrap().parse().unwrap();
     assert_eq!(metric["min"], distance(rate).0.unwrap());
     assert_eq!(best["observation"]["metrics"][1]["latest"], "unavailable");
     assert_eq!(json!(world.jobs()), json!([best["bestTrialName"]]), "only the best keeps its job");
+
     let types: Vec<&str> = status["conditions"]
         .as_array()
         .unwrap()
@@ -159,10 +162,12 @@ fn an_experiment_ends_with_its_best_trial() {
         .map(|condition| condition["type"].as_str().unwrap())
         .collect();
     assert_eq!(types, ["Created", "Running", "Succeeded"]);
+
     let trial = world.member.state.tables().objects.get(&world.trials()[0]).unwrap();
     let object: Value = serde_json::from_str(&trial.json).unwrap();
     let labels = json!({"team": "a", "katib.kubeflow.org/experiment": "lr"});
     assert_eq!(object["metadata"]["labels"], labels);
+
     let suggestion = key("suggestions.kubeflow.org", "default", "lr");
     let suggestion = world.member.state.tables().objects.get(&suggestion).expect("it is there");
     assert!(suggestion.status.as_deref().unwrap().contains("\"suggestionCount\":12"));
@@ -371,6 +376,7 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
     manifest["spec"]["algorithm"]["algorithmName"] = json!("ours");
     manifest["spec"]["maxTrialCount"] = json!(3);
     let mut world = World::new(&manifest);
+
     let config = json!({"runtime": {"suggestions": [
         {"algorithmName": "random", "image": "none"}, {"algorithmName": "ours", "endpoint": "h:1"},
     ]}});
@@ -384,6 +390,7 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
         owner: None,
     };
     world.member.command(Body::PutObject(put)).into_result().unwrap();
+
     world.member.reply = Answer::Unavailable("nobody listens".into());
     world.member.settle();
     assert!(
@@ -392,16 +399,19 @@ fn a_service_is_asked_for_what_it_suggests_and_its_silence_is_told() {
         world.last_condition()
     );
     assert_eq!(world.status()["waitingFor"], "nobody listens");
+
     let proposal = |rate: &str| muster_controllers::Proposal {
         name: String::new(),
         assignments: [("lr".to_owned(), rate.to_owned())].into(),
         labels: [].into(),
     };
+
     let trials = ["0.01", "0.02", "0.03"].map(proposal).to_vec();
     let reply = muster_controllers::Reply::Suggested { trials, settings: Vec::new() };
     world.member.reply = Answer::Suggestions(reply);
     world.member.clock_offset += 10_000;
     world.finish(distance);
+
     let status = world.status();
     assert_eq!(
         (&status["trialsSucceeded"], &*world.last_condition().0),
@@ -416,6 +426,7 @@ fn a_leader_that_is_followed_by_another_loses_no_trial_and_runs_none_twice() {
     manifest["spec"]["algorithm"]["algorithmName"] = json!("tpe");
     let mut calm = World::new(&manifest);
     calm.finish(distance);
+
     let mut world = World::new(&manifest);
     for step in 0_u32.. {
         // The leader dies after performing some of its tasks.
@@ -430,11 +441,13 @@ fn a_leader_that_is_followed_by_another_loses_no_trial_and_runs_none_twice() {
                 let _ = world.member.command(*body);
             }
         }
+
         if !world.run(distance) && all == 0 {
             break;
         }
         assert!(step < 2_000, "it does not come to an end");
     }
+
     assert_eq!(world.status()["trialsSucceeded"], 12);
     assert_eq!(world.node.ran.len(), 12);
     assert_eq!(world.node.ran.iter().collect::<BTreeSet<_>>().len(), 12);
@@ -476,11 +489,13 @@ fn the_experiment_says_why_its_trials_do_not_run() {
     );
     template.insert("successCondition".into(), json!("status.conditions.#(type==\"Complete\")"));
     template.insert("failureCondition".into(), json!("status.conditions.#(type==\"Failed\")"));
+
     let mut world = World::new(&manifest);
     world.member.settle();
     let (reason, message) = world.last_condition();
     assert_eq!((&*reason, world.trials().len()), ("ExperimentRunning", 0));
     assert!(message.contains("ConfigMap default/t does not exist"), "{message}");
+
     let put = |text: String, based_on| PutObject {
         key: key("configmaps", "default", "t"),
         based_on,
@@ -490,6 +505,7 @@ fn the_experiment_says_why_its_trials_do_not_run() {
         quota: None,
         owner: None,
     };
+
     let wrong =
         job.to_string().replace("\"restartPolicy\":\"Never\"", "\"restartPolicy\":\"Sometimes\"");
     world.member.command(Body::PutObject(put(wrong, None))).into_result().unwrap();
@@ -500,12 +516,14 @@ fn the_experiment_says_why_its_trials_do_not_run() {
         "{:?}",
         world.last_condition()
     );
+
     let version = world.member.state.tables().objects.version(&key("configmaps", "default", "t"));
     let other_name = job.to_string().replace(".rate}", ".momentum}");
     world.member.command(Body::PutObject(put(other_name, version))).into_result().unwrap();
     world.member.clock_offset += 10_000;
     world.member.settle();
     assert!(world.last_condition().1.ends_with("momentum}, which is not in trialParameters"));
+
     let version = world.member.state.tables().objects.version(&key("configmaps", "default", "t"));
     world.member.command(Body::PutObject(put(job.to_string(), version))).into_result().unwrap();
     world.member.clock_offset += 10_000;

@@ -16,15 +16,18 @@ fn a_namespace_goes_after_everything_in_it() {
     for number in 0..1200 {
         member.put(&key("configmaps", "team", &format!("c{number}")), &[], &[]);
     }
+
     let held = key("secrets", "team", "held");
     member.put(&held, &[], &["mine/stays"]);
     member.put(&key("configmaps", "other", "stays"), &[], &[]);
     member.settle();
     assert_eq!(member.commands, 0, "nobody wants it to go");
+
     member.delete(&team);
     member.settle();
     assert_eq!(member.object_names(), ["stays", "team", "held"]);
     assert_eq!(member.commands, 4, "many go together, and then it says what holds it up");
+
     let status = member.state.tables().objects.get(&team).and_then(|object| object.status.clone());
     assert!(status.expect("it has one").contains("finalizers hold secrets/held"));
     assert_eq!(member.state.tables().object_events.len(), 1);
@@ -167,10 +170,12 @@ fn an_answer_that_comes_while_a_command_is_on_its_way_is_not_lost() {
         member.manager.observe(&member.state);
         member.manager.work(&member.state, now).pop()
     };
+
     let at = key("sizes", "team", "a");
     member.put(&at, &[], &[]);
     let Some(Task::Submit { concern, body }) = next(&mut member) else { panic!("no size") };
     member.command(*body).into_result().expect("it fits");
+
     let now = member.now();
     member.manager.done(concern, Ok(()), now);
     let Some(Task::Ask { object, question }) = next(&mut member) else { panic!("no question") };
@@ -184,6 +189,7 @@ fn an_answer_that_comes_while_a_command_is_on_its_way_is_not_lost() {
         owner: None,
     };
     member.command(Body::PutObject(put)).into_result().expect("it is there");
+
     let Some(Task::Submit { concern, body }) = next(&mut member) else { panic!("no new size") };
     member.manager.answered(object, question, answer("first"));
     member.command(*body).into_result().expect("it fits");

@@ -66,6 +66,7 @@ impl Node {
             let placement = Placement { job: *job, attempt: gang.attempt, slots, admission };
             bodies.push(Body::Schedule(Box::new(Action::Bind(placement))));
         }
+
         let mut reports = Vec::new();
         for ordered in state.orders_for(self.id) {
             let id = ordered.id;
@@ -97,6 +98,7 @@ impl Node {
                 _ => {}
             }
         }
+
         if !reports.is_empty() {
             bodies.push(Body::ReportReplicas(ReportReplicas { node: self.id, reports }));
         }
@@ -104,6 +106,7 @@ impl Node {
         for body in bodies {
             member.command(body).into_result().expect("it fits");
         }
+
         has_advanced
     }
 

@@ -22,6 +22,7 @@ pub(crate) fn two_steps() -> Value {
             "cachingOptions": {"enableCache": true},
         })
     };
+
     let text = json!({"parameterType": "STRING"});
     let container = json!({"image": "python", "command": ["echo", "{{$.inputs.parameters['x']}}"]});
     let pipeline = json!({
@@ -44,6 +45,7 @@ pub(crate) fn two_steps() -> Value {
             }},
         },
     });
+
     json!({"pipelineSpec": pipeline, "parameters": {"word": "a"}})
 }
 
@@ -138,6 +140,7 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
         json!({"model": model});
     spec["pipelineSpec"]["components"]["echo"]["inputDefinitions"]["artifacts"] =
         json!({"model": {"artifactType": {"schemaTitle": "system.Model"}, "isOptional": true}});
+
     // The step's own folder is a hostPath volume, too.
     for (missing_kind, is_input) in
         [(HostPathKind::Any, true), (HostPathKind::DirectoryOrCreate, false)]
@@ -148,6 +151,7 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
             assert!(node.advance(&mut member, echo), "{:?}", status(&member, "a"));
             member.settle();
         }
+
         // This places the second step, which then fails to prepare.
         node.advance(&mut member, echo);
         let (_, job) = member.state.tables().jobs.iter().next_back().unwrap();
@@ -158,6 +162,7 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
                 }
                 _ => None,
             });
+
         let (volume, path) = missing.expect("the step has such a volume");
         let explanation = format!("its input artifact {path} is not on its node");
         let cause = Some(StartFailure::HostPathMissing { volume, path });
@@ -171,6 +176,7 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
             .command(Body::ReportReplicas(ReportReplicas { node: replica.node, reports }))
             .into_result()
             .unwrap();
+
         node.finish(&mut member, echo);
         let error = status(&member, "a").error;
         assert!(error.contains(if is_input { &*explanation } else { "any wording" }), "{error}");

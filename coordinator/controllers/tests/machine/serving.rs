@@ -180,6 +180,7 @@ impl World {
             let placement = Placement { job: *job, attempt: gang.attempt, slots, admission };
             bodies.push(Body::Schedule(Box::new(Action::Bind(placement))));
         }
+
         let mut reports = Vec::new();
         for ordered in state.orders_for(self.node) {
             let replica = state.replica(ordered.id).unwrap();
@@ -203,8 +204,10 @@ impl World {
                 Order::Stop { .. } => exit(ExitStatus::Signal(15), true, None),
                 _ => continue,
             };
+
             reports.push(ReplicaReport { id: ordered.id, fence: ordered.fence, change });
         }
+
         if !reports.is_empty() {
             bodies.push(Body::ReportReplicas(ReportReplicas { node: self.node, reports }));
         }

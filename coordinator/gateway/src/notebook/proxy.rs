@@ -112,6 +112,7 @@ impl NotebookProxy {
             let message = "This port serves another user; run `muster notebook open` yourself.";
             return refuse(browser, "403 Forbidden", message).await;
         }
+
         let mut failure = String::new();
         for index in self.order() {
             let (mut local, remote) = tokio::io::duplex(BUFFER_BYTES);
@@ -124,6 +125,7 @@ impl NotebookProxy {
                 }
                 Err(status) => return refuse(browser, "403 Forbidden", status.message()).await,
             };
+
             self.current.store(index, Ordering::Relaxed);
             let copy = tokio::io::copy_bidirectional(&mut browser, &mut local);
             let mut copy = std::pin::pin!(copy);
@@ -132,6 +134,7 @@ impl NotebookProxy {
                 _ = deliver(inbound, writer) => copy.await.map(drop),
             };
         }
+
         let message =
             format!("No member of the coordinator responds ({failure}); try again shortly.");
         refuse(browser, "503 Service Unavailable", &message).await

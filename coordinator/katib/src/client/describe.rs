@@ -27,6 +27,7 @@ pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSugges
     let spec = &spec["spec"];
     let status = experiment.status.as_deref().and_then(|text| serde_json::from_str(text).ok());
     let status: Value = status.unwrap_or_default();
+
     let mut trials: Vec<_> = state
         .owned_index(&experiment.uid)
         .into_iter()
@@ -34,11 +35,13 @@ pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSugges
         .filter(|key| key.resource == TRIALS)
         .filter_map(|key| Some((objects.get(key)?, key)))
         .collect();
+
     // Uids begin with the trial number, so this sorts by creation order.
     trials.sort_by(|(left, _), (right, _)| left.uid.cmp(&right.uid));
     let total = status["memory"]["started"].as_u64().unwrap_or_default() as usize;
     let requested = Experiments::wanted(state, key);
     let number = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
+
     let trials = trials.into_iter().filter_map(|(object, key)| trial(&key.name, object, spec));
     Some(wire::GetSuggestionsRequest {
         experiment: Some(wire::Experiment {
@@ -63,6 +66,7 @@ fn experiment_spec(spec: &Value, saved_settings: &Value) -> wire::ExperimentSpec
             None => settings.push(wire::AlgorithmSetting { name, value }),
         }
     }
+
     let parameters = items(&spec["parameters"]).map(parameter).collect();
     let nas = &spec["nasConfig"];
     wire::ExperimentSpec {
@@ -90,6 +94,7 @@ fn experiment_spec(spec: &Value, saved_settings: &Value) -> wire::ExperimentSpec
                     parameters: items(&operation["parameters"]).map(parameter).collect(),
                 }),
             };
+
             let graph = &nas["graphConfig"];
             wire::NasConfig {
                 graph_config: Some(wire::GraphConfig {
@@ -157,6 +162,7 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
         .as_deref()
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default();
+
     let metrics: Vec<wire::Metric> =
         items(&status["observation"]["metrics"]).map(|item| metric(item, spec)).collect();
     let condition = match &*object.phase {
@@ -168,10 +174,12 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
         "EarlyStopped" | "MetricsUnavailable" => return None,
         _ => Condition::Failed,
     };
+
     let assignments = items(&manifest["spec"]["parameterAssignments"]).map(|item| {
         wire::ParameterAssignment { name: text(&item["name"]), value: text(&item["value"]) }
     });
     let assignments = assignments.collect();
+
     let labels = manifest["metadata"]["labels"].as_object().into_iter().flatten();
     Some(wire::Trial {
         name: name.to_owned(),

@@ -41,6 +41,7 @@ async fn call(address: &str, request: wire::GetSuggestionsRequest) -> Result<Rep
             _ => {}
         }
     }
+
     let reply = client.get_suggestions(request).await?.into_inner();
     let trial = |suggested: wire::get_suggestions_reply::ParameterAssignments| Proposal {
         name: suggested.trial_name,
@@ -51,6 +52,7 @@ async fn call(address: &str, request: wire::GetSuggestionsRequest) -> Result<Rep
             .collect(),
         labels: suggested.labels.into_iter().collect(),
     };
+
     let settings = reply.algorithm.unwrap_or_default().algorithm_settings.into_iter();
     let settings = settings.map(|setting| Setting { name: setting.name, value: setting.value });
     Ok(Reply::Suggested {

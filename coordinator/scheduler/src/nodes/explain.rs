@@ -38,6 +38,7 @@ impl Nodes {
                 excluded: self.excluded(&NodeRules::default()),
             });
         }
+
         let mut open = Trial::new(self, shape, Basis::EmptyOpen);
         let roles = || (0..shape.roles().len()).filter(|role| shape.roles()[*role].replicas > 0);
         let name = |role: usize| shape.roles()[role].name.to_string();
@@ -45,10 +46,12 @@ impl Nodes {
         if let Some(role) = roles().find(|role| open.matching(*role).next().is_none()) {
             return Some(Wait::NoMatchingNode { role: name(role), excluded: excluded(role) });
         }
+
         let mut all = Trial::new(self, shape, Basis::EmptyAll).relaxed();
         if let Some(role) = roles().find(|role| all.candidates(*role, None, 1).is_empty()) {
             return Some(Wait::NeverFits { role: name(role), shortage: all.shortage(role) });
         }
+
         let replicas = shape.size();
         if let Some(Partial { placed, role }) = all.partial() {
             let mut request = shape.roles()[role].request.clone();
@@ -57,6 +60,7 @@ impl Nodes {
             }
             return Some(Wait::ClusterTooSmall { replicas, would_fit: placed, request });
         }
+
         all.restricted_misfit().or_else(|| {
             let Partial { placed, role } = open.partial()?;
             Some(Wait::NodesUnavailable { replicas, would_fit: placed, excluded: excluded(role) })
@@ -68,11 +72,13 @@ impl Nodes {
         let Some(Partial { placed, role }) = trial.partial() else {
             return trial.restricted_misfit();
         };
+
         let view = &shape.roles()[role];
         let share = shape.need(role).gpu_share;
         let shortage = trial.shortage(role);
         let blocks = trial.matching(role).map(|row| trial.room(row).largest_gpu_block);
         let excluded = self.excluded(&view.rules);
+
         // Free GPUs on nodes that do not share them would make a plain shortage look wrong.
         let cannot_share = |row: &Row| {
             let lacks_label = |node: &NodeView| {
@@ -83,6 +89,7 @@ impl Nodes {
             };
             row.room.amount(GPU) > 0 && row.view.as_ref().is_some_and(lacks_label)
         };
+
         if let Some(largest) = blocks.max().filter(|largest| *largest < share)
             && !self.rows.iter().any(cannot_share)
         {
@@ -90,6 +97,7 @@ impl Nodes {
             let largest = largest as u16;
             return Some(Wait::NoGpuShare { role: view.name.to_string(), needs, largest });
         }
+
         Some(Wait::NotEnoughFree {
             replicas: shape.size(),
             would_fit: placed,
@@ -156,10 +164,12 @@ impl Trial<'_> {
             let role = self.shape.roles()[role].name.to_string();
             return Some(Wait::KeptForGpus { role, resource, per_gpu });
         }
+
         self.ignores_topology = false;
         if self.has_room() {
             return None;
         }
+
         let BestDomain { label, replicas, would_fit, domain, .. } = self.best_domain()?;
         Some(match self.basis {
             Basis::Now(_) => Wait::NoFreeDomain { label, replicas, would_fit, domain },
@@ -226,6 +236,7 @@ impl Trial<'_> {
             request.set(ResourceName::nvidia_gpu(), 1);
             rows = self.matching(role).collect();
         }
+
         let free = |row: usize, resource: usize| self.room(row).amount(resource);
         let largest = |resource| rows.iter().copied().max_by_key(|row| free(*row, resource));
         let scarce = amounts.iter().find(|(resource, amount)| {
@@ -241,6 +252,7 @@ impl Trial<'_> {
                 (best.and_then(|row| missing(row).next()).or(amounts.first()), best)
             }
         };
+
         let (resource, needs) = lacking.copied().unwrap_or((CPU, 0));
         let offered = row.map_or(0, |row| free(row, resource));
         let node = row.filter(|_| offered > 0).and_then(|row| self.nodes.rows[row].view.as_ref());

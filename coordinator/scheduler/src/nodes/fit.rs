@@ -135,6 +135,7 @@ impl Trial<'_> {
         if roles.iter().any(is_spread) {
             return None;
         }
+
         let layouts = roles.iter().map(|role| self.shape.role_layout(*role));
         let levels = layouts.chain([self.shape.layout()]).filter_map(|layout| layout.requested());
         let levels: Vec<&Domains> = levels
@@ -145,6 +146,7 @@ impl Trial<'_> {
             roles.iter().all(|role| self.access(*role, *row) == Access::Allowed)
                 && levels.iter().all(|domains| domains.of(*row).is_some())
         };
+
         let count = |room: &Room, role: usize| room.count(self.shape.need(role), self.headroom);
         let first = *roles.first()?;
         let workload = &self.nodes.workload;
@@ -163,11 +165,13 @@ impl Trial<'_> {
             }
             Some((workload.score(self.nodes.rows[row].id, &before, &after, true), row))
         });
+
         let (_, row) = scored.take(MAX_SCORED_NODES).min()?;
         let mut slots = vec![Vec::new(); self.replicas.len()];
         for role in roles {
             self.place(role, row, self.replicas[role], &mut slots[role]);
         }
+
         Some(slots.concat())
     }
 
@@ -256,6 +260,7 @@ impl Trial<'_> {
         let is_compact = !self.ignores_topology && layout.depth + self.shape.layout().depth > 0;
         let limit = if is_compact { u32::MAX } else { replicas };
         let mut candidates = self.candidates(role, scope, limit);
+
         let mut slots = Vec::new();
         if is_compact {
             let best = |level| self.domains_for(role, &candidates, level).into_iter().next();
@@ -265,6 +270,7 @@ impl Trial<'_> {
                 None => {}
             }
         }
+
         if self.shape.roles()[role].spread {
             self.spread(role, candidates, &mut slots);
             slots.sort_unstable();
@@ -274,10 +280,12 @@ impl Trial<'_> {
         } else {
             self.pack(role, candidates, replicas, &mut slots);
         }
+
         for depth in (1..=layout.levels.len()).rev() {
             let domains = self.nodes.domains.get(&layout.levels[..depth]);
             slots.sort_by_cached_key(|slot| domains.of(self.nodes.row_of[&slot.node]));
         }
+
         slots
     }
 
@@ -294,10 +302,12 @@ impl Trial<'_> {
         let Some(level) = self.shape.role_layout(role).levels.get(..depth) else {
             return self.pack(role, candidates, count, slots);
         };
+
         let domains = self.nodes.domains.get(level);
         let used = self.used_domains(domains);
         let is_new = |group: &Group| !used.contains(&group.domain);
         let mut groups = group(&candidates, domains);
+
         // The next domain to fill is the last one.
         groups.sort_by_key(|group| {
             (group.domain.is_some(), group.count, !is_new(group), Reverse(group.domain))

@@ -65,6 +65,7 @@ impl Trial<'_> {
         for replica in repair.kept {
             places[replica.rank.0 as usize] = Some(replica.slot);
         }
+
         let mut roles = self.shape.roles_by_size().to_vec();
         // Optional replicas must not take the room of a role that cannot shrink.
         roles.sort_by_key(|role| *role == last && repair.min_size < repair.max_size);
@@ -83,10 +84,12 @@ impl Trial<'_> {
                 // Without a slot to keep, a new placement is better than one from other nodes.
                 only_spares: repair.kept.is_empty() && repair.min_size == repair.max_size,
             };
+
             if self.fill(&gap, &mut places) < gap.minimum {
                 return None;
             }
         }
+
         Some(places.into_iter().flatten().take(repair.max_size as usize).collect())
     }
 
@@ -96,15 +99,18 @@ impl Trial<'_> {
         if count >= gap.desired {
             return count;
         }
+
         let is_spread = self.shape.roles()[gap.role].spread;
         let mut choices = self.choices(gap, places);
         choices.sort_unstable();
+
         // Each rank uses up at most one regular node or spare.
         let mut wanted = [gap.desired - count; 2];
         choices.retain(|choice| {
             let wanted = &mut wanted[usize::from(choice.is_regular)];
             wanted.checked_sub(1).map(|rest| *wanted = rest).is_some()
         });
+
         let mut choices = BTreeSet::from_iter(choices);
         for rank in gap.ranks.clone() {
             if rank == gap.replaceable {
@@ -113,6 +119,7 @@ impl Trial<'_> {
             if places[rank].is_some() {
                 continue;
             }
+
             let best = choices.pop_first().filter(|best| best.crowd == 0 || count < gap.minimum);
             let Some(mut best) = best.filter(|_| count < gap.desired) else { break };
             let mut slots = Vec::new();
@@ -125,6 +132,7 @@ impl Trial<'_> {
                 choices.insert(best);
             }
         }
+
         count
     }
 
@@ -138,6 +146,7 @@ impl Trial<'_> {
                 .filter_map(|slot| nodes.row_of.get(&slot.node).copied())
                 .collect()
         };
+
         let gang_rows = rows_of(places);
         let role_rows = rows_of(&places[gap.ranks.clone()]);
         let gang_layout = self.shape.layout();
@@ -145,6 +154,7 @@ impl Trial<'_> {
         let mut candidates = self.candidates_with_spares(gap);
         self.keep_in_domain(&mut candidates, gang_layout, &gang_rows);
         self.keep_in_domain(&mut candidates, layout, &role_rows);
+
         let mut neighbours = Vec::new();
         for (layout, rows) in [(gang_layout, &gang_rows), (layout, &role_rows)] {
             for depth in (1..=layout.levels.len()).filter(|_| layout.depth > 0) {
@@ -153,6 +163,7 @@ impl Trial<'_> {
                 neighbours.push((domains, used));
             }
         }
+
         let mut replicas: BTreeMap<usize, u32> = BTreeMap::new();
         role_rows.iter().for_each(|row| *replicas.entry(*row).or_default() += 1);
         let choice = |Candidate { id, row, is_avoided, .. }| {
@@ -171,6 +182,7 @@ impl Trial<'_> {
                 row,
             }
         };
+
         candidates.into_iter().map(choice).collect()
     }
 

@@ -26,6 +26,7 @@ pub(super) fn starts<'c>(
     if lines.is_empty() {
         return starts;
     }
+
     let ends = round.ends();
     let mut budget = MAX_ENDS;
     for line in lines.values() {
@@ -40,6 +41,7 @@ pub(super) fn starts<'c>(
             now,
             budget,
         };
+
         for job in line.iter().take(MAX_STARTS) {
             let id = job.view.id;
             let start = if simulation.round.is_satisfied(job) || simulation.round.awaits_room(id) {
@@ -49,9 +51,11 @@ pub(super) fn starts<'c>(
             };
             starts.extend(simulation.round.reserved_start(id).or(start).map(|start| (id, start)));
         }
+
         budget = simulation.finish();
         round.nodes.undo(mark);
     }
+
     starts
 }
 
@@ -83,6 +87,7 @@ impl<'c> Simulation<'_, 'c> {
         let before = self.now;
         let ended = self.ended;
         let mut stopped = Vec::new();
+
         let mark = self.round.nodes.mark();
         while !choices.is_empty() && self.budget > 0 {
             self.budget -= 1;
@@ -100,15 +105,18 @@ impl<'c> Simulation<'_, 'c> {
                     return Some(self.now);
                 }
             }
+
             if !self.advance(&mut stopped) {
                 break;
             }
         }
+
         self.round.nodes.undo(mark);
         self.ends[ended..self.ended].iter().for_each(|(_, id)| self.round.charge(*id));
         for Reverse((_, index)) in &stopped {
             self.round.quotas.charge(self.started[*index].claim);
         }
+
         self.running.extend(stopped);
         (self.now, self.ended) = (before, ended);
         None

@@ -45,6 +45,7 @@ impl Quotas {
             resource: resource.clone(),
             reasons,
         };
+
         // A queue limits only the resources that it lists, but it never gives out GPUs unlimited.
         let shared_gpu = (request.gpu_share > 0).then(ResourceName::nvidia_gpu);
         let requested = request.resources.iter().map(|(name, _)| name).chain(&shared_gpu);
@@ -54,12 +55,14 @@ impl Quotas {
                 return Err(no_flavor(gpu, Vec::new()));
             }
         }
+
         for group in self.groups(queue) {
             let mut covered = group.flavors.iter().take(1).flat_map(|flavor| flavor.quotas.keys());
             let Some(resource) = covered.rfind(|name| request.amount(name) > 0) else {
                 choices.iter_mut().for_each(|choice| choice.push(0));
                 continue;
             };
+
             let mut longer = Vec::new();
             let mut reasons = Vec::new();
             for choice in &choices {
@@ -73,12 +76,14 @@ impl Quotas {
                     }
                 }
             }
+
             if longer.is_empty() {
                 return Err(no_flavor(resource, reasons));
             }
             longer.truncate(MAX_CHOICES);
             choices = longer;
         }
+
         Ok(choices)
     }
 
@@ -93,11 +98,13 @@ impl Quotas {
                 return Some(format!("{name} has the taint {taint}, which is not tolerated"));
             }
         }
+
         for (key, value) in &flavor.node_labels {
             if let Some(wanted) = rules.selector.get(key).filter(|wanted| *wanted != value) {
                 return Some(format!("{name} has the label {key}={value}, not {wanted}"));
             }
         }
+
         // Rules for labels that the flavor does not set are left to the nodes.
         let could_hold = |term: &NodeTerm| {
             term.labels.iter().all(|label| {
@@ -107,6 +114,7 @@ impl Quotas {
         if rules.affinity.as_ref().is_some_and(|terms| !terms.iter().any(could_hold)) {
             return Some(format!("{name} does not match the required node affinity"));
         }
+
         let levels = self.levels_of(flavor)?;
         role.topology.iter().chain(&job.policy.topology).find_map(|request| match request {
             TopologyRequest::Required(level) if !levels.contains(level) => {

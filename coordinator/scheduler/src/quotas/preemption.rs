@@ -59,6 +59,7 @@ impl Quotas {
                 .path(from)
                 .take_while(move |&member| forest.path(to).all(|other| other != member))
         };
+
         let borrows_contested_pool = |member: QueueId| {
             victim.amounts.iter().any(|&(pool, _)| {
                 preemptor.amounts.iter().any(|&(wanted, _)| wanted == pool)
@@ -68,16 +69,19 @@ impl Quotas {
         if !branch(other_queue, queue).all(borrows_contested_pool) {
             return None;
         }
+
         let amounts = &preemptor.amounts;
         if branch(queue, other_queue).any(|member| !forest.would_borrow(member, queue, amounts)) {
             return Some(PreemptionCause::Reclaim);
         }
+
         if forest.shares_fairly(queue) {
             // The larger of the two shares falls, so the victim cannot strike back.
             let share = forest.share(branch(queue, other_queue).last()?, queue, amounts);
             let is_fairer = share < self.share(branch(other_queue, queue).last()?);
             return is_fairer.then_some(PreemptionCause::FairShare);
         }
+
         let threshold = self.queue(queue).preemption.while_borrowing_up_to?;
         let priority = victim.terms.priority;
         (priority < preemptor.terms.priority && priority <= threshold)

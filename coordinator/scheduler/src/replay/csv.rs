@@ -57,10 +57,12 @@ pub(super) fn rows(text: &str, delimiter: char) -> impl Iterator<Item = Row> {
                 _ => cell.push(character),
             }
         }
+
         row.cells.push(trim(&cell).to_owned());
         row.is_unterminated = is_quoted;
         Some(row)
     };
+
     std::iter::from_fn(next_row).filter(|row| row.cells.iter().any(|cell| !cell.is_empty()))
 }
 

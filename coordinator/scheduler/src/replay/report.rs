@@ -55,10 +55,12 @@ impl Report {
                 gangs.push(wait);
             }
         }
+
         let mut unscheduled = BTreeMap::new();
         for Pending { cause, .. } in stuck.into_values() {
             unscheduled.entry(cause.name()).or_insert(Unscheduled { jobs: 0, cause }).jobs += 1;
         }
+
         let by_team = by_team.into_iter().map(|(team, waits)| (team.clone(), Waits::of(waits)));
         Self {
             all: Waits::of(all),

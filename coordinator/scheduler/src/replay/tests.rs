@@ -77,6 +77,7 @@ fn all_errors_of_a_trace_are_reported_with_their_lines() {
             "line 3: duration is \"soon\", but must be seconds from 0, or HOURS:MINUTES:SECONDS",
         ]
     );
+
     for (text, expected) in [
         ("", "there are no jobs"),
         ("submit,duration,gpus,team\n", "there are no jobs"),

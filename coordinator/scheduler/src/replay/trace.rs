@@ -90,6 +90,7 @@ pub fn read_trace(bytes: &[u8]) -> Result<Vec<TraceJob>, Vec<TraceError>> {
     if signatures.iter().any(|signature| bytes.starts_with(signature)) {
         return Err(vec![TraceError::NotText]);
     }
+
     let text = csv::decode(bytes);
     let text = text.trim_start_matches('\u{feff}');
     let headers = DELIMITERS.into_iter().flat_map(|delimiter| {
@@ -98,10 +99,12 @@ pub fn read_trace(bytes: &[u8]) -> Result<Vec<TraceJob>, Vec<TraceError>> {
     let Some(header) = headers.min_by_key(|header| header.missing().len()) else {
         return Err(vec![TraceError::NoJobs]);
     };
+
     let mut errors = header.errors();
     if !errors.is_empty() {
         return Err(errors);
     }
+
     let rows = csv::rows(text, header.delimiter).filter(|row| row.line > header.line);
     // Exports that were joined repeat their header.
     let rows: Vec<Row> = rows.filter(|row| !header.is_repeated_by(row)).collect();
@@ -113,6 +116,7 @@ pub fn read_trace(bytes: &[u8]) -> Result<Vec<TraceJob>, Vec<TraceError>> {
     if rows.is_empty() {
         errors.push(TraceError::NoJobs);
     }
+
     if errors.is_empty() { Ok(jobs) } else { Err(errors) }
 }
 
@@ -189,15 +193,18 @@ impl<'r> Reader<'r> {
             self.errors.push(TraceError::UnclosedQuote { line });
             return None;
         }
+
         if cells > columns {
             self.errors.push(TraceError::TooManyCells { line, cells, columns });
             return None;
         }
+
         let submitted = self.time(SUBMIT);
         let duration =
             if self.header.find(DURATION).is_some() { self.duration() } else { self.span() };
         let gpu_millis = self.number(GPUS, MAX_GPUS, CellProblem::NotAGpuCount);
         let gpu_millis = gpu_millis.map(|gpus| (gpus * f64::from(WHOLE_GPU)).round() as u64);
+
         let priority = match self.text(PRIORITY) {
             "" => Some(0),
             text => {
@@ -208,6 +215,7 @@ impl<'r> Reader<'r> {
                     .or_else(|| self.fail(PRIORITY, CellProblem::NotAPriority))
             }
         };
+
         Some(TraceJob {
             submitted: submitted?,
             duration: duration?,

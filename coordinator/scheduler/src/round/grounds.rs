@@ -159,6 +159,7 @@ impl<'c> Round<'c> {
                 if victim.terms.queue == claim.terms.queue {
                     return Some(PreemptionCause::Opportunistic);
                 }
+
                 // A borrower takes nothing from a queue that is within its quota.
                 if self.quotas.would_borrow(claim)
                     && victim.terms.queue.is_some()
@@ -166,6 +167,7 @@ impl<'c> Round<'c> {
                 {
                     return None;
                 }
+
                 self.quotas.release(&victim);
                 self.quotas.charge(claim);
                 let strikes_back = self.quotas.may_preempt(&victim, claim).is_some();

@@ -82,15 +82,18 @@ impl<'c> Round<'c> {
             self.wake_at(until);
             return false;
         }
+
         if self.work > MAX_WORK {
             self.wake_at(self.now.plus(OUT_OF_WORK_DELAY));
             return false;
         }
+
         // An array that has started in this round has another admission by the time of a
         // nomination.
         if self.served.contains_key(&candidate.id()) {
             return false;
         }
+
         let work = self.work;
         let Some(Clearance { slots, victims, .. }) = self.clearance(candidate, turn) else {
             let work = self.work - work;
@@ -106,6 +109,7 @@ impl<'c> Round<'c> {
             }
             return false;
         };
+
         self.memory.backoffs.remove(&class);
         self.grant(candidate, &slots, false);
         // Room that needs no victims is found again in the next round, which saves a commit. Among
@@ -118,6 +122,7 @@ impl<'c> Round<'c> {
             let attempt = candidate.job.view.attempt;
             self.actions.push(Action::Preempt { job, attempt, victims, nomination });
         }
+
         true
     }
 
@@ -151,6 +156,7 @@ impl<'c> Round<'c> {
         if targets.is_empty() {
             return None;
         }
+
         let next_exposure = Cell::new(FOREVER);
         let pricing: Pricing<'_, 'c> = &|round, holding| {
             if round.is_leaving(holding) {
@@ -168,6 +174,7 @@ impl<'c> Round<'c> {
             }
             Some(round.price_of_victim(candidate, holding, *grounds))
         };
+
         let clearance = match self.nodes_of_few(targets) {
             Some(few) => self.search_among(search, Some(&few), pricing),
             None => (self.sample(search))
@@ -177,6 +184,7 @@ impl<'c> Round<'c> {
         if clearance.is_none() && next_exposure.get() < FOREVER {
             self.wake_at(next_exposure.get());
         }
+
         clearance
     }
 
@@ -343,6 +351,7 @@ impl<'c> Round<'c> {
         let mark = self.nodes.mark();
         let mut leaving = Vec::new();
         let mut victims = Vec::new();
+
         let mut is_enough = false;
         for offer in offers {
             let holding = &offer.holding;
@@ -359,6 +368,7 @@ impl<'c> Round<'c> {
                 break;
             }
         }
+
         let mut slots = None;
         if is_enough {
             victims.sort_unstable_by_key(|offer| Reverse(offer.key()));
@@ -372,6 +382,7 @@ impl<'c> Round<'c> {
             });
             slots = self.nodes.fit(shape, 0, until);
         }
+
         self.nodes.undo(mark);
         victims.iter().for_each(|offer| self.charge(offer.holding.id));
         let slots =

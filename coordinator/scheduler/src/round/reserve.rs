@@ -192,6 +192,7 @@ impl<'c> Round<'c> {
         let job = candidate.id();
         let shape = candidate.shape();
         self.list_grants();
+
         let pricing: Pricing<'_, 'c> = &|round, holding| round.price_of_wait(candidate, holding);
         let booking =
             self.memory.bookings.remove(&job).filter(|booking| booking.renew_at > self.now);
@@ -199,6 +200,7 @@ impl<'c> Round<'c> {
             let nodes: Vec<NodeId> = nodes.into_iter().collect();
             Some((self.earliest_room(candidate, &nodes, pricing)?, renew_at))
         });
+
         let renewed = || {
             let (mut ranked, _) = self.rank_nodes(shape, None, pricing);
             ranked.retain(|node| !self.is_reserved(*node, FOREVER));
@@ -212,12 +214,14 @@ impl<'c> Round<'c> {
             };
             Some(((due, amounts), self.now.plus(interval)))
         };
+
         let Some(((due, amounts), renew_at)) = kept.or_else(renewed) else { return };
         let nodes = amounts.keys().copied().collect();
         self.memory.bookings.insert(job, Booking { due, nodes, renew_at });
         if turn.lane == Lane::Overdue {
             self.memory.turns.pinned.insert(job);
         }
+
         let holder = Some(blocked);
         self.reservations.push(Reservation { job, holder, due, amounts, is_binding: false });
     }
@@ -264,6 +268,7 @@ impl<'c> Round<'c> {
             let slots = last.and_then(|_| self.nodes.fit(shape, 0, FOREVER)).unwrap_or_default();
             let is_guess =
                 last.is_some_and(|last| self.needs_guesses(shape, &slots, &offers[..=last]));
+
             self.nodes.take_gang(shape, &slots);
             let nodes: BTreeSet<NodeId> = slots.iter().map(|slot| slot.node).collect();
             let spare: Vec<Resources> = nodes.iter().map(|node| self.nodes.free(*node)).collect();
@@ -273,6 +278,7 @@ impl<'c> Round<'c> {
                 let needed = |(node, spare)| (node, self.nodes.free(node).saturating_sub(&spare));
                 return Some((due, nodes.iter().copied().zip(spare).map(needed).collect()));
             }
+
             if !has_more {
                 return None;
             }
@@ -345,6 +351,7 @@ impl<'c> Round<'c> {
                 && other.queue != terms.queue
                 && !self.quotas.would_borrow(hold.candidate.claim())
         });
+
         let borrows = self.quotas.would_borrow(claim);
         let holds: Vec<QuotaHold<'c>> =
             own.into_iter().chain(lenders.take_while(|_| borrows).copied()).collect();
@@ -373,10 +380,12 @@ impl<'c> Round<'c> {
         if let Some(booking) = booking.filter(|booking| is_busy || booking.renew_at > self.now) {
             return booking.due;
         }
+
         let mut due = Due { time: self.now, is_guess: false };
         if is_busy {
             return due;
         }
+
         let records = self.records;
         let root = candidate.waiter.terms().root;
         let tiers = Grip::ALL.into_iter().flat_map(|grip| records.holdings.tiers_in(grip, root));
@@ -388,6 +397,7 @@ impl<'c> Round<'c> {
             has_services |= price.is_none();
             Some(Offer { price: price?, holding })
         };
+
         let mut offers: Vec<Offer> = holdings.filter_map(offer).collect();
         offers.sort_unstable_by_key(Offer::key);
         let last = offers.iter().position(|offer| {
@@ -397,6 +407,7 @@ impl<'c> Round<'c> {
         let released = &offers[..last.map_or(offers.len(), |last| last + 1)];
         released.iter().for_each(|offer| self.charge(offer.holding.id));
         self.work += offers.len();
+
         // Without an answer, jobs that start in this round hold the quota, and the next round knows
         // more.
         if let Some(last) = last {
@@ -410,6 +421,7 @@ impl<'c> Round<'c> {
             // The quota may never be free, so the job must not hold back the others.
             due = Due { time: FOREVER, is_guess: true };
         }
+
         due
     }
 }

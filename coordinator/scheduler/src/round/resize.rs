@@ -105,6 +105,7 @@ impl<'c> Round<'c> {
                 admission: admission.unwrap_or_else(|| self.quotas.admission(&gang.resize.claim)),
             }));
         }
+
         if !is_line_served {
             return;
         }
@@ -114,6 +115,7 @@ impl<'c> Round<'c> {
                 self.enlarge_start(index);
             }
         }
+
         for (job, resize) in self.resizing() {
             let view = &job.view;
             let first_part = HoldingId { job: view.id, part: Part::Core };

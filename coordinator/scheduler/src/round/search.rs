@@ -71,6 +71,7 @@ impl<'c> Round<'c> {
         let mut ranked: Vec<(Price, NodeId)> = Vec::new();
         let mut offers: Vec<(Price, u64)> = Vec::new();
         let mut work = 0;
+
         let mut releasable = 0u64;
         let mut rank = |node: NodeId, residents: &[Resident]| {
             work += residents.len();
@@ -88,17 +89,20 @@ impl<'c> Round<'c> {
                 }
             }
         };
+
         match nodes {
             Some(nodes) => nodes
                 .iter()
                 .for_each(|node| rank(*node, by_node.get(node).map_or(&[], Vec::as_slice))),
             None => by_node.iter().for_each(|(node, residents)| rank(*node, residents)),
         }
+
         self.work += work;
         ranked.sort_unstable();
         if shape.requires_domain() {
             self.group_by_domain(shape, &mut ranked);
         }
+
         (ranked.into_iter().map(|(_, node)| node).collect(), releasable)
     }
 
@@ -140,6 +144,7 @@ impl<'c> Round<'c> {
             if !self.nodes.can_use(shape, *node) {
                 continue;
             }
+
             used += 1;
             let start = offers.len();
             let residents = [self.records.holdings.by_node.get(node), self.granted.get(node)];
@@ -150,8 +155,10 @@ impl<'c> Round<'c> {
                     offers.push(Offer { price, holding });
                 }
             }
+
             offers[start..].sort_unstable_by_key(Offer::key);
         }
+
         (offers, false)
     }
 

@@ -25,6 +25,7 @@ fn check(scenario: &str) -> Vec<String> {
         rows.map(|row| row.split('|').skip(1).map(str::trim).collect()).collect();
     let mut spec =
         WorldSpec { jobs: rows.iter().map(|row| job(row)).collect(), ..WorldSpec::default() };
+
     let mut questions = Vec::new();
     for (subject, text) in
         scenario.lines().filter_map(|line| line.strip_prefix("- ")?.split_once(": "))
@@ -48,6 +49,7 @@ fn check(scenario: &str) -> Vec<String> {
             _ => panic!("{title}: unknown line {subject}"),
         }
     }
+
     let mut world = World::new(spec);
     let mut differences = Vec::new();
     let name_of = |job: JobId| rows[job.0 as usize][0];
@@ -65,6 +67,7 @@ fn check(scenario: &str) -> Vec<String> {
             differences.push(format!("{title}: {name} is told: {told}"));
         }
     }
+
     world.run_until(FOREVER);
     for (id, row) in (0..).map(JobId).zip(&rows) {
         let runs = show_runs(world.runs.get(&id).map_or(&[], Vec::as_slice), row[3].contains(".."));
@@ -72,6 +75,7 @@ fn check(scenario: &str) -> Vec<String> {
             differences.push(format!("{title}: {} runs {runs}, not {}", row[0], row[7]));
         }
     }
+
     differences
 }
 
@@ -90,6 +94,7 @@ fn job(row: &[&str]) -> JobSpec {
         time_limit: (!row[5].is_empty()).then(|| Millis(time(row[5]).0)),
         ..JobSpec::default()
     };
+
     for option in row[6].split_whitespace() {
         match option.split_once('=').unwrap_or((option, "")) {
             ("priority", value) => job.priority = value.parse().unwrap(),
@@ -103,6 +108,7 @@ fn job(row: &[&str]) -> JobSpec {
             _ => panic!("unknown option {option}"),
         }
     }
+
     job
 }
 

@@ -126,6 +126,7 @@ fn config(spec: &WorldSpec) -> SchedulerConfig {
         let class = PriorityClass { value, never_preempts, ..PriorityClass::default() };
         config.priority_classes.insert(class_name(job), class);
     }
+
     for queue in &spec.queues {
         let name = QueueName(queue.name.clone());
         let flavor = FlavorName("default".into());
@@ -135,6 +136,7 @@ fn config(spec: &WorldSpec) -> SchedulerConfig {
             borrowing_limit: queue.borrowing_limit,
             lending_limit: None,
         };
+
         let quotas = BTreeMap::from([(ResourceName::nvidia_gpu(), quota)]);
         let definition = ClusterQueue {
             member: Member {
@@ -155,6 +157,7 @@ fn config(spec: &WorldSpec) -> SchedulerConfig {
         let local = LocalQueue { queue: name, stop: StopPolicy::None };
         config.local_queues.entry("default".into()).or_default().insert(queue.name.clone(), local);
     }
+
     config
 }
 
@@ -168,6 +171,7 @@ fn view(id: JobId, job: &JobSpec) -> JobView {
         spread: false,
         topology: job.needs_rack.then(|| TopologyRequest::Required(RACK.into())),
     };
+
     JobView {
         id,
         attempt: Attempt(0),
@@ -278,6 +282,7 @@ impl World {
                 taints: Vec::new(),
             });
         }
+
         for (id, job) in (0..).map(JobId).zip(&self.spec.jobs) {
             if job.submitted <= self.now && self.submitted.insert(id) {
                 let view = view(id, job);
@@ -288,6 +293,7 @@ impl World {
                 );
             }
         }
+
         for id in self.unfinished() {
             let mut job = self.active.remove(&id).unwrap();
             let before = job.view.clone();

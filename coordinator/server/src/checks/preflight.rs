@@ -45,6 +45,7 @@ pub(crate) async fn run_preflights(
                 running.spawn(preflight(driver.clone(), check, *job, fence));
             }
         }
+
         tokio::select! {
             changed = states.changed() => changed.map_err(|_| DriverError::Stopping)?,
             Some(_) = running.join_next() => {}

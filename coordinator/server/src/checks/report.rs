@@ -69,6 +69,7 @@ impl Report {
         for (node, reason) in &self.evidence.faulty {
             sentences.push(format!("node {} fails on its own ({reason})", check.name(*node)));
         }
+
         let versions: BTreeSet<_> =
             self.parts.iter().filter_map(|part| part.nccl_version).collect();
         for (index, part) in self.parts.iter().enumerate() {
@@ -79,11 +80,13 @@ impl Report {
             };
             part.describe(check, &subject, &mut sentences);
         }
+
         if let Some(reason) = self.evidence.wrong_sums.as_ref()
             && self.bad_nodes().is_empty()
         {
             sentences.push(format!("it is not known which node computes wrong sums ({reason})"));
         }
+
         if versions.len() > 1 {
             let groups = self.parts.iter().filter_map(|part| {
                 let code = part.nccl_version?;
@@ -97,6 +100,7 @@ impl Report {
                 groups.collect::<Vec<_>>().join(" and ")
             ));
         }
+
         for (note, nodes) in &self.notes {
             sentences.push(format!("{}: {note}", list(check, nodes)));
         }
@@ -122,12 +126,14 @@ impl Part {
             Outcome::Failed(reason) => format!("{subject} failed ({reason})"),
             Outcome::Unknown(reason) => format!("{subject} was not run: {reason}"),
         });
+
         for (node, reason) in &self.findings.nodes {
             sentences.push(format!(
                 "node {} fails with nodes that pass with each other ({reason})",
                 check.name(*node)
             ));
         }
+
         for ([first, second], reason) in &self.findings.links {
             sentences.push(format!(
                 "the link between {} and {} fails ({reason})",

@@ -33,6 +33,7 @@ pub(super) async fn search<F: Future<Output = Outcome>>(
     if !matches!(findings.full_ring, Outcome::Failed(_)) || ring.len() < 3 {
         return findings;
     }
+
     let neighbours = (0..ring.len()).map(|at| [ring[at], ring[(at + 1) % ring.len()]]).collect();
     let mut good = BTreeSet::new();
     for (pair, outcome) in test_pairs(neighbours, &all_reduce).await {
@@ -42,6 +43,7 @@ pub(super) async fn search<F: Future<Output = Outcome>>(
             Outcome::Unknown(_) => {}
         }
     }
+
     let suspects = ring
         .iter()
         .filter(|node| findings.links.keys().filter(|pair| pair.contains(node)).count() == 2);
@@ -53,6 +55,7 @@ pub(super) async fn search<F: Future<Output = Outcome>>(
             findings.links.retain(|pair, _| !pair.contains(&suspect));
         }
     }
+
     findings
 }
 

@@ -29,10 +29,12 @@ pub(super) async fn apply(
             format!("the manifest cannot be read: {error}"),
         )
     })?;
+
     if documents.is_empty() {
         let message = "the manifest is empty: it has no document with a kind";
         return Err(with_code(Code::InvalidArgument, ErrorCode::UNREADABLE_MANIFEST, message));
     }
+
     let namespace = namespace(&request.namespace)?;
     let mut options = WriteOptions {
         user: caller.user_name(),
@@ -43,6 +45,7 @@ pub(super) async fn apply(
         virtual_environment: request.virtual_environment.clone(),
         folder: request.folder.clone(),
     };
+
     // `sources[i]` is the document that `writes[i]` comes from.
     let mut writes = Vec::new();
     let mut sources = Vec::new();
@@ -63,6 +66,7 @@ pub(super) async fn apply(
             }
         }
     }
+
     // After a refusal the remaining documents are only validated, so that all errors are reported
     // at once.
     options.dry_run |= !refused.is_empty();
@@ -88,6 +92,7 @@ pub(super) async fn apply(
             return Err(with_code(Code::Aborted, ErrorCode::CONFLICT, message));
         }
     }
+
     audit::refused(refused.values().next().map_or("", |first| first.code.as_str()));
     Ok(wire::ApplyReply { applied: Vec::new(), refused: refused.into_values().collect() })
 }
@@ -194,11 +199,13 @@ fn refusal_of(
             None => (ErrorCode::INVALID_MANIFEST, other.to_string()),
         },
     };
+
     let uid = match refusal {
         Refusal::Exists { uid } | Refusal::BeingDeleted { uid } => Some(uid),
         Refusal::UidMismatch { actual: is, .. } => Some(is),
         _ => None,
     };
+
     let object = write.map(|write| {
         let (namespace, name) = write.namespace_and_name();
         wire::Ref {
@@ -212,6 +219,7 @@ fn refusal_of(
             uid: uid.map(ToString::to_string).unwrap_or_default(),
         }
     });
+
     wire::Refused { document, code: code.to_string(), message, fields, r#ref: object }
 }
 
@@ -227,11 +235,13 @@ fn reason(write: &Write, refusal: &Refusal) -> Option<Reason> {
             name: JobName::new(name).ok()?,
         })
     });
+
     let object = ObjectKey {
         resource: info.qualified(),
         namespace: if info.namespaced { namespace.to_owned() } else { String::new() },
         name: name.to_owned(),
     };
+
     Some(match (refusal, job.flatten()) {
         (Refusal::Exists { .. }, Some(job)) => Reason::AlreadyExists { job },
         (Refusal::Exists { .. }, None) => Reason::ObjectExists { object },

@@ -60,6 +60,7 @@ impl Changes {
             otel.kind = "server",
             user = caller.as_ref().map(tracing::field::display).ok(),
         );
+
         let answer = async move {
             let change = change.ok_or_else(|| {
                 let text =
@@ -71,6 +72,7 @@ impl Changes {
             envelope.extensions_mut().insert(caller?);
             dispatch(&api, envelope, change).await
         };
+
         let answer = async move {
             // A panic fails only this change, as it would in a separate call.
             let answer = AssertUnwindSafe(answer).catch_unwind().await;
@@ -79,6 +81,7 @@ impl Changes {
             let outcome = outcome.unwrap_or_else(|status| Outcome::Refused(refusal(&status)));
             wire::ChangeReply { number, outcome: Some(outcome) }
         };
+
         self.in_flight.spawn(entry.record(answer).instrument(span));
     }
 }

@@ -26,11 +26,13 @@ pub(super) async fn check(
             .node_id(&node)
             .ok_or_else(|| status_of(&DriverError::Rejected(Reason::NodeNotFound { node })))
     };
+
     let mut nodes: BTreeSet<NodeId> =
         request.names.into_iter().map(resolve).collect::<Result<_, _>>()?;
     if nodes.is_empty() {
         nodes = context.hub.connected();
     }
+
     if nodes.is_empty() {
         return Err(with_code(
             Code::NotFound,
@@ -38,6 +40,7 @@ pub(super) async fn check(
             "no node is connected; see `muster nodes`",
         ));
     }
+
     let check = Check {
         agents: Arc::clone(&context.calls),
         state,
@@ -47,6 +50,7 @@ pub(super) async fn check(
             .map_or(Check::DEFAULT_TIMEOUT, |ms| Millis(ms.clamp(100, 3_600_000))),
         min_bandwidth: request.min_bandwidth,
     };
+
     let driver = context.driver.clone();
     Ok(Box::pin(futures_util::stream::once(async move {
         let nodes = Vec::from_iter(nodes);

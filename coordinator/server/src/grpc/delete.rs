@@ -30,6 +30,7 @@ pub(super) async fn delete(
         let reference = wire::Ref { kind, namespace, name, ..wire::Ref::default() };
         return Ok(wire::DeleteReply { r#ref: Some(reference) });
     }
+
     let resource = match object_type {
         ObjectType::One(resource) if resource.source() != Source::Jobs => resource,
         // Find the kind that has a job of this name.
@@ -40,15 +41,18 @@ pub(super) async fn delete(
             found.ok_or_else(|| Status::internal("a job is of no registered kind"))?
         }
     };
+
     if resource.source() == Source::Nodes {
         let message = "nodes are not deleted; use `muster nodes remove` for a machine that is \
             permanently gone";
         return Err(with_code(Code::FailedPrecondition, ErrorCode::IMMUTABLE_FIELD, message));
     }
+
     if resource.source() == Source::Workloads {
         let message = "a Workload only shows a job; delete the job instead";
         return Err(with_code(Code::FailedPrecondition, ErrorCode::IMMUTABLE_FIELD, message));
     }
+
     let info = resource.info();
     let deletion = Deletion {
         resource,
@@ -60,11 +64,13 @@ pub(super) async fn delete(
         grace: request.grace_seconds.map(Millis::from_secs),
         dry_run: false,
     };
+
     let uid = context
         .writer
         .delete(id, &deletion)
         .await
         .map_err(|error| error_status(&deletion, error))?;
+
     let Deletion { namespace, name, .. } = deletion;
     let reference = wire::Ref { kind: info.kind.to_owned(), namespace, name, uid: uid.to_string() };
     Ok(wire::DeleteReply { r#ref: Some(reference) })

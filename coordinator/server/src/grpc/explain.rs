@@ -38,6 +38,7 @@ fn describe(
         replicas: replica_summaries(state, leader, id),
         ..wire::ExplainReply::default()
     };
+
     if let Some(pending) = leader.waits.get(id) {
         reply.wait_reason = pending.cause.name().into();
         reply.wait = wait_text(state, &pending.cause, reader);
@@ -54,6 +55,7 @@ fn describe(
                 }
             })
             .collect();
+
         // The summary is written for all readers of the namespace. This caller may see more.
         if state.is_pending(id) && !gang.is_under_repair() {
             summary.detail.clone_from(&reply.wait);
@@ -63,6 +65,7 @@ fn describe(
             }
         }
     }
+
     Some(wire::ExplainReply { summary: Some(summary), ..reply })
 }
 

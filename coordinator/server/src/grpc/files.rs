@@ -32,6 +32,7 @@ pub(super) async fn files(
     let scope = namespace(&job_namespace)?;
     audit::object("jobs", scope.as_str(), &name);
     caller.require(AccessRole::Editor, Some(&scope), "read files of jobs")?;
+
     let (id, _) = context.find(&kind, &job_namespace, &name).await?;
     let wanted = replica.clone();
     let location = context.read(move |state| {
@@ -41,10 +42,12 @@ pub(super) async fn files(
         let source = FileSource::of(state, id, rank, files.unwrap_or_default())?;
         Some((require_own_account(&caller, job), source))
     });
+
     let Some((permission, FileSource { node, request })) = location.await? else {
         let message = format!("job {name} has no replica {replica:?}");
         return Err(with_code(Code::NotFound, ErrorCode::NOT_FOUND, message));
     };
+
     permission?;
     let has_started = request.generation > 0;
     let chunks = context.calls.read_files(node, request).map_ok(|data| wire::FilesPiece { data });
@@ -84,6 +87,7 @@ fn locate_parent(
     let denied = || Status::permission_denied("the replica may not read that folder");
     let (id, job) = job_with(&child.job_uid).ok_or_else(denied)?;
     audit::object("jobs", job.key.namespace.as_str(), job.key.name.as_str());
+
     let rank = Rank(child.rank);
     let replica = state.replica(ReplicaId { job: id, rank }).ok_or_else(denied)?;
     // An agent may act only for the ranks on its own node.
@@ -92,13 +96,16 @@ fn locate_parent(
     {
         return Err(denied());
     }
+
     let parent = job.gang.role(replica.role).pod.options().parent_job().ok_or_else(denied)?;
     let deleted = || Status::not_found("its job has been deleted");
     let (parent_id, parent) = job_with(parent).ok_or_else(deleted)?;
+
     // A manifest can set the annotation, too.
     if parent.key.namespace != job.key.namespace || parent.owner != job.owner {
         return Err(denied());
     }
+
     let rank = parent.gang.metrics.as_ref().map_or(Rank(0), |metrics| metrics.rank);
     let files = wire::FilesWanted {
         path: ".".into(),
@@ -106,6 +113,7 @@ fn locate_parent(
         in_trial_folder: true,
         ..wire::FilesWanted::default()
     };
+
     FileSource::of(state, parent_id, rank, files).ok_or_else(deleted)
 }
 

@@ -71,9 +71,11 @@ impl Folders for FoldersApi {
             .ok_or_else(|| Status::invalid_argument("the first message must name the folder"))?;
         let namespace = namespace(&first.namespace)?;
         caller.require(AccessRole::Editor, Some(&namespace), "submit jobs")?;
+
         let folder = Digest::from_sha256(&first.digest);
         let folder = folder.ok_or_else(|| Status::invalid_argument("a folder needs a SHA-256"))?;
         audit::object("folders", namespace.as_str(), &folder.to_string());
+
         // This read redirects the upload to the leader, which is where agents fetch folders first.
         let mut in_use = self.context.read(in_use).await?;
         // Protect this folder from eviction: no job refers to it yet, and its upload takes
@@ -87,6 +89,7 @@ impl Folders for FoldersApi {
             shrunk.map_err(|source| Error::Io { path: root.to_owned(), source })?;
             cache.store.missing(folder)
         });
+
         let missing = missing.await.map_err(|error| Status::internal(error.to_string()))?;
         let missing = missing.map_err(error_status)?.into_iter().map(Digest::to_bytes).collect();
         Ok(Response::new(wire::SendFolderReply { missing }))

@@ -144,6 +144,7 @@ impl Logs {
             let was_finished = is_finished;
             is_finished |= !self.request.follow
                 || job_logs.as_ref().is_none_or(|job_logs| job_logs.is_finished);
+
             let mut next_retry = None;
             for log in job_logs.map(|job_logs| job_logs.logs).unwrap_or_default() {
                 let sent = match self.states.get(&log.key) {
@@ -161,9 +162,11 @@ impl Logs {
                 };
                 self.open(log, sent, &ends);
             }
+
             if is_finished && self.states.values().all(|log_state| *log_state != LogState::Open) {
                 return Ok(());
             }
+
             tokio::select! {
                 _ = watcher.take(), if !is_finished => {}
                 Some(LogEnd { key, broken }) = ended.recv() => {
@@ -326,11 +329,13 @@ fn available_logs(
         let is_finished = is_finished || request.generation != 0;
         return Some(JobLogs { logs: index_logs(state, seen, job, request), is_finished });
     }
+
     let generation = match request.generation {
         0 => gang.generation.0,
         wanted => wanted,
     };
     let current = generation == gang.generation.0;
+
     // A suspended job keeps its output. A client that follows it waits for the next generation.
     let is_suspended = !request.follow && gang.phase == GangPhase::Released;
     let logs = job
@@ -342,6 +347,7 @@ fn available_logs(
             // first. The agent receives the order before the request for the log.
             let ordered =
                 replica.is_some_and(|replica| replica.current_fence().generation.0 == generation);
+
             // A replica that has succeeded may not run again in later generations, and one that
             // survives a restart continues its old log.
             let generation = match replica.filter(|replica| replica.phase.is_success() || ordered) {
@@ -357,5 +363,6 @@ fn available_logs(
             })
         })
         .filter(|log| request.replicas.is_empty() || request.replicas.contains(&log.key.0));
+
     Some(JobLogs { logs: logs.collect(), is_finished: is_finished || request.generation != 0 })
 }

@@ -50,10 +50,12 @@ impl MembersApi {
                 if others.is_empty() {
                     return refused("no other member that votes can be reached".into());
                 }
+
                 let is_full = |id: &RaftId| self.disk_status.is_full(id.0);
                 if !others.iter().any(|peer| is_full(&peer.id)) {
                     return Ok(None);
                 }
+
                 let candidates = others.iter().filter(|peer| !is_full(&peer.id));
                 match candidates.max_by_key(|peer| peer.matched.0) {
                     Some(best) => Ok(Some(best.id)),
@@ -228,6 +230,7 @@ fn member_info(
     let leads = raft_status.leadership.role == Role::Leader;
     let is_own = raft_status.id == raft;
     let peer = raft_status.peers.iter().find(|peer| peer.id == raft);
+
     let membership = &raft_status.membership;
     let role = if member.phase == MemberPhase::Leaving {
         "Leaving"
@@ -240,6 +243,7 @@ fn member_info(
     } else {
         "Joining"
     };
+
     wire::MemberInfo {
         member: id.0,
         address: member.address.clone(),

@@ -199,6 +199,7 @@ impl ApiContext {
             let gone = || Status::not_found("the job is gone");
             return self.read(|state| self.job(state, id)).await?.ok_or_else(gone);
         }
+
         let namespace = apply::namespace(&namespace)?;
         let not_found =
             with_code(Code::NotFound, ErrorCode::NOT_FOUND, format!("{kind} {name:?} not found"));
@@ -229,6 +230,7 @@ impl ApiContext {
             }
             (ObjectType::AnyJob, _) => None,
         };
+
         self.render(find).await?.ok_or(not_found)
     }
 
@@ -266,6 +268,7 @@ impl ApiContext {
                 return wire::ListReply { items, resource_version, omitted: Some(0) };
             }
         };
+
         let jobs = selection.jobs(state, kind);
         let render = |id| match (request.refs_only, state.is_archived(id)) {
             (true, _) => job_reference(state, id),
@@ -273,6 +276,7 @@ impl ApiContext {
             (false, true) => self.job(&state.clone(), id),
             (false, false) => self.job(state, id),
         };
+
         let items = jobs.ids.into_iter().filter_map(render).collect();
         wire::ListReply { items, resource_version, omitted: Some(jobs.omitted) }
     }
@@ -360,6 +364,7 @@ impl ApiContext {
             );
             return Err(Status::invalid_argument(message));
         }
+
         let name = JobName::new(name).map_err(|error| {
             with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, format!("name: {error}"))
         })?;
@@ -368,6 +373,7 @@ impl ApiContext {
             kind,
             name: name.clone(),
         });
+
         let keys: Vec<JobKey> = keys.collect();
         let first = keys.first().cloned();
         let found: Vec<(JobId, JobKey)> = self
@@ -375,6 +381,7 @@ impl ApiContext {
                 keys.into_iter().filter_map(|key| Some((state.job_id(&key)?, key))).collect()
             })
             .await?;
+
         match (found.len(), found.into_iter().next(), first) {
             (1, Some(found), _) => Ok(found),
             (0, _, Some(job)) if object_type != ObjectType::AnyJob => {

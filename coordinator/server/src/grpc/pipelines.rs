@@ -67,6 +67,7 @@ async fn send_progress(
         let run_key = key.clone();
         let owned_context = context.clone();
         let started_at = Instant::now();
+
         let progress = context
             .render(move |state| {
                 progress(
@@ -79,16 +80,19 @@ async fn send_progress(
                 )
             })
             .await?;
+
         let pause = (started_at.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, REFRESH_INTERVAL);
         let progress = progress
             .ok_or_else(|| Status::not_found(format!("there is no pipeline run {}", key.name)))?;
         let is_last = once || state::is_final(&progress.state);
+
         if last_sent.as_ref() != Some(&progress) {
             if sender.send(Ok(progress.clone())).await.is_err() {
                 return Ok(());
             }
             last_sent = Some(progress);
         }
+
         if is_last {
             return Ok(());
         }
@@ -128,6 +132,7 @@ fn task_to_wire(
     let job = task.step.as_ref().and_then(|step| state.job_by_uid(&Uid(step.0.clone())));
     let status =
         if task.state != TaskState::Cached { job.and_then(|job| state.status(job)) } else { None };
+
     // A job counts as started while it still waits for a node.
     let placed_at = job.and_then(|job| state.gang(job)?.placed_at);
     let at = |time: Option<Timestamp>| time.map_or(0, |time| time.0);
@@ -141,12 +146,14 @@ fn task_to_wire(
             job_summary(state, leader, job).filter(|_| !is_new).map(|summary| summary.detail)
         }
     };
+
     let job_name = |job| state.job(job).map_or_else(String::new, |job| job.key.name.to_string());
     let earlier_attempts =
         run.earlier_attempts(state, task).into_iter().map(|attempt| wire::PipelineAttempt {
             job: job_name(attempt.job),
             error: attempt.error.unwrap_or_default(),
         });
+
     wire::PipelineTask {
         path: task.path.clone(),
         name: task.name.clone(),

@@ -113,12 +113,14 @@ fn locate_peer(
     if source.fence != fence {
         return Err(Error::StaleGeneration);
     }
+
     // An agent may act only for the ranks on its own node.
     if let Caller::Agent { node, .. } = caller
         && state.node(source.node).is_none_or(|source_node| source_node.name.as_str() != node)
     {
         return Err(Error::WrongNode);
     }
+
     let record = state.job(job).ok_or(Error::StaleGeneration)?;
     let host = target.host.split('.').next().unwrap_or_default();
     let has_host_name = |rank: Rank| {
@@ -129,6 +131,7 @@ fn locate_peer(
         .ranks()
         .find(|(rank, ..)| has_host_name(*rank))
         .ok_or_else(|| Error::UnknownHost(target.host.clone()))?;
+
     let id = ReplicaId { job, rank };
     // All ranks of a generation start together, so a rank that is not yet known to be running is
     // about to start.

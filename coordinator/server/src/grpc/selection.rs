@@ -56,6 +56,7 @@ impl<'r> Selection<'r> {
                 && self.matches_progress(phase.as_str(), ended)
                 && (!self.request.skip_owned || state.owners_of(&Owned::Job(id)).is_empty())
         };
+
         let mut ids = Vec::new();
         let mut ended = Vec::new();
         for ((id, job), (_, status)) in tables.jobs.iter().zip(tables.statuses.iter()) {
@@ -72,6 +73,7 @@ impl<'r> Selection<'r> {
                 }
             }
         }
+
         for (id, job) in tables.archive.iter() {
             if matches(*id, &job.key, job.phase, Some(job.completed))
                 && self.labels.matches_json(&job.labels)
@@ -79,11 +81,13 @@ impl<'r> Selection<'r> {
                 ended.push((job.completed, *id));
             }
         }
+
         let omitted =
             self.request.max_ended.map_or(0, |max| ended.len().saturating_sub(max as usize));
         if omitted < ended.len() {
             ended.select_nth_unstable(omitted);
         }
+
         ids.extend(ended[omitted..].iter().map(|(_, id)| *id));
         ids.sort_unstable();
         SelectedJobs { ids, omitted: omitted as u64 }

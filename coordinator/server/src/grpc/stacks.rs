@@ -48,6 +48,7 @@ fn stacks_json(state: &State, job: JobId, answers: &BTreeMap<NodeId, answer::Wha
             "node": node.map(|node| node.name.as_str()),
         })
     };
+
     let mut groups = StackGroups::default();
     let mut missing = Vec::new();
     for (id, replica) in state.replicas_of(job).filter(|(_, replica)| !replica.phase.is_exited()) {
@@ -62,11 +63,13 @@ fn stacks_json(state: &State, job: JobId, answers: &BTreeMap<NodeId, answer::Wha
         }
         stacks.into_iter().for_each(|stack| groups.add(id.rank, stack));
     }
+
     let owner = |owner: &StackOwner| {
         let mut entry = location(owner.replica);
         entry["rank"] = owner.process.0.into();
         entry
     };
+
     let group = |group: &StackGroup| {
         let ranks: Value = group.named.iter().map(owner).collect();
         json!({"count": group.count, "ranks": ranks, "frames": group.frames})

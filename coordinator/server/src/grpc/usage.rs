@@ -29,6 +29,7 @@ pub(super) async fn usage(
         named => Some(apply::namespace(named)?),
     };
     caller.require(AccessRole::Viewer, namespace.as_ref(), "see what jobs use")?;
+
     let sees_nodes = ObjectType::named("nodes")?.authorize(caller, "list", "", None).is_ok();
     // Agents are connected only to the leader. On any other member this read fails with a redirect.
     context.read(|_| ()).await?;
@@ -39,6 +40,7 @@ pub(super) async fn usage(
         _ => None,
     };
     let mut measured: BTreeMap<_, _> = answers.filter_map(usage).collect();
+
     let owned_context = context.clone();
     let reply = context.read(move |state| {
         let tables = state.tables();
@@ -51,6 +53,7 @@ pub(super) async fn usage(
             nodes.retain(|node| !node.replicas.is_empty());
             nodes.iter_mut().for_each(|node| node.usage = None);
         }
+
         let leader = LeaderView {
             waits: &owned_context.pending_reasons,
             details: &owned_context.preparation,
@@ -64,6 +67,7 @@ pub(super) async fn usage(
         });
         wire::GetUsageReply { nodes, jobs: jobs.collect() }
     });
+
     reply.await
 }
 

@@ -100,6 +100,7 @@ impl Watch {
             })
             .await?;
         self.send_changes(jobs, nodes).await?;
+
         self.send(Type::Synced, None).await?;
         loop {
             // Detect a disconnected watcher even while nothing changes.
@@ -109,6 +110,7 @@ impl Watch {
                 deposed = deposed(&self.context) => return Err(deposed),
             };
             self.send_changes(changes.jobs, changes.nodes).await?;
+
             for (id, (key, uid)) in changes.gone {
                 if self.sent_jobs.remove(&id) {
                     let object = wire::Object {
@@ -144,6 +146,7 @@ impl Watch {
             }
             return Ok(());
         }
+
         let context = self.context.clone();
         let request = self.request.clone();
         let subject = self.subject.clone();
@@ -155,10 +158,12 @@ impl Watch {
                 wanted.filter_map(|id| Some((id, context.job(state, id)?))).collect::<Vec<_>>()
             })
             .await?;
+
         for (id, object) in objects {
             let kind = if self.sent_jobs.insert(id) { Type::Added } else { Type::Modified };
             self.send(kind, Some(object)).await?;
         }
+
         Ok(())
     }
 }

@@ -34,6 +34,7 @@ pub(super) async fn run(
         },
         ..wire::ListRequest::default()
     };
+
     let is_wanted = |object: &wire::Object| {
         let reference = object.r#ref.as_ref();
         reference.is_some_and(|reference| {
@@ -41,11 +42,13 @@ pub(super) async fn run(
                 && (request.name.is_empty() || reference.name == request.name)
         }) && (request.job_uid.is_empty() || is_about(object, &request.job_uid))
     };
+
     let send = async |kind: Type, object: Option<wire::Object>| {
         let event = wire::WatchEvent { r#type: kind.into(), object };
         events.send(Ok(event)).await.map_err(|_| Status::cancelled("the watcher is gone"))
     };
     let mut sent = SentObjects::new();
+
     let mut narrow = NarrowWatch::open(&context, resource, &request).await?;
     let items = if let Some(narrow) = &mut narrow {
         narrow.list().await?
@@ -60,10 +63,12 @@ pub(super) async fn run(
         };
         context.render(select).await?
     };
+
     for object in items.into_iter().filter(is_wanted) {
         sent.insert(object_key(&object), object.clone());
         send(Type::Added, Some(object)).await?;
     }
+
     send(Type::Synced, None).await?;
     let mut watch = ObjectWatch::new(context.feed, resource);
     loop {
@@ -81,6 +86,7 @@ pub(super) async fn run(
                 }
             })
         };
+
         // Detect a disconnected watcher even while nothing changes.
         let changes = tokio::select! {
             changes = next => changes?,

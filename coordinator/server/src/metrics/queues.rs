@@ -104,11 +104,13 @@ impl QueueMetrics {
             self.longest_wait.get_or_create(&label).set(0.0);
             self.preemptions.get_or_create(&label).inc_by(0);
         }
+
         for (_, allocation) in state.tables().allocations.iter() {
             let label = QueueLabel::of(allocation.record.queue.as_ref());
             let gpus = allocation.rate().milli_gpus as f64 / 1000.0;
             self.allocated_gpus.get_or_create(&label).inc_by(gpus);
         }
+
         let Some(pending) = pending else { return };
         let now = Clock.now();
         pending.read(|waits| {

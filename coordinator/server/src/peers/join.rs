@@ -85,6 +85,7 @@ pub(crate) async fn enrol(
             "the cluster's authority is not the one that the token names",
         ));
     }
+
     let known = members.into_iter().map(|peer| (peer.member, peer.address)).collect();
     info!(%cluster, member, "joined the cluster");
     Ok((Joined { cluster, member, known }, authority))
@@ -166,6 +167,7 @@ pub(crate) async fn announce(
         if is_announced {
             return std::future::pending().await;
         }
+
         let failure = if role.leads {
             let announce = AnnounceMember {
                 id: MemberId(member),
@@ -191,6 +193,7 @@ pub(crate) async fn announce(
         if let Some(reason) = failure {
             warn!(%reason, "cannot announce this member's address; retrying");
         }
+
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

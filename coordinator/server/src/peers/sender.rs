@@ -71,6 +71,7 @@ pub(crate) async fn run(context: Context, driver: Driver) -> Result<Infallible, 
             }
             is_current
         });
+
         for (peer, address) in wanted {
             if peer == context.member || running.contains_key(&peer) {
                 continue;
@@ -87,6 +88,7 @@ pub(crate) async fn run(context: Context, driver: Driver) -> Result<Infallible, 
                 Ok::<(), Infallible>(())
             });
         }
+
         address_book.changed().await.map_err(|_| DriverError::Stopping)?;
     }
 }
@@ -103,6 +105,7 @@ impl Sender {
             warn!(member = self.peer, address = %self.address, "a member's address cannot be used");
             return;
         };
+
         // The last message logged, so that a member that stays down does not flood the log.
         let mut last_logged = "";
         let mut backoff = RECONNECT_BACKOFF;
@@ -117,16 +120,19 @@ impl Sender {
                 (last_logged, delay) = ("", Duration::ZERO);
                 backoff.reset();
             }
+
             self.context.inbox.report_unreachable(self.peer);
             let mut message = "a member cannot be reached; retrying";
             if is_refused(&status) && !self.context.inbound.any_from(self.peer) {
                 self.context.inbox.report_dead(self.peer);
                 message = "the process of a member has died; retrying";
             }
+
             if std::mem::replace(&mut last_logged, message) != message {
                 let reason = root_cause(&status).unwrap_or_else(|| status.message().to_owned());
                 info!(member = self.peer, address = %self.address, reason, "{message}");
             }
+
             tokio::time::sleep(delay).await;
             delay = backoff.next_delay();
             // Discard the messages queued for the broken stream. They are stale, and Raft resends
@@ -155,6 +161,7 @@ impl Sender {
         if outbound.try_send(hello).is_err() {
             return StreamEnd::Closed;
         }
+
         let mut stream_client = client.clone();
         let mut call = std::pin::pin!(stream_client.deliver(ReceiverStream::new(stream)));
         let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES);
@@ -166,6 +173,7 @@ impl Sender {
             if received == 0 {
                 return StreamEnd::Closed;
             }
+
             let disk_full = self.context.disk_status.is_own_full();
             for messages in self.pack(client, &mut batch) {
                 let message =

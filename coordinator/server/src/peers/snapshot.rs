@@ -78,12 +78,14 @@ pub(super) async fn receive(
         }
         Ok::<bool, muster_store::Error>(false)
     });
+
     while let Some(piece) = pieces.message().await? {
         let is_accepted = piece.data.is_empty() || data.send(piece.data).await.is_ok();
         if !is_accepted || piece.last && data.send(Vec::new()).await.is_ok() {
             break;
         }
     }
+
     drop(data);
     let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;
     match written {

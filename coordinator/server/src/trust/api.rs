@@ -94,6 +94,7 @@ impl wire::trust_server::Trust for TrustApi {
         let trust = self.trust()?;
         let wire::EnrolRequest { csr, r#as } = request.into_inner();
         let key = csr_fingerprint(&csr);
+
         let role = match &r#as {
             Some(As::Agent(agent)) => {
                 audit::object("nodes", "", &agent.node);
@@ -107,6 +108,7 @@ impl wire::trust_server::Trust for TrustApi {
             }
             None => return Err(invalid("as: must be an agent or a member")),
         };
+
         // Validate the CSR first, so that an invalid request does not use up the token.
         self.issue(&csr, &Subject::Member { id: 1 })?;
         self.submit(Body::UseToken(UseToken { id: token.clone(), hash, role, key })).await?;
@@ -115,6 +117,7 @@ impl wire::trust_server::Trust for TrustApi {
             ca: trust.authority().certificate().pem(),
             ..wire::EnrolReply::default()
         };
+
         let subject = match r#as {
             Some(As::Agent(wire::EnrolAgent { node, agent })) => Subject::Agent { node, agent },
             Some(As::Member(join)) => {
@@ -173,12 +176,14 @@ impl wire::trust_server::Trust for TrustApi {
                 Seed::from_bytes(bytes).ok_or_else(|| invalid("seed: it must have 32 bytes"))?
             }
         };
+
         // Without TLS there is nothing to pin.
         let ca = match &self.trust {
             Some(trust) => trust.authority().certificate().fingerprint(),
             None => Fingerprint::of(&[]),
         };
         let life = (ttl_s > 0).then(|| Millis::from_secs(ttl_s));
+
         let (id, hash, purpose, token) = match purpose {
             Some(Purpose::Join(join)) => {
                 self.trust()?;
@@ -191,17 +196,20 @@ impl wire::trust_server::Trust for TrustApi {
                         )));
                     }
                 };
+
                 if !(1..=MAX_JOIN_TTL_SECS).contains(&ttl_s) {
                     return Err(invalid(format!(
                         "ttl: a join token lives for one second to {} days",
                         MAX_JOIN_TTL_SECS / 86_400
                     )));
                 }
+
                 if !(1..=MAX_TOKEN_USES).contains(&join.uses) {
                     return Err(invalid(format!(
                         "uses: 1 to {MAX_TOKEN_USES} machines may join with a token"
                     )));
                 }
+
                 let token = JoinToken::new(&seed, ca);
                 let purpose = TokenPurpose::Join { role, uses: join.uses, used_by: Vec::new() };
                 (format!("join-{}", token.id), token.hash(), purpose, token.expose())
@@ -215,12 +223,14 @@ impl wire::trust_server::Trust for TrustApi {
             None => return Err(invalid("purpose: a token is for joining or for a user")),
         };
         audit::object("tokens", "", &id);
+
         audit::detail(&match &purpose {
             TokenPurpose::Join { role, .. } => role.to_string(),
             TokenPurpose::User { grants } => {
                 grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             }
         });
+
         let create = CreateToken { id: TokenId(id.clone()), hash: hash.0, purpose, ttl: life };
         self.submit(Body::CreateToken(create)).await?;
         self.driver.broadcast_commit().await.map_err(|error| status_of(&error))?;

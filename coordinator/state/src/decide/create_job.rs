@@ -34,11 +34,13 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             Reason::AlreadyExists { job }
         });
     }
+
     draft.check_namespace_active(create.key.namespace.as_str())?;
     let mut new = Usage { jobs: [(create.key.kind.clone(), 1)].into(), ..Usage::default() };
     if !create.external && !create.gang.run_policy.suspend {
         new.add(&create.gang);
     }
+
     draft.check_quotas(&create.key.namespace, &new)?;
     if create.held {
         draft.require(Feature::JobFinalizers)?;
@@ -46,6 +48,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     if create.gang.is_service() {
         draft.require(Feature::Services)?;
     }
+
     let mut gang = create.gang.clone();
     let unsupported = draft.restrict(&mut gang);
     let id = draft.new_job_id();
@@ -55,10 +58,12 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     } else {
         (JobPhase::Queued, GangPhase::Waiting)
     };
+
     let now = draft.now;
     let owner = draft.storable_owner(create.owner.as_ref());
     let runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
     draft.reserve_namespace_account(&create.key.namespace);
+
     draft.set_job(
         id,
         Some(Job {
@@ -78,6 +83,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             runs_as_owner,
         }),
     );
+
     draft.set_status(
         id,
         Some(JobStatus {
@@ -96,6 +102,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             failed_indexes: 0,
         }),
     );
+
     quota::check_class_quotas(draft, id)?;
     draft.set_gang(
         id,
@@ -117,22 +124,26 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
             preemption: None,
         }),
     );
+
     dependencies::declare(draft, id, &[])?;
     dependencies::notify_dependents(draft, id);
     if !is_suspended {
         lifecycle::run_time::activate(draft, id);
     }
+
     if !create.external {
         messages::created(draft, id);
         if is_suspended {
             messages::suspended(draft, id);
         }
     }
+
     for warning in &create.warnings {
         draft.event(id, Severity::Warning, "Manifest".into(), warning.clone());
     }
     for feature in unsupported {
         draft.warn_unsupported(id, feature);
     }
+
     Ok(id)
 }

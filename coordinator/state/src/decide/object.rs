@@ -17,6 +17,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
         // An older leader would ignore it.
         draft.require(Feature::Accounts)?;
     }
+
     if key.resource.ends_with(".serving.kserve.io") {
         draft.require(Feature::Services)?;
     }
@@ -26,6 +27,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     if put.quota.as_ref().is_some_and(|quota| !quota.class_rules.is_empty()) {
         draft.require(Feature::Scheduling)?;
     }
+
     let old = draft.object(key).cloned();
     // An older leader would ignore these options, and could reuse results that are too old.
     if !draft.supports(Feature::RunOptions)
@@ -34,6 +36,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
     {
         return Err(Feature::RunOptions.refusal());
     }
+
     let owner = draft.storable_owner(put.owner.as_ref());
     let new = match (old, put.based_on) {
         (Some(_), None) => return Err(Reason::ObjectExists { object: key.clone() }),
@@ -45,6 +48,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
             {
                 draft.require(Feature::Scheduling)?;
             }
+
             Object {
                 uid: put.uid.clone(),
                 created: draft.now,
@@ -66,6 +70,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: &PutObject) -> Result<Accepted, Re
             Object { generation, json, held: put.held, quota: put.quota.clone(), owner, ..old }
         }
     };
+
     let is_finalized = new.deleting.is_some() && !new.held;
     draft.set_object(key.clone(), (!is_finalized).then_some(new));
     Ok(Accepted::Done)
@@ -200,6 +205,7 @@ mod tests {
                 released: false,
             })
         };
+
         let refused = step(&mut state, 2, delete("another"));
         assert!(matches!(refused, Reply::Rejected(Reason::ObjectNotFound { .. })));
         let since = |since| {
@@ -211,10 +217,12 @@ mod tests {
                 released: false,
             })
         };
+
         let refused = step(&mut state, 2, since(0));
         assert!(matches!(refused, Reply::Rejected(Reason::StalePlan { .. })));
         assert!(matches!(step(&mut state, 3, delete("uid of 1")), Reply::Accepted(_)));
         assert!(state.tables().objects.get(&key()).is_none());
+
         let gone = step(&mut state, 4, write(Some(1), "2"));
         assert!(matches!(gone, Reply::Rejected(Reason::ObjectNotFound { .. })));
         assert!(matches!(step(&mut state, 5, write(None, "3")), Reply::Accepted(_)));
@@ -254,6 +262,7 @@ mod tests {
         let name = "default".into();
         let namespace = ObjectKey { resource, namespace: String::new(), name };
         let named = namespace.clone();
+
         let uid = Uid("n".into());
         let put = PutObject {
             key: named,
@@ -266,11 +275,13 @@ mod tests {
         };
         assert!(matches!(step(&mut state, 1, Body::PutObject(put)), Reply::Accepted(_)));
         assert!(matches!(step(&mut state, 2, write(None, "1")), Reply::Accepted(_)));
+
         let delete = |released| {
             let key = namespace.clone();
             Body::DeleteObject(DeleteObject { key, uid: None, unchanged_since: None, released })
         };
         assert!(matches!(step(&mut state, 3, delete(false)), Reply::Accepted(_)));
+
         // Existing objects can still be updated, so that their finalizers can be removed.
         assert!(matches!(step(&mut state, 4, write(Some(2), "2")), Reply::Accepted(_)));
         let gone = DeleteObject { key: key(), uid: None, unchanged_since: None, released: false };

@@ -18,11 +18,13 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     let found = draft.object(key).filter(|object| object.uid == *uid).cloned();
     let old = found.ok_or_else(|| Reason::ObjectNotFound { object: key.clone() })?;
     object::check_version(draft, key, *based_on)?;
+
     let Step { create, put, delete, fail, status, phase, routing, events, release } = step;
     for job in create {
         let owner = job.owner.clone().or_else(|| old.owner.clone());
         create_job::decide(draft, &CreateJob { owner, ..job.clone() })?;
     }
+
     for owned in put {
         put_owned(draft, owned, old.owner.as_ref())?;
     }
@@ -32,12 +34,14 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
     if let Some(routing) = routing {
         routes::publish(draft, key, routing)?;
     }
+
     for FailJob { job, message } in fail {
         let exists = draft.job(*job).is_some_and(|job| job.deleting.is_none());
         if exists && !draft.expect_status(*job).phase.is_final() {
             lifecycle::fail(draft, *job, message.clone());
         }
     }
+
     for event in events {
         draft.object_event(key, uid, event);
     }
@@ -51,6 +55,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, reconcile: &Reconcile) -> Result<Acc
         let phase = phase.clone();
         draft.set_object(key.clone(), Some(Object { status, phase, ..old }));
     }
+
     Ok(Accepted::Done)
 }
 

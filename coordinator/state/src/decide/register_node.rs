@@ -24,10 +24,12 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         let address = old.address.clone();
         return Err(Reason::NodeNameTaken { node, address });
     }
+
     let phase = match old.map(|node| node.phase) {
         Some(NodePhase::Ready { since }) => NodePhase::Ready { since },
         _ => NodePhase::Ready { since: now },
     };
+
     let previous = old.cloned();
     let node = Node {
         name: register.name.clone(),

@@ -62,6 +62,7 @@ fn apply_report(draft: &mut Draft<'_>, report: &ReplicaReport) {
         Reported::Training(report) => return training::on_reported(draft, id, report),
         Reported::Notice(text) => return record_notice(draft, id, text),
     };
+
     let phase = restore::evict_if_outdated(draft, id, phase);
     lifecycle::set_replica_phase(draft, id, phase);
 }

@@ -14,6 +14,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, change: &TaintNode) -> Result<Accept
     let before = node.taints.clone();
     let mut conflicts = Vec::new();
     let mut missing = Vec::new();
+
     // Apply removals first, so that one command can replace a taint.
     for change in &change.changes {
         let TaintChange::Remove { key, effect } = change else { continue };
@@ -27,6 +28,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, change: &TaintNode) -> Result<Accept
             missing.push(format!("{key}{effect}"));
         }
     }
+
     for taint in change.changes.iter().filter_map(|change| match change {
         TaintChange::Set(taint) => Some(taint),
         TaintChange::Remove { .. } => None,
@@ -41,12 +43,14 @@ pub(super) fn decide(draft: &mut Draft<'_>, change: &TaintNode) -> Result<Accept
             None => node.taints.push(NodeTaint { taint: taint.clone(), added: draft.now }),
         }
     }
+
     if !missing.is_empty() {
         return Err(Reason::TaintNotFound { node: node.name, taints: missing });
     }
     if !conflicts.is_empty() {
         return Err(Reason::NodeValueConflict { node: node.name, existing: conflicts });
     }
+
     node.taints.sort_by(|a, b| (&a.taint.key, a.taint.effect).cmp(&(&b.taint.key, b.taint.effect)));
     let changed = before != node.taints;
     draft.set_node(id, Some(node));

@@ -17,6 +17,7 @@ pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Acce
     let is_expired = |token: &Token| token.expires.is_some_and(|end| end <= now);
     let expired: Vec<_> =
         tokens.iter().filter(|(_, token)| is_expired(token)).map(|(id, _)| id.clone()).collect();
+
     if let Some(token) = draft.token(&create.id).filter(|token| !is_expired(token)) {
         // An identical token means that the client is retrying after a lost reply.
         return if token.hash == create.hash {
@@ -25,12 +26,14 @@ pub(super) fn create(draft: &mut Draft<'_>, create: &CreateToken) -> Result<Acce
             Err(Reason::TokenExists { token: create.id.clone() })
         };
     }
+
     if tokens.len() - expired.len() >= MAX_TOKENS {
         return Err(Reason::TooManyTokens { limit: MAX_TOKENS });
     }
     for id in expired {
         draft.set_token(id, None);
     }
+
     let token = Token {
         hash: create.hash,
         purpose: create.purpose.clone(),

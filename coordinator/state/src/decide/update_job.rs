@@ -18,6 +18,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     let id =
         draft.job_id(&update.key).ok_or_else(|| Reason::JobNotFound { job: update.key.clone() })?;
     let mut job = draft.expect_job(id).clone();
+
     // Removing a finalizer is a metadata update, so it is allowed during deletion.
     if job.deleting.is_some() && (update.spec_changed || !job.held) {
         return Err(Reason::BeingDeleted { job: job.key });
@@ -25,6 +26,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     if update.held && !job.held {
         draft.require(Feature::JobFinalizers)?;
     }
+
     let version = draft.base.tables_of(id).jobs.version(&id).unwrap_or_default();
     if version != update.based_on {
         return Err(Reason::StalePlan {
@@ -35,6 +37,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
             ),
         });
     }
+
     let mut old = job.gang.run_policy.clone();
     let new = update.gang.run_policy.clone();
     let reopens = update.reopens && draft.expect_status(id).phase.is_final();
@@ -42,6 +45,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         lifecycle::reopen(draft, id)?;
         old.suspend = true;
     }
+
     let is_final = draft.expect_status(id).phase.is_final();
     job.gang.run_policy = new.clone();
     // The scheduling policy may change at any time, and applies to the job's next placement.
@@ -55,11 +59,13 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     if is_final && (!old.suspend && new.suspend || job.gang != requested) {
         return Err(Reason::Finished { job: job.key });
     }
+
     let scaled = GangSpec { elastic: update.gang.elastic.clone(), ..job.gang.clone() };
     let is_scaled = job.gang != scaled && scaled == requested;
     if job.gang.elastic != update.gang.elastic {
         draft.require(Feature::ElasticScaling)?;
     }
+
     if is_scaled {
         if !old.suspend && !new.suspend && !job.external {
             draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
@@ -72,15 +78,18 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
             Reason::StalePlan { reason }
         })?;
     }
+
     if old.suspend && !new.suspend && !job.external {
         let mut resumed = Usage::default();
         resumed.add(&job.gang);
         draft.check_quotas(&job.key.namespace, &resumed)?;
     }
+
     job.manifest.clone_from(&update.manifest);
     if let Some(managed) = &update.managed {
         job.managed.clone_from(managed);
     }
+
     job.spec_generation += u64::from(update.spec_changed || reopens);
     job.held = update.held;
     let owner = draft.storable_owner(update.owner.as_ref());
@@ -88,6 +97,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         job.runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
         job.owner = owner;
     }
+
     // The job's size or priority may have changed.
     let is_rescheduled = job.gang != draft.expect_job(id).gang;
     let external = job.external;
@@ -100,11 +110,13 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     if takes_more {
         quota::check_class_quotas(draft, id)?;
     }
+
     dependencies::declare(draft, id, &old_scheduling.dependencies)?;
     if is_deleting {
         lifecycle::purge_if_released(draft, id);
         return Ok(id);
     }
+
     if reopens && new.suspend {
         messages::suspended(draft, id);
     }
@@ -112,14 +124,17 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         apply_run_policy(draft, id, &old, &new);
         lifecycle::run_time::update(draft, id);
     }
+
     if is_rescheduled && draft.expect_gang(id).nomination.is_some() {
         let gang = Gang { nomination: None, ..draft.expect_gang(id).clone() };
         draft.set_gang(id, Some(gang));
     }
+
     if is_scaled {
         training::on_scaled(draft, id);
         lifecycle::resize(draft, id);
     }
+
     Ok(id)
 }
 

@@ -155,11 +155,13 @@ impl<'d> Ledger<'d, '_> {
         if holdings.is_empty() {
             return;
         }
+
         let replica = if has_independent_replicas(job) { draft.replica(key) } else { None };
         let index = replica.map(|replica| {
             let options = job.gang.role(replica.role).pod.options();
             options.array_index(key.rank.0).unwrap_or(key.rank.0)
         });
+
         let admission = gang.admission.as_ref();
         let record = UsageRecord {
             job: job.key.clone(),
@@ -178,12 +180,14 @@ impl<'d> Ledger<'d, '_> {
             cpu_millis: 0,
             reason: EndReason::Running,
         };
+
         let mut allocation =
             Allocation { record, replicas: 0, milli_gpus: BTreeMap::new(), milli_cpus: 0 };
         let rates = rates(job);
         for holding in holdings {
             allocation.take(self.gpu_type(holding.slot.node), rates[holding.role.0]);
         }
+
         self.allocations.set(key, Some(allocation));
     }
 
@@ -230,6 +234,7 @@ impl<'d> Ledger<'d, '_> {
             Some(_) => return EndReason::Failed,
             None => {}
         }
+
         let status = draft.statuses.get(key.job).or(draft.base.status(key.job));
         let is_overdue = status.is_some_and(|status| {
             status.conditions.iter().any(|condition| condition.overdue && condition.status)
@@ -238,6 +243,7 @@ impl<'d> Ledger<'d, '_> {
         let is_preempted =
             stop == Some(IndexStop::Preempted) || gangs.any(|gang| gang.preemption.is_some());
         let job = draft.job(key.job).filter(|job| job.deleting.is_none());
+
         let is_placed = draft.gang(key.job).is_some_and(|gang| gang.phase.is_placed());
         match (status.map(|status| status.phase), job) {
             (Some(JobPhase::Succeeded), _) => EndReason::Succeeded,

@@ -19,6 +19,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         if timer.is_some() && !is_running || failed != status.failed_indexes as usize {
             return violated(NAME, format!("job {id}: timer {timer:?}, {failed} failed indexes"));
         }
+
         for (replica_id, replica) in state.replicas_of(*id) {
             let is_consistent =
                 replica.index.as_ref().map_or(job.gang.scheduling.array.is_none(), |run| {
@@ -30,6 +31,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                         && (run.phase == IndexPhase::Succeeded) == replica.phase.is_success()
                         && (!is_running || run.due(job, gang).is_none_or(has_timer))
                 });
+
             if !is_consistent {
                 return violated(
                     NAME,
@@ -38,5 +40,6 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             }
         }
     }
+
     Ok(())
 }

@@ -17,18 +17,21 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let Some(gang) = state.gang(*id) else {
             continue;
         };
+
         let is_releasing = matches!(
             gang.phase,
             GangPhase::Released
                 | GangPhase::Draining { .. }
                 | GangPhase::Stopping { next: AfterStop::Release }
         );
+
         if !is_releasing {
             return violated(
                 NAME,
                 format!("job {id} is {:?}, gang {:?}", status.phase, gang.phase),
             );
         }
+
         for (replica, record) in state.replicas_of(*id) {
             if record.phase.is_exited() && record.holds_resources {
                 return violated(
@@ -38,6 +41,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             }
         }
     }
+
     for (key, _) in state.tables().timers.iter() {
         let ended = state.status(key.job).is_some_and(|status| status.phase.is_final());
         let is_cleanup = matches!(key.kind, TimerKind::TimeToLive | TimerKind::Drain);
@@ -47,5 +51,6 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             return violated(NAME, format!("timer {key:?} of an ended job"));
         }
     }
+
     Ok(())
 }

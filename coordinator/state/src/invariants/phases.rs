@@ -12,6 +12,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         let (Some(gang), Some(job)) = (state.gang(*id), state.job(*id)) else {
             continue;
         };
+
         let deleting = job.deleting.is_some();
         // The gang is released, and only a finalizer delays the job's deletion.
         let is_held = deleting && job.held && gang.phase == GangPhase::Released;
@@ -38,14 +39,17 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         if !fits {
             return violated(NAME, format!("job {id}: {:?} with {:?}", status.phase, gang.phase));
         }
+
         let released = GangPhase::Stopping { next: AfterStop::Release };
         if deleting && gang.phase != released && !is_held {
             return violated(NAME, format!("job {id} is being deleted in {:?}", gang.phase));
         }
+
         let open = matches!(gang.phase, GangPhase::Running | GangPhase::Draining { .. });
         if open && (gang.rendezvous.is_none() || gang.opened.is_none()) {
             return violated(NAME, format!("job {id} is {:?} without addresses", gang.phase));
         }
     }
+
     Ok(())
 }

@@ -15,6 +15,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
     if !jobs().eq(tables.gangs.iter().map(|(id, _)| *id)) {
         return violated(NAME, "jobs and gangs differ");
     }
+
     for (id, replica) in tables.replicas.iter() {
         if state.job(id.job).is_none() {
             return violated(NAME, format!("replica {id} has no job"));
@@ -23,6 +24,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             return violated(NAME, format!("live replica {id} has no node"));
         }
     }
+
     let timers = tables.timers.iter().map(|(key, _)| key.job);
     let events = tables.events.iter().map(|((job, _), _)| *job);
     let trainings = tables.trainings.iter().map(|(job, _)| *job);

@@ -26,41 +26,49 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
         if at(TimerKind::Backoff) != backoff || at(TimerKind::Drain) != drain {
             return violated(NAME, format!("job {id} in {:?}", gang.phase));
         }
+
         if at(TimerKind::Training) != state.tables().trainings.get(id).and_then(Training::due) {
             return violated(
                 NAME,
                 format!("job {id}: training timer {:?}", at(TimerKind::Training)),
             );
         }
+
         let (Some(job), Some(status)) = (state.job(*id), state.status(*id)) else {
             continue;
         };
+
         let resizes =
             gang.phase == GangPhase::Running && job.gang.size() != *job.gang.sizes().end();
         if at(TimerKind::Resize).is_some() != resizes {
             return violated(NAME, format!("job {id}: resize timer {:?}", at(TimerKind::Resize)));
         }
+
         if at(TimerKind::Evict) != eviction(state, *id) {
             let has = at(TimerKind::Evict);
             let want = eviction(state, *id);
             return violated(NAME, format!("job {id}: eviction timer {has:?}, not {want:?}"));
         }
+
         if at(TimerKind::Deadline) != deadline(job, status, gang) {
             return violated(
                 NAME,
                 format!("job {id}: deadline timer {:?}", at(TimerKind::Deadline)),
             );
         }
+
         let ttl = job
             .gang
             .run_policy
             .ttl_after_finished
             .and_then(|span| status.completed.map(|end| end.plus(span)));
+
         // An expired TTL timer has started the deletion and no longer exists.
         if at(TimerKind::TimeToLive) != ttl && job.deleting.is_none() {
             return violated(NAME, format!("job {id}: ttl timer {:?}", at(TimerKind::TimeToLive)));
         }
     }
+
     Ok(())
 }
 

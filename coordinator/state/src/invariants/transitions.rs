@@ -16,6 +16,7 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
         let Some(new) = after.status(*id) else {
             continue;
         };
+
         // One decision may pass through an intermediate phase. Both steps must then be valid.
         let through =
             [JobPhase::Running, JobPhase::Restarting, JobPhase::Starting, JobPhase::Queued];
@@ -23,6 +24,7 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
             || through
                 .iter()
                 .any(|between| old.phase.can_become(*between) && between.can_become(new.phase));
+
         // Only a request reopens a job, and every such request counts as a change of its spec.
         let spec_generation = |state: &State| state.job(*id).map(|job| job.spec_generation);
         let is_reopened = old.phase.is_final()
@@ -32,6 +34,7 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
             return violated(NAME, format!("job {id}: {:?} to {:?}", old.phase, new.phase));
         }
     }
+
     for (id, old) in before.tables().gangs.iter() {
         let Some(new) = after.gang(*id) else { continue };
         if new.fence() < old.fence() {
@@ -47,6 +50,7 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
             return violated(NAME, format!("gang {id}: {:?} to {:?}", old.phase, new.phase));
         }
     }
+
     for (id, old) in before.tables().replicas.iter() {
         let Some(new) = after.replica(*id) else {
             continue;
@@ -58,5 +62,6 @@ pub(super) fn check(before: &State, after: &State) -> Result<(), Violation> {
             return violated(NAME, format!("replica {id}: {:?} to {:?}", old.phase, new.phase));
         }
     }
+
     Ok(())
 }

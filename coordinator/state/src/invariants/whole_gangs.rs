@@ -26,10 +26,12 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             if !ranks().eq((0..started).map(Rank)) {
                 return violated(NAME, format!("job {id} in {:?} lacks ranks", gang.phase));
             }
+
             let live = state.replicas_of(*id).filter(|(_, record)| !record.phase.is_exited());
             if job.gang.parallelism.is_some_and(|limit| live.count() > limit as usize) {
                 return violated(NAME, format!("job {id} runs too many ranks at a time"));
             }
+
             let mut others = state.replicas_of(*id).filter(|(_, replica)| !is_independent(replica));
             if let Some((replica, record)) =
                 others.find(|(_, record)| record.current_fence() != gang.fence())
@@ -39,6 +41,7 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
                 return violated(NAME, format!("replica {replica} has fence {has}, not {want}"));
             }
         }
+
         let is_paused =
             |replica: &Replica| replica.survivor == Survivor::Paused && gang.phase.is_placed();
         let live = state
@@ -62,5 +65,6 @@ pub(super) fn check(state: &State) -> Result<(), Violation> {
             _ => {}
         }
     }
+
     Ok(())
 }

@@ -68,11 +68,13 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
         (gang.attempt, gang.generation) = (gang.attempt.next(), gang.generation.next());
         gang.tally = vec![RoleTally::default()];
     }
+
     if is_waiting {
         (gang.opened, gang.placed_at, gang.stop_grace) = (Some(draft.now), Some(draft.now), None);
         // Indexes do not connect to each other.
         gang.rendezvous = Some(OpenRendezvous::default());
     }
+
     for (rank, slot) in ranks.into_iter().zip(slots) {
         let id = replica_id(job, rank);
         let mut run = IndexRun {
@@ -81,6 +83,7 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
             earlier_run_time: Millis(0),
             failures: 0,
         };
+
         let mut fence = gang.fence();
         if let Some((old, earlier)) = draft.replica(id).zip(index_run(draft, id)) {
             *gang.tally[0].slot(&old.phase) -= 1;
@@ -90,11 +93,13 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
             };
             (run.earlier_run_time, run.failures) = (earlier.earlier_run_time, earlier.failures);
         }
+
         fence.attempt = crate::restore::unused_attempt(draft, job, fence.attempt);
         gang.tally[0].assigned += 1;
         draft.set_replica(id, Some(Replica::assigned(RoleIndex(0), *slot, fence)));
         set_index_run(draft, id, run);
     }
+
     draft.set_gang(job, Some(gang));
     if is_waiting {
         // An event for each later index would push all others out.
@@ -102,6 +107,7 @@ pub(crate) fn start(draft: &mut Draft<'_>, job: JobId, slots: &[Slot]) {
         set_job_phase(draft, job, JobPhase::Starting);
         set_gang_phase(draft, job, GangPhase::Running);
     }
+
     run_time::update(draft, job);
     set_eviction_timer(draft, job);
 }

@@ -32,6 +32,7 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
     if !draft.supports(Feature::FailureHistory) {
         return;
     }
+
     // The time that the other ranks took to stop does not count as run time.
     let at = if matches!(gang.phase, GangPhase::Stopping { .. }) { gang.since } else { draft.now };
     let first = messages::blamed_fault(draft, job, failure);
@@ -39,6 +40,7 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
     if status.failures.len() == MAX_HISTORY_ENTRIES {
         status.failures.remove(0);
     }
+
     let mut failed = FailedGeneration {
         exit_code: None,
         generation: gang.generation,
@@ -53,6 +55,7 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
         at,
         lasted: gang.opened.map(|opened| at.since(opened)),
     };
+
     if draft.expect_job(job).gang.is_service() {
         let replica = draft.replica(ReplicaId { job, rank: failure.rank });
         failed.message = replica.and_then(|replica| replica.phase.exit()?.message.clone());
@@ -61,6 +64,7 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
         // Log lines are long, and a replica may restart for ever.
         status.failures.iter_mut().for_each(|earlier| earlier.message = None);
     }
+
     status.failures.push(failed);
     draft.set_status(job, Some(status));
 }

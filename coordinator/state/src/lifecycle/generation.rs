@@ -29,6 +29,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     if !contents.is_empty() {
         draft.set_contents(job, Some(Contents { objects: contents }));
     }
+
     // A job that an older version created has reserved no id.
     let namespace = draft.expect_job(job).key.namespace.clone();
     draft.reserve_namespace_account(&namespace);
@@ -40,6 +41,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     gang.failure = None;
     gang.stop_grace = None;
     gang.tally = vec![RoleTally::default(); spec.roles.len()];
+
     let fence = Fence { attempt: gang.attempt, generation: gang.generation };
     for id in draft.replica_ids(job) {
         let old = draft.replica(id).expect("replica_ids lists replicas that exist").clone();
@@ -55,6 +57,7 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
         *tally.slot(&replica.phase) += 1;
         draft.set_replica(id, Some(replica));
     }
+
     draft.set_gang(job, Some(gang));
     set_gang_phase(draft, job, GangPhase::Preparing);
     track_nodes(draft, job);

@@ -20,27 +20,33 @@ pub(crate) fn preempt(draft: &mut Draft<'_>, victim: &Victim, preemptor: JobId) 
         // The job has succeeded, so its remaining ranks only need to be stopped.
         return stop(draft, job, AfterStop::Release);
     }
+
     if gang.is_releasing() {
         return;
     }
+
     let reason = messages::preemption_reason(draft, victim, preemptor);
     if spec.scheduling.array.is_some() && !victim.ranks.is_empty() {
         return super::array::preempt(draft, job, &victim.ranks, reason);
     }
+
     let earlier = gang.preemption.as_ref().map_or(&victim.ranks, |earlier| &earlier.ranks);
     let mut ranks = merge_given_up(earlier, &victim.ranks);
     // The ranks of a gang under repair are about to change.
     if gang.is_under_repair() || ranks.len() as u32 > shrinkable_replicas(draft, job) {
         ranks.clear();
     }
+
     let new_size = (!ranks.is_empty()).then(|| spec.size() - ranks.len() as u32);
     let preemption = Some(Preemption { cause: victim.cause, at: draft.now, ranks });
     let gang = Gang { preemption, ..gang.clone() };
     draft.set_gang(job, Some(gang));
+
     let message = messages::preempted(draft, job, &reason, new_size);
     if seeded_bug("fail_victims") {
         return finish::fail(draft, job, message);
     }
+
     // A failure that came first is still evaluated. The restart then finds the preemption.
     if phase != (GangPhase::Stopping { next: AfterStop::EvaluateFailure }) {
         set_job_phase(draft, job, JobPhase::Restarting);

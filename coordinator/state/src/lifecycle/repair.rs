@@ -44,15 +44,18 @@ pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slo
         }
         slots.push(stays.then(|| replica.slot()));
     }
+
     let Some(elastic) = &spec.elastic else { return Some(slots) };
     let mut last_role = slots.split_off((*spec.sizes().start() - elastic.min) as usize);
     let kept = last_role.iter().flatten().count();
     let max_shrinkage = training::max_shrinkage(draft, job) as usize;
     let mut desired = (elastic.desired as usize).max(kept.saturating_sub(max_shrinkage));
+
     // Survivors cannot change their world size, and a victim must not take back what it gives up.
     if gang.paused > 0 || gang.preemption.is_some() {
         desired = desired.min(last_role.len()).max(elastic.min as usize);
     }
+
     let mut slots_left = desired;
     let mut gaps_left = desired.saturating_sub(kept);
     last_role.retain(|slot| {
@@ -61,6 +64,7 @@ pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slo
         *left = left.saturating_sub(1);
         is_wanted
     });
+
     last_role.resize(desired, None);
     slots.append(&mut last_role);
     Some(slots)

@@ -13,6 +13,7 @@ impl Edit<'_, '_> {
         let checkpoint = ack.checkpoint;
         let open = self.training.barrier.as_ref().map(|open| open.checkpoint);
         let closed = self.training.closed.as_ref().map(|closed| closed.checkpoint);
+
         // Ranks delete their shards of closed or superseded checkpoints, so such a barrier must
         // never reopen.
         let is_obsolete = closed >= Some(checkpoint) || open > Some(checkpoint);
@@ -22,6 +23,7 @@ impl Edit<'_, '_> {
         if open != Some(checkpoint) {
             self.abort(&format!("{} has saved step {} instead", self.name(rank), checkpoint.step));
         }
+
         let size = self.size();
         let until = self.draft.now.plus(self.training.settings.timeout);
         let new =
@@ -34,6 +36,7 @@ impl Edit<'_, '_> {
             }
             Ok(_) => {}
         }
+
         if barrier.arrived.count() == size || seeded_bug("commit_checkpoint_early") {
             let shards = barrier.shards;
             self.commit(checkpoint, shards);

@@ -131,9 +131,11 @@ impl Edit<'_, '_> {
                 && entry.checkpoint.id == ack.checkpoint
                 && !entry.arrived.contains(rank)
         };
+
         let Some(transfer) = self.training.copies.transfers.iter_mut().find(is_open) else {
             return;
         };
+
         let message = match &ack.shards {
             Err(error) => format!("{name}: {error}"),
             Ok(shards) => {
@@ -143,6 +145,7 @@ impl Edit<'_, '_> {
                 if transfer.arrived.count() < size {
                     return;
                 }
+
                 if transfer.shards == transfer.checkpoint.shards {
                     for entry in
                         self.training.kept.iter_mut().filter(|entry| entry.id == ack.checkpoint)
@@ -154,9 +157,11 @@ impl Edit<'_, '_> {
                     }
                     return;
                 }
+
                 "its manifests are not those that were acknowledged".into()
             }
         };
+
         if transfer.failure.is_none() {
             transfer.failure = Some(Failure { rank, message: message.clone() });
             self.warn_transfer_failed(goal, ack.checkpoint, &message);
@@ -177,6 +182,7 @@ impl Edit<'_, '_> {
         if !self.training.settings.has_copiers() || self.training.verification.is_some() {
             return;
         }
+
         let gang = self.draft.expect_gang(self.job);
         let is_intact = gang.tally.iter().all(|role| role.exited() == 0);
         let is_stopping = matches!(gang.phase, GangPhase::Stopping { .. });
@@ -186,6 +192,7 @@ impl Edit<'_, '_> {
             let due = latest.filter(|latest| Some(latest.id) > reached);
             let is_upload = goal == Durability::Uploaded;
             let backlog = if is_upload { self.training.pinned_backlog() } else { Vec::new() };
+
             let Training { copies: Copies { transfers, postponed, .. }, kept, .. } =
                 &mut self.training;
             transfers.retain(|transfer| {
@@ -205,6 +212,7 @@ impl Edit<'_, '_> {
                     && kept.iter().any(|kept| kept.id == id)
                     && !is_replaced
             });
+
             // Slow storage skips checkpoints, but must not skip a pinned one.
             let pinned =
                 backlog.into_iter().find(|pinned| is_intact && !postponed.contains(&pinned.id));
@@ -221,6 +229,7 @@ impl Edit<'_, '_> {
                 self.training.copies.transfers.push(transfer);
             }
         }
+
         self.training.apply_retention();
     }
 

@@ -166,6 +166,7 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         };
         draft.set_timeline(id.job, Some(Timeline { spans: vec![span], ..Timeline::default() }));
     }
+
     change(draft, id.job, |draft, timeline, span| {
         span.first_step = span.first_step.or(report.step.map(|_| draft.now));
         span.step = span.step.max(report.step);
@@ -176,6 +177,7 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
                 timeline.curves.continue_with(&report.curves);
             }
         }
+
         // Ignore errors from before the latest checkpoint, because the program has survived them.
         let should_record = |fault: &&Fault| {
             span.fault
@@ -183,6 +185,7 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
                 .is_none_or(|first| supersedes(&fault.description, &first.fault.description))
                 && (fault.step.is_none() || fault.step >= span.saved)
         };
+
         if let Some(fault) = report.fault.as_ref().filter(should_record) {
             span.fault = Some(FirstFault {
                 rank: Some(id.rank),

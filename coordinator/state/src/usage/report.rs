@@ -77,6 +77,7 @@ impl State {
                 };
                 rows.entry(key).and_modify(|row| row.add(&part)).or_insert(part);
             };
+
             match by.period {
                 Some(period) => summary.split(period).for_each(|(at, part)| add_part(at, part)),
                 None => add_part(Timestamp::default(), summary),
@@ -85,6 +86,7 @@ impl State {
         for (key, summary) in self.usage_summaries(query) {
             add(key, *summary);
         }
+
         for record in self.usage_records(query) {
             record.summaries().for_each(|(key, summary)| add(&key, summary));
         }

@@ -46,16 +46,19 @@ fn submit(world: &mut World) -> JobId {
             optional: false,
         },
     };
+
     for role in &mut job.gang.roles {
         let container: &mut ContainerSpec = &mut role.pod.containers[0];
         container.env.push(token.clone());
     }
+
     let workers = &mut job.gang.roles[1].pod;
     workers.containers[0].env_from.push(EnvFrom {
         source: source(SourceKind::ConfigMap, "settings"),
         prefix: String::new(),
         optional: true,
     });
+
     workers.volumes.push(Volume {
         name: "data".into(),
         source: VolumeSource::Claim { name: "data".into(), read_only: false, of_job: false },

@@ -14,6 +14,7 @@ pub(crate) fn action(state: &State, job: JobId) -> Option<Action> {
     for (id, node) in state.tables().nodes.iter() {
         free.insert(*id, node.capacity.saturating_sub(&state.reserved(*id)));
     }
+
     let mut take = |role: &RoleView| {
         free.iter_mut().find_map(|(id, free)| {
             let node = state.node_view(*id)?;
@@ -21,6 +22,7 @@ pub(crate) fn action(state: &State, job: JobId) -> Option<Action> {
             (is_allowed && free.checked_sub(&role.request)).then_some(Slot::from(*id))
         })
     };
+
     let roles = view.roles.iter().flat_map(|role| (0..role.replicas).map(move |_| role));
     match view.demand {
         Demand::Gang => {

@@ -374,6 +374,7 @@ fn labels_and_taints_of_operators_survive_the_agent() {
         let labels = labels.collect();
         let cut_off = old.cut_off;
         let peer_address = old.peer_address;
+
         let members = old.members;
         let hello = RegisterNode {
             name,
@@ -392,10 +393,12 @@ fn labels_and_taints_of_operators_survive_the_agent() {
         labels.into_iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>()
     };
     register(&mut world, &[("arch", "x86"), ("disk", "slow")]);
+
     world.label(node(0), &["zone=a", "disk-"]).unwrap();
     world.taint(node(0), &["odd:NoSchedule"]).unwrap();
     world.cordon(node(0), true).unwrap();
     assert_eq!(register(&mut world, &[("arch", "arm"), ("disk", "fast")]), ["arch=arm", "zone=a"]);
+
     let record = world.state.node(node(0)).unwrap();
     assert!(record.cordoned.is_some() && record.taints.len() == 1);
     let refused = world.label(node(0), &["arch=riscv", "zone=a"]);
@@ -416,6 +419,7 @@ fn a_change_of_taints_is_made_whole_or_not_at_all_and_once_per_request() {
     };
     world.taint(node(0), &["b=1:NoSchedule", "a:NoExecute", "b:NoExecute"]).unwrap();
     assert_eq!(shown(&world), ["a:NoExecute", "b=1:NoSchedule", "b:NoExecute"]);
+
     let refused = world.taint(node(0), &["c:NoSchedule", "b=2:NoSchedule"]);
     assert!(matches!(refused, Err(Reason::NodeValueConflict { .. })), "{refused:?}");
     let refused = world.taint(node(0), &["a-", "c-", "b:PreferNoSchedule-"]);
@@ -424,12 +428,14 @@ fn a_change_of_taints_is_made_whole_or_not_at_all_and_once_per_request() {
         "{refused:?}"
     );
     assert_eq!(shown(&world).len(), 3);
+
     let remove = || {
         let changes = vec!["b-".parse().unwrap()];
         Body::TaintNode(TaintNode { name: "n0".into(), changes, overwrite: false })
     };
     let request = Some(RequestId(1, 2));
     world.request(request, remove()).into_result().unwrap();
+
     // The answer was lost and the client asks again.
     world.request(request, remove()).into_result().unwrap();
     assert_eq!(shown(&world), ["a:NoExecute"]);

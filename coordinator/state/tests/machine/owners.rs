@@ -62,9 +62,11 @@ fn a_step_is_taken_whole_and_once() {
     let both = Step { create, status: Some("1".into()), events: vec![notice], ..Step::default() };
     let body = step(&world, both);
     assert_eq!(world.command(body.clone()), Reply::Accepted(Accepted::Done));
+
     let owned = world.state.owned_index(&Uid("owner".into())).unwrap();
     assert_eq!(owned.count(JobPhase::Queued), 2);
     assert_eq!(world.state.tables().object_events.len(), 1);
+
     // Another leader's step, based on the same state, is refused.
     assert!(matches!(world.command(body), Reply::Rejected(Reason::StalePlan { .. })));
     // One of the two jobs exists already, so the whole step is refused.
@@ -76,10 +78,12 @@ fn a_step_is_taken_whole_and_once() {
         world.state.tables().objects.get(&object("a")).unwrap().status.as_deref(),
         Some("1")
     );
+
     world.settle();
     let owned = world.state.owned_index(&Uid("owner".into())).unwrap();
     assert_eq!((owned.count(JobPhase::Queued), owned.count(JobPhase::Running)), (0, 2));
     assert_eq!(owned.jobs_since(JobPhase::Running, world.state.applied()).count(), 0);
+
     // The object is deleted with its events. Its dependents are left to the garbage collector.
     let body = step(&world, Step { release: true, ..Step::default() });
     world.command(body).into_result().unwrap();
@@ -101,6 +105,7 @@ fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_g
         },
         status: Some("new".into()),
     };
+
     let put = vec![part("b"), part("c")];
     let body = step(&world, Step { put, status: Some("1".into()), ..Step::default() });
     world.command(body).into_result().unwrap();
@@ -112,15 +117,18 @@ fn objects_are_made_with_a_step_and_counted_by_the_phase_that_their_controller_g
         found
     };
     assert_eq!(owned(&world, ""), ["b", "c"]);
+
     let done = Step { status: Some("2".into()), phase: "Done".into(), ..Step::default() };
     let based_on = world.state.tables().objects.version(&object("b")).unwrap();
     let reconcile =
         Reconcile { object: object("b"), uid: Uid("uid of b".into()), based_on, step: done };
     world.command(Body::Reconcile(Box::new(reconcile))).into_result().unwrap();
     assert_eq!((owned(&world, ""), owned(&world, "Done")), (vec!["c".into()], vec!["b".into()]));
+
     let applied = world.state.applied();
     let owned_index = world.state.owned_index(&Uid("owner".into())).unwrap();
     assert_eq!(owned_index.objects_since("series.muster.dev", "Done", applied).count(), 0);
+
     // One of the objects exists already, so the whole step is refused.
     let put = vec![part("d"), part("c")];
     let body = step(&world, Step { put, ..Step::default() });

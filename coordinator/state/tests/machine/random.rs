@@ -55,11 +55,13 @@ fn shape() -> impl Strategy<Value = Shape> {
         Just(RestartPolicy::Always),
         Just(RestartPolicy::ExitCode)
     ];
+
     let clean = prop_oneof![
         Just(CleanPodPolicy::None),
         Just(CleanPodPolicy::Running),
         Just(CleanPodPolicy::All)
     ];
+
     let run_policy = (
         proptest::option::of(0u32..3),
         proptest::option::of((1u64..100).prop_map(Millis::from_secs)),
@@ -78,6 +80,7 @@ fn shape() -> impl Strategy<Value = Shape> {
                 }
             },
         );
+
     let gang = (0u32..2, 0u32..4, restart, run_policy);
     let options = (proptest::option::of(toleration()), proptest::bool::weighted(0.3));
     (gang, options).prop_map(|(gang, (toleration, is_urgent))| {

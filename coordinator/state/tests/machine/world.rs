@@ -123,6 +123,7 @@ impl Shape {
             naming: Naming::default(),
             serves: false,
         };
+
         let mut roles = Vec::new();
         if self.masters > 0 {
             roles.push(role("Master", self.masters));
@@ -130,6 +131,7 @@ impl Shape {
         if self.workers > 0 {
             roles.push(role("Worker", self.workers));
         }
+
         GangSpec {
             roles,
             rendezvous: Rendezvous::TorchStore,
@@ -335,12 +337,14 @@ impl World {
         if !self.agents.get(&node).is_some_and(|agent| agent.connected) {
             return false;
         }
+
         let orders = self.state.orders_for(node);
         let mut reports = Vec::new();
         let agent = self.agents.get_mut(&node).expect("checked above");
         let mut changed = false;
         let listed: Vec<ReplicaId> = orders.iter().map(|ordered| ordered.id).collect();
         agent.replicas.retain(|id, _| listed.contains(id));
+
         for ordered in orders {
             let known =
                 agent.replicas.get(&ordered.id).filter(|(fence, _)| *fence == ordered.fence);
@@ -374,6 +378,7 @@ impl World {
                 }),
                 (Order::Clear, _) => continue,
             };
+
             let change = match &next {
                 Local::Preparing => None,
                 Local::Ready => {
@@ -382,12 +387,14 @@ impl World {
                 Local::Running(_) => Some(Reported::Running),
                 Local::Exited(exit) => Some(Reported::Exited(exit.clone())),
             };
+
             changed |= agent.replicas.get(&ordered.id) != Some(&(ordered.fence, next.clone()));
             agent.replicas.insert(ordered.id, (ordered.fence, next));
             if let Some(change) = change {
                 reports.push(ReplicaReport { id: ordered.id, fence: ordered.fence, change });
             }
         }
+
         if !reports.is_empty() {
             self.command(Body::ReportReplicas(ReportReplicas { node, reports }));
         }

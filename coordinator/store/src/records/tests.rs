@@ -180,6 +180,7 @@ fn no_damage_to_the_files_escapes_as_a_panic() {
                 content[spot..end].fill(round as u8);
             }
         }
+
         fs::write(&path, content).expect("enough disk space");
         match open(&dir) {
             Opened::Vacant(..) => detected += 1,
@@ -194,6 +195,7 @@ fn no_damage_to_the_files_escapes_as_a_panic() {
             }
         }
     }
+
     assert!(detected > 0, "the damage never hit anything");
     let store = rebuilt(&dir, &expected_records, &applied(20));
     assert_eq!(tables(&store), expected);

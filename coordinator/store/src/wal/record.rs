@@ -159,12 +159,14 @@ mod tests {
         let mut bytes = Vec::new();
         put_checkpoint(&mut bytes, at, state);
         assert_eq!(bytes.len(), CHECKPOINT_BYTES);
+
         put_reset(&mut bytes, at);
         put_compact(&mut bytes, at);
         put_hard_state(&mut bytes, state);
         let before = bytes.len();
         put_entry(&mut bytes, &entry);
         assert_eq!(bytes.len() - before, ENTRY_BYTES + 3);
+
         let golden = "05020100000000000003000000000000000400000000000000050000000000000006000000\
                       00000000\
                       0302010000000000000300000000000000\
@@ -172,6 +174,7 @@ mod tests {
                       02040000000000000005000000000000000600000000000000\
                       01070000000000000008000000000000000902000000010000006461\
                       63";
+
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, golden);
         let records = [
@@ -182,6 +185,7 @@ mod tests {
             Record::Entry(entry),
         ];
         assert_eq!(read_all(&bytes).as_deref(), Some(records.as_slice()));
+
         for length in [1, 40, 42, 60, bytes.len() - 1] {
             assert_eq!(read_all(&bytes[..length]), None, "cut at {length}");
         }

@@ -71,10 +71,12 @@ pub(crate) fn replay(dir: &Path, cluster: ClusterId) -> Result<Option<Replayed>,
             return Err(Error::Damaged { file: path.clone(), offset: 0, what });
         }
     }
+
     let mut reader = Reader::new(*first > 1);
     let count = files.len();
     let mut files = files.into_iter().peekable();
     let mut next = files.next().map(|(number, path)| read(number, path, cluster)).transpose()?;
+
     let mut segments = Vec::with_capacity(count);
     while let Some((mut segment, content)) = next {
         next = files.next().map(|(number, path)| read(number, path, cluster)).transpose()?;
@@ -90,6 +92,7 @@ pub(crate) fn replay(dir: &Path, cluster: ClusterId) -> Result<Option<Replayed>,
         }
         segments.push(segment);
     }
+
     let last = segments.last().expect("there is at least one segment");
     reader.image.check().map_err(|what| damaged(last, reader.offset, what))?;
     Ok(Some(Replayed {
@@ -174,11 +177,13 @@ impl Reader {
                 return Err(damaged(segment, self.offset, DURABLE_BATCH_DAMAGED));
             }
         }
+
         let bytes = rest.iter().filter(|byte| **byte != 0).count() as u64;
         let missing = segment.head.capacity.saturating_sub(content.len() as u64);
         if bytes == 0 && missing == 0 {
             return Ok(());
         }
+
         // Remaining blocks could be mistaken for frames later.
         let offset = self.offset as u64;
         let length = segment.head.capacity.saturating_sub(offset).max(rest.len() as u64);
@@ -190,11 +195,13 @@ impl Reader {
             .and_then(|_| write_zeros(&mut file, length))
             .map_err(Error::io("truncate", &segment.path))?;
         file.sync_all().map_err(Error::sync(&segment.path))?;
+
         if bytes > 0 {
             let cut = TornWrite { file: segment.path.clone(), offset, bytes };
             warn!(file = %cut.file.display(), offset, bytes, "removed a torn write from the end of the log");
             self.cut = Some(cut);
         }
+
         Ok(())
     }
 }

@@ -62,11 +62,13 @@ impl Head {
             offset,
             what: what.into(),
         };
+
         let head: &[u8; HEAD_BYTES] =
             bytes.first_chunk().ok_or_else(|| damaged(0, "the file is truncated"))?;
         if head[..8] != MAGIC {
             return Err(damaged(0, "this is not the head of a segment"));
         }
+
         let u32_at =
             |at: usize| u32::from_le_bytes(*head[at..].first_chunk().expect("in the head"));
         let u64_at =
@@ -76,15 +78,18 @@ impl Head {
             let supported = FORMAT_VERSION;
             return Err(Error::NewerFormat { file: file.to_owned(), found, supported });
         }
+
         let mut without_crc = *head;
         without_crc[12..16].fill(0);
         if u32_at(8) == 0 || crc32fast::hash(&without_crc) != u32_at(12) {
             return Err(damaged(8, "the head of the segment does not match its checksum"));
         }
+
         let found = ClusterId(*head[16..].first_chunk().expect("in the head"));
         if found != cluster {
             return Err(Error::WrongCluster { file: file.to_owned(), found, expected: cluster });
         }
+
         Ok(Self {
             cluster,
             number: u64_at(32),

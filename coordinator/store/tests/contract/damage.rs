@@ -27,6 +27,7 @@ fn a_batch_torn_at_any_byte_is_cut_and_everything_before_it_stays() {
     let end = batch_offsets[batch_offsets.len() - 1];
     let (path, _) = scratch.tail();
     let whole = fs::read(&path).expect("a segment");
+
     let written = scratch.open().1.entries;
     for torn in begin..end {
         let garbage = |byte: u8| {
@@ -34,9 +35,11 @@ fn a_batch_torn_at_any_byte_is_cut_and_everything_before_it_stays() {
             content[torn..end].iter_mut().for_each(|b| *b = byte.wrapping_add(b.rotate_left(3)));
             content
         };
+
         let mut zeros = whole.clone();
         zeros[torn..end].fill(0);
         let short = whole[..torn].to_vec();
+
         // The opposite case: only the later blocks reached the disk.
         let mut headless = whole.clone();
         headless[begin..=torn].fill(0);

@@ -105,11 +105,13 @@ fn a_full_disk_is_a_retryable_error_and_votes_are_still_written() {
     if let Some(disk) = std::env::var_os(DISK_ENV) {
         return on_a_full_disk(Path::new(&disk));
     }
+
     let unshare = |args: &[&str]| {
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--mount"]).args(args);
         command
     };
+
     let scratch = Scratch::new();
     let disk = scratch.dir.parent().expect("a scratch directory has a parent");
     let mount = "mount -t tmpfs -o size=2m tmpfs \"$0\"";
@@ -124,6 +126,7 @@ fn a_full_disk_is_a_retryable_error_and_votes_are_still_written() {
             return;
         }
     }
+
     let exe = std::env::current_exe().expect("this test");
     let run = format!("{mount} && exec \"$1\" \"$2\" --exact --nocapture");
     let output =
@@ -131,6 +134,7 @@ fn a_full_disk_is_a_retryable_error_and_votes_are_still_written() {
             .env(DISK_ENV, disk)
             .output()
             .expect("it ran a moment ago");
+
     let text = String::from_utf8_lossy(&output.stdout);
     let printed = format!("{text}{}", String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && text.contains("1 passed"), "{printed}");

@@ -62,17 +62,20 @@ impl History {
         {
             return other(format!("entry {} has another payload", wrong.index));
         }
+
         let mut possible = vec![self.clone()];
         if self.pending.is_some() {
             let mut done = self.clone();
             done.acknowledge();
             possible.push(done);
         }
+
         let agrees = |history: &&History| {
             history.base == recovered.base.index.0
                 && history.entries == found
                 && history.states.contains(&recovered.hard_state)
         };
+
         if let Some(agreed) = possible.iter().find(agrees) {
             *self = Self {
                 states: vec![recovered.hard_state],
@@ -82,6 +85,7 @@ impl History {
             };
             return Ok(());
         }
+
         let lost = self.entries.iter().filter(|(index, term)| {
             found.get(index) != Some(term) && **index > recovered.base.index.0
         });

@@ -87,12 +87,14 @@ fn compaction_deletes_whole_segments_below_a_durable_snapshot() {
     for index in 2..200 {
         append(&mut store, &entries(index..index + 1, 1));
     }
+
     let before = scratch.segments().len();
     let refused = store.compact(Index(120));
     assert!(matches!(
         refused,
         Err(Error::NoDurableSnapshot { newest: Some(INITIAL_POSITION), .. })
     ));
+
     // A snapshot of some other history does not count.
     snapshot(&store, at(130, 2));
     assert!(matches!(store.compact(Index(120)), Err(Error::NoDurableSnapshot { .. })));
@@ -101,12 +103,14 @@ fn compaction_deletes_whole_segments_below_a_durable_snapshot() {
     store.compact(Index(60)).expect("going back is no error");
     assert_eq!(store.base(), at(120, 1));
     assert!(scratch.segments().len() < before / 2 + 2);
+
     vote(&mut store, state(2, 1, 160));
     drop(store);
     let (mut store, recovered) = scratch.open();
     assert_eq!((recovered.base, recovered.snapshot), (at(120, 1), meta(at(150, 1))));
     assert_eq!(recovered.entries, entries(121..200, 1));
     assert_eq!(recovered.hard_state, state(2, 1, 160));
+
     store.compact(Index(150)).expect("up to the snapshot");
     drop(store);
     assert_eq!(scratch.open().1.entries, entries(151..200, 1));

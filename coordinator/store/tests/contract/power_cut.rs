@@ -183,6 +183,7 @@ fn cut_power(rounds: u64, skips_sync: bool, unsynced: Unsynced) -> Option<Outcom
         for _ in 0..10 + rng.below(250) {
             history.record(writer.next_event().expect("the writer goes on"));
         }
+
         writer.kill().into_iter().for_each(|event| history.record(event));
         power.off(unsynced, &mut rng);
         let opened = try_open(power.dir());
@@ -195,6 +196,7 @@ fn cut_power(rounds: u64, skips_sync: bool, unsynced: Unsynced) -> Option<Outcom
             outcome.lost += usize::from(matches!(found, Err(Mismatch::Lost(_))));
             break;
         }
+
         let recovered = match opened {
             Ok((_, Some(recovered))) => recovered,
             Ok((_, None)) => panic!("round {seed}: the log is gone; history {history:?}"),
@@ -203,6 +205,7 @@ fn cut_power(rounds: u64, skips_sync: bool, unsynced: Unsynced) -> Option<Outcom
         outcome.torn += usize::from(recovered.cut.is_some());
         assert_eq!(history.check(&recovered), Ok(()), "round {seed}, {unsynced:?}");
     }
+
     outcome.acknowledged = history.acknowledged;
     println!("{rounds} power cuts, {unsynced:?} of what was not synced kept: {outcome:?}");
     Some(outcome)
@@ -240,11 +243,13 @@ fn a_failed_fsync_stops_the_store_for_good_and_loses_nothing_acknowledged() {
             skips_sync: false,
             environment,
         });
+
         let events: Vec<_> = std::iter::from_fn(|| writer.next_event()).collect();
         assert_eq!(events.last(), Some(&Event::Stopped), "the store goes on after a failed fsync");
         assert!(writer.wait_for_success());
         events.into_iter().for_each(|event| history.record(event));
         power.off(Unsynced::Nothing, &mut Rng(seed));
+
         let (mut store, recovered) = try_open(power.dir()).expect("a sound directory");
         assert_eq!(history.check(&recovered.expect("a log")), Ok(()));
         let hard_state = Some(state(9, 9, 1));

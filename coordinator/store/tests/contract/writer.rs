@@ -139,6 +139,7 @@ fn write(dir: &Path, rng: &mut Rng, skips_sync: bool, report: &mut impl FnMut(Ev
     if recovered.is_none() {
         bootstrap(&mut store);
     }
+
     let mut term = store.last().term.0;
     let mut committed = recovered.map_or(1, |recovered| recovered.snapshot.at.index.0);
     loop {
@@ -149,6 +150,7 @@ fn write(dir: &Path, rng: &mut Rng, skips_sync: bool, report: &mut impl FnMut(Ev
             term += 1;
             first -= rng.below(20).min(last - committed);
         }
+
         let count = 1 + rng.below(24);
         let hard_state = state(term, term % 5, committed);
         let new = entries(first..first + count, term);
@@ -158,6 +160,7 @@ fn write(dir: &Path, rng: &mut Rng, skips_sync: bool, report: &mut impl FnMut(Ev
         if !report(begins) || !report_result(store.append(&batch), report) {
             return;
         }
+
         if rng.below(5) == 0 {
             let hard_state = state(term, term % 5, committed + 1);
             let batch = Batch { hard_state: Some(hard_state), ..Batch::default() };
@@ -166,6 +169,7 @@ fn write(dir: &Path, rng: &mut Rng, skips_sync: bool, report: &mut impl FnMut(Ev
             }
             store.append(&batch).expect("enough disk space");
         }
+
         if !skips_sync && store.last().index.0 > store.base().index.0 + 300 {
             committed = store.last().index.0;
             let to = committed - rng.below(100);

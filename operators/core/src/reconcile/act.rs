@@ -41,6 +41,7 @@ impl<'a> Reconciler<'a> {
             Phase::Creating | Phase::Launching | Phase::Running => self.start(&gang),
             Phase::Stopping(stop) => self.stop(&stop),
         };
+
         let report = Report {
             job: self.seen.job,
             ledger: &self.ledger,
@@ -49,6 +50,7 @@ impl<'a> Reconciler<'a> {
             obstacle: obstacle.as_deref(),
             now: self.seen.now,
         };
+
         let write = report.write();
         self.outcome.actions.extend(write);
         for warning in &self.plan.warnings {
@@ -81,6 +83,7 @@ impl<'a> Reconciler<'a> {
             .missing()
             .filter(|rank| are_workers_ready || !self.is_created_later(*rank))
             .collect();
+
         if !is_creating && self.is_placing(gang) {
             // A gang that will not yield must not keep the turn for ever.
             let is_active = self.can_yield(gang) || gang.pods().any(|pod| pod.is_gated);
@@ -88,10 +91,12 @@ impl<'a> Reconciler<'a> {
                 self.outcome.claim = Some(TurnPosition::Placing);
             }
         }
+
         if !gang.strays.is_empty() {
             self.outcome.delete(gang.strays.iter().copied(), |pod| plan.short_grace(pod));
             return self.held_by_node();
         }
+
         if is_creating && wanted.is_empty() {
             self.outcome.claim = Some(self.waiting_claim());
         }
@@ -106,11 +111,13 @@ impl<'a> Reconciler<'a> {
             self.outcome.actions.extend(gated);
             self.warn_about_hindrance(gang);
         }
+
         let vacant = wanted.into_iter().filter(|rank| gang.is_vacant(*rank));
         let mut creations: Vec<Action> = vacant.map(Action::CreatePod).collect();
         if creations.is_empty() {
             return None;
         }
+
         let dependents = if plan.has_late_subdomain() && creations.len() > 1 {
             // The gang is released once it is complete, so one pod waits for the Service.
             creations.pop();
@@ -120,6 +127,7 @@ impl<'a> Reconciler<'a> {
         };
         self.outcome.actions.push(Action::CreateDependents(dependents));
         self.outcome.actions.extend(creations);
+
         let message = self.refusal()?.message.clone();
         self.outcome.warn("FailedCreatePod", message.clone());
         Some(message)

@@ -52,6 +52,7 @@ fn a_failed_rank_restarts_the_gang_and_the_cause_is_blamed_before_its_victim() {
          step 7\nValueError: bad batch"
     );
     assert_eq!(*grace(&cluster, "j-master-0"), 3);
+
     // The kubelet kills it, and deletes it once more. That is not a kill from outside.
     cluster.pass(4);
     cluster.exit("j-master-0", 137, "");
@@ -62,6 +63,7 @@ fn a_failed_rank_restarts_the_gang_and_the_cause_is_blamed_before_its_victim() {
     });
     operator.settle(&mut cluster);
     assert!(message(&cluster).starts_with("Pod j-worker-1 "));
+
     operator.run(&mut cluster);
     assert_eq!(*generation(&cluster, "j-master-0"), "2");
     cluster.exit("j-master-0", 0, "");
@@ -183,6 +185,7 @@ fn running_pods_are_adopted_without_a_restart() {
     cluster.put_job(pytorch("j", 2));
     let job = &cluster.current().jobs["j"];
     let plan = Plan::new(job, None, &Settings::default()).unwrap();
+
     let ledger = Ledger::new(job.uid.clone(), cluster.now);
     for rank in 0..3 {
         let mut pod = plan.pod(Rank(rank), &ledger, &[]);
@@ -192,6 +195,7 @@ fn running_pods_are_adopted_without_a_restart() {
         cluster.create_pod(pod);
         (0..2).for_each(|_| cluster.advance(&plan.pod_name(Rank(rank))));
     }
+
     let restart = |cluster: &mut Cluster| {
         let ended = json!({"exitCode": 1, "finishedAt": muster_kinds::rfc3339(cluster.now)});
         let statuses = json!([{"name": "pytorch", "lastState": {"terminated": ended}}]);
@@ -207,6 +211,7 @@ fn running_pods_are_adopted_without_a_restart() {
             .iter()
             .any(|action| matches!(action, Action::DeletePod { .. } | Action::CreatePod(_)))
     );
+
     cluster.pass(5);
     restart(&mut cluster);
     operator.run(&mut cluster);

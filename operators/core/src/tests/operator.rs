@@ -71,6 +71,7 @@ impl Operator {
         if !matches!(self.plans.get(name), Some(Ok(plan)) if plan.is_for(job)) {
             self.plans.insert(name.to_owned(), Plan::new(job, None, &self.settings));
         }
+
         let pods_of = |snapshot: &Snapshot| -> Vec<_> {
             snapshot.pods.values().filter(|pod| pod.owner == job.uid).cloned().collect()
         };
@@ -90,12 +91,14 @@ impl Operator {
                     .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
             })
         };
+
         let mut pods = pods_of(&cluster.history[self.watches.pods]);
         let mut outcome = decide(&pods, false);
         if outcome.actions == [Action::ListPods] {
             pods = pods_of(cluster.current());
             outcome = decide(&pods, true);
         }
+
         self.turns.set(&job.uid, outcome.claim);
         self.round = Some(Round { job: Arc::clone(job), pods, actions: outcome.actions.into() });
     }
@@ -115,6 +118,7 @@ impl Operator {
             }
             is_unchanged
         };
+
         match &action {
             Action::Record(ledger) => {
                 let text = json!(ledger.to_annotation());
@@ -151,6 +155,7 @@ impl Operator {
             Action::ListPods => panic!("the pods were listed already"),
             _ => {}
         }
+
         self.log.push(action);
         self.round = Some(round);
     }

@@ -56,6 +56,7 @@ fn a_pod_keeps_its_whole_template_and_gets_upstreams_variables() {
     spec["volumes"] = json!([{"name": "data", "csi": {"driver": "example.org"}}]);
     spec["resourceClaims"] = json!([{"name": "gpu", "resourceClaimTemplateName": "gpu"}]);
     spec["fieldOfTheFuture"] = json!(7);
+
     let written = spec.clone();
     let plan = plan(&job);
     assert_eq!(plan.warnings, [""; 0]);
@@ -63,6 +64,7 @@ fn a_pod_keeps_its_whole_template_and_gets_upstreams_variables() {
     for field in ["volumes", "resourceClaims", "fieldOfTheFuture"] {
         assert_eq!(pod["spec"][field], written[field]);
     }
+
     assert_eq!(pod["metadata"]["name"], "j-worker-1");
     assert_eq!(pod["spec"]["schedulingGates"], json!([{"name": GATE}]));
     for (name, value) in [
@@ -73,6 +75,7 @@ fn a_pod_keeps_its_whole_template_and_gets_upstreams_variables() {
     ] {
         assert_eq!(variable(&pod, name), Some(value));
     }
+
     for name in ["TORCHELASTIC_USE_AGENT_STORE", "PET_RDZV_ENDPOINT", "OMP_NUM_THREADS"] {
         assert_eq!(variable(&pod, name), None);
     }
@@ -201,6 +204,7 @@ fn no_value_in_any_field_makes_the_plan_or_the_pod_panic() {
         sidecar_by_default: true,
         ..Settings::default()
     };
+
     let fields = [
         "metadata",
         "metadata/labels",
@@ -214,6 +218,7 @@ fn no_value_in_any_field_makes_the_plan_or_the_pod_panic() {
         "spec/securityContext",
         "spec/hostAliases",
     ];
+
     let container_fields = ["env", "ports", "lifecycle", "resources", "volumeMounts", "command"];
     let container_fields = container_fields.map(|field| format!("spec/containers/0/{field}"));
     for job in [pytorch("j", 40), mpi("v1", "j", 1), mpi("v2beta1", "j", 1)] {
@@ -233,6 +238,7 @@ fn no_value_in_any_field_makes_the_plan_or_the_pod_panic() {
                         });
                     *field = value.clone();
                 }
+
                 if let Ok(plan) = plan_with(&job, None, &settings) {
                     assert!(
                         pod(&plan, 0).is_object()

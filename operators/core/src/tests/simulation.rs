@@ -78,6 +78,7 @@ impl Simulation {
             Some(false) if *pause == 0 && random.below(4) == 0 => *pause = 1_000,
             _ => {}
         }
+
         let operator = &mut operators[if *pause > 0 { 0 } else { random.below(2) }];
         match random.below(200) {
             0 => {

@@ -67,6 +67,7 @@ impl Pod {
             "grace": 600_000,
             "loopback": true,
         });
+
         let mut command = Command::new(SIDECAR);
         command.args(["serve", &config.to_string()]).env("MUSTER_SIDECAR_KEY", place.key);
         let sidecar = command.stderr(File::create(path.join("log")).unwrap()).spawn().unwrap();
@@ -85,6 +86,7 @@ impl Pod {
             .env("PYTHONPATH", path.join("training"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
+
         let mut pod = Self { directory, command, sidecar, program, process: None, port: 0 };
         pod.port = pod.wait_for_log("Listening on port ").parse().unwrap();
         pod

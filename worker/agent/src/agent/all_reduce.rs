@@ -98,6 +98,7 @@ impl AllReduces {
             // The send fails only if the session with the leader has ended.
             let _ = session.send(wire::AgentMessage { body }).await;
         };
+
         let spawner = tasks.clone();
         tasks.spawn(ALL_REDUCE, async move {
             match round {
@@ -191,6 +192,7 @@ impl AllReduces {
             search_path.push(":");
             search_path.push(inherited);
         }
+
         let setup = Setup {
             gpus: selection.uuids.keys().copied().collect(),
             note: selection.note,
@@ -198,6 +200,7 @@ impl AllReduces {
             job_environments: job.environments.clone(),
             environments_root: self.environments.clone(),
         };
+
         // NCCL flushes its log after each line only if it has opened the file itself.
         let log = value_of(&self.variables, "NCCL_DEBUG_FILE").unwrap_or("/dev/stdout");
         let mut command = Command::new("/proc/self/exe");
@@ -212,6 +215,7 @@ impl AllReduces {
                 .envs(host_variables(&self.variables)),
             None => command.envs(self.variables.iter().cloned()),
         };
+
         command
             .args(["all-reduce", &self.address])
             .envs(job.variables.iter().cloned())
@@ -220,6 +224,7 @@ impl AllReduces {
             .env_remove("NCCL_COMM_ID")
             .env("LD_LIBRARY_PATH", search_path)
             .env("CUDA_VISIBLE_DEVICES", Vec::from_iter(selection.uuids.into_values()).join(","));
+
         let (process, channel) = Process::spawn(command, confinement.as_ref(), links, tasks)?;
         Ok((process, channel, setup))
     }

@@ -132,6 +132,7 @@ impl Calls {
             // The stream stays open until the caller has read all of it.
             std::future::pending::<()>().await;
         };
+
         let responding = async move {
             // If the stream breaks, the coordinator reports the error to the caller.
             let Ok(mut inputs) = responder.respond(ReceiverStream::new(outputs)).await else {
@@ -139,6 +140,7 @@ impl Calls {
             };
             while let Some(Ok(_)) = inputs.next().await {}
         };
+
         self.spawn(async move {
             tokio::select! {
                 () = sending => {}
@@ -188,6 +190,7 @@ impl Responder {
                     Box::pin(inputs.filter_map(move |input| input.map(decode).transpose()))
                 }
             };
+
             Ok(inputs)
         })
     }

@@ -79,6 +79,7 @@ impl Containers {
         let invalid =
             |error: InvalidAnnotation| ImageError { reason: error.to_string(), permanent: true };
         let own = options.runtime().map_err(invalid)?;
+
         let is_needed = is_unmapped && options.requires_image().map_err(invalid)?;
         Ok(match own.unwrap_or(self.runtime) {
             RuntimeChoice::Process if is_needed => {
@@ -125,6 +126,7 @@ impl Containers {
         if request.is_service {
             return self.fetch_for_service(request, &logins(), is_needed, progress);
         }
+
         let Some(socket) = self.engine_for(request) else {
             if let Some(puller) = &self.puller {
                 return puller.fetch(request, &logins(), is_needed, progress);
@@ -142,6 +144,7 @@ impl Containers {
                 permanent: true,
             });
         };
+
         let found = muster_service::block_on(async {
             let found = async {
                 let mut backoff = RATE_LIMIT_BACKOFF;
@@ -161,11 +164,13 @@ impl Containers {
                     }
                 }
             };
+
             tokio::select! {
                 found = found => found,
                 () = request.cancelled() => Err(Failure::transient("the pull was cancelled".to_owned())),
             }
         });
+
         let found = found.map_err(|error| Failure::transient(error.to_string())).flatten();
         let image = found.map_err(|Failure { reason: why, permanent, .. }| ImageError {
             reason: why,
@@ -196,6 +201,7 @@ impl Containers {
             ),
             permanent: true,
         })?;
+
         let socket =
             if request.pull != Some(PullPolicy::Always) { self.engine_for(request) } else { None };
         let find = |socket| {
@@ -205,6 +211,7 @@ impl Containers {
             };
             Some((socket, muster_service::block_on(found).ok()??))
         };
+
         let Some((socket, id)) = socket.and_then(find) else {
             return puller.fetch(request, logins, is_needed, progress);
         };
@@ -213,6 +220,7 @@ impl Containers {
             let exported = muster_service::block_on(exported);
             exported.map_err(|error| Failure::transient(error.to_string())).flatten()
         };
+
         puller.import(request, &id, export, progress).map(Some)
     }
 }
@@ -240,6 +248,7 @@ mod tests {
                 containers.select_source(&request, is_unmapped).map_err(|error| error.permanent)?;
             Ok(selected == RunFrom::Image)
         };
+
         use RuntimeChoice::{Auto, Container, Process};
         for (node, own, facts, expected) in [
             (Auto, None, (false, true, false), Ok(false)),
@@ -255,6 +264,7 @@ mod tests {
         ] {
             assert_eq!(runs_image(node, own, facts), expected, "{node:?} {own:?} {facts:?}");
         }
+
         drop(listener);
         // A process that another test is spawning may briefly hold a copy of the socket.
         until("nobody listens", || {

@@ -91,6 +91,7 @@ fn exited(exit: &Exit) -> wire::Exited {
         let exit = Exit { status: (**status).clone(), after_stop: exit.after_stop, message: None };
         return wire::Exited { init_container: container.clone(), ..exited(&exit) };
     }
+
     let status = match &exit.status {
         ExitStatus::Code(code) => Status::Code(u32::from(*code)),
         ExitStatus::Signal(signal) => Status::Signal(u32::from(*signal)),
@@ -115,6 +116,7 @@ fn exited(exit: &Exit) -> wire::Exited {
         ExitStatus::NeverStarted | ExitStatus::InitFailed { .. } => Status::NeverStarted(true),
         ExitStatus::Lost => Status::Lost(true),
     };
+
     wire::Exited {
         status: Some(status),
         after_stop: exit.after_stop,
@@ -130,6 +132,7 @@ pub(super) fn order(wire: wire::Order) -> Option<(ReplicaId, Fence, Order)> {
     let id = ReplicaId { job: JobId(reference.job), rank: Rank(reference.rank) };
     let fence =
         Fence { attempt: Attempt(reference.attempt), generation: Generation(reference.generation) };
+
     let order = match wire.what? {
         wire::order::What::Prepare(prepare) => {
             match serde_json::from_slice::<LaunchSpec>(&prepare.launch_spec) {
@@ -155,6 +158,7 @@ pub(super) fn order(wire: wire::Order) -> Option<(ReplicaId, Fence, Order)> {
         wire::order::What::Stop(stop) => Order::Stop(Millis(stop.grace_ms)),
         wire::order::What::Clear(_) => Order::Clear,
     };
+
     Some((id, fence, order))
 }
 

@@ -156,6 +156,7 @@ impl Agent {
         let fatal_xids = FatalXids::with_changes(xid_changes)?;
         std::fs::create_dir_all(&config.data)
             .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
+
         // Authenticate before adopting replicas, so that a rejected agent changes nothing.
         let mut identity = Identity::load(&config.data).map_err(Error::Identity)?;
         let (credentials, certificate) = enrol::credentials(
@@ -166,6 +167,7 @@ impl Agent {
             identity.agent(),
         )
         .await?;
+
         let mut machine = machine::detect(&config.data, &config.overrides)?;
         let containers = Containers::new(config.runtime, config.engine.clone(), &config.variables);
         let image_folder = images_folder(&config.environments.root);
@@ -178,9 +180,11 @@ impl Agent {
         if config.isolates_users {
             machine.labels.insert(ISOLATION_LABEL.into(), "true".into());
         }
+
         if config.claims.as_deref().is_some_and(muster_shim::is_shared_file_system) {
             machine.labels.insert(muster_model::annotations::SHARED_CLAIMS.into(), "true".into());
         }
+
         let link = Link::new(&config.coordinator, credentials)?;
         let caches = NodeCaches {
             data: config.data.clone(),
@@ -188,17 +192,20 @@ impl Agent {
             budget: config.disk_budget,
         };
         caches.save();
+
         let folders = SentFolders::new(caches.clone(), link.clone());
         let mut images = MappedImages::open(&config.environments, gpu_target(&machine))?;
         if config.isolates_users {
             images.confine_installers();
         }
+
         let images =
             Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
         // This also removes partial builds and deletions left by a killed agent.
         tasks.spawn(CACHE_CLEANUP, async move {
             tokio::task::spawn_blocking(move || caches.enforce_budget(&[])).await
         });
+
         let sysfs = PathBuf::from(value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys"));
         let topology = machine::topology(&machine.gpus, &sysfs);
         let mut variables = config.variables.clone();
@@ -208,6 +215,7 @@ impl Agent {
                 variables.push((name.into(), value));
             }
         }
+
         let mut runtime_config = RuntimeConfig::new(
             config.data.clone(),
             config.node_name.as_str(),
@@ -221,6 +229,7 @@ impl Agent {
         if let Some(claims) = &config.claims {
             runtime_config.claims.clone_from(claims);
         }
+
         let claims = runtime_config.claims.clone();
         runtime_config.node.agent = exec::variables(&config.data);
         runtime_config.isolates_users = config.isolates_users;
@@ -229,22 +238,26 @@ impl Agent {
         runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
         runtime_config.cgroups = config.cgroups.clone();
         runtime_config.shim = config.shim.clone();
+
         let OpenedRuntime { runtime, adopted, events } = ProcessRuntime::open(
             runtime_config,
             Arc::<MappedImages>::clone(&images),
             tasks.clone(),
         )
         .await?;
+
         let mut replicas = Replicas::new();
         for replica in adopted {
             info!(replica = %replica.spec.name, fence = %replica.spec.fence, "took over a replica");
             replicas.adopt(replica.spec, replica.state, replica.updates);
         }
+
         let promise = config.promise();
         let (agreed, members) = identity.agreed();
         let mut lease_tracker = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
         lease_tracker.announce_promise(promise, since_boot());
         identity.set_promise(lease_tracker.promise()).map_err(Error::Identity)?;
+
         let lease_tracker: SharedStanding = Arc::new(Mutex::new(lease_tracker));
         let mut peer_address = String::new();
         if matches!(promise, FencingPromise::StopAfter(_)) {
@@ -267,6 +280,7 @@ impl Agent {
                 listener.open(&lease_tracker, blobs, &tasks);
             }
         }
+
         // An explicit `--cut-off-after` is the only timeout of the node's replicas.
         let mut watcher = None;
         if config.cut_off == CutOff::ByAddress
@@ -281,10 +295,12 @@ impl Agent {
                 Err(error) => warn!(%error, "no listener for watching other nodes"),
             }
         }
+
         let runtime: Arc<dyn Runtime> = Arc::new(runtime);
         let isolated = config.isolates_users.then(|| Arc::clone(&runtime));
         exec::listen_for_ranks(&config.data, &link, isolated.clone(), &tasks);
         lighthouse::listen_for_shims(&config.data, &link, isolated, &tasks);
+
         if let Some(certificate) = certificate {
             let renewing = link.clone();
             let data = config.data.clone();
@@ -294,6 +310,7 @@ impl Agent {
                 never
             });
         }
+
         let hello = wire::Hello {
             agent: identity.agent().to_owned(),
             cut_off_ms: match promise {
@@ -304,10 +321,12 @@ impl Agent {
             watch_address: watcher.as_ref().map(Watcher::announcement),
             ..hello(&config, address, &machine)
         };
+
         let data = config.data.clone();
         let overrides = config.overrides.clone();
         let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
         let libraries = config.data.join("libraries");
+
         // A killed agent leaves the links of its checks behind.
         let _ = std::fs::remove_dir_all(&libraries);
         let all_reduces = Arc::new(AllReduces {
@@ -321,6 +340,7 @@ impl Agent {
             isolates_users: config.isolates_users,
             active: Mutex::default(),
         });
+
         let node = config.node_name.to_string();
         let credentials = link.credentials().clone();
         let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
@@ -377,6 +397,7 @@ impl Agent {
         self.connect(link_sender);
         let mut heartbeat = tokio::time::interval(self.heartbeat_interval());
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut pulse = tokio::time::interval(Duration::from_millis(PULSE_INTERVAL.0));
         pulse.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -410,6 +431,7 @@ impl Agent {
                     }
                 }
             }
+
             self.update_leases();
             self.tunnels.update(self.replicas.live(), || {
                 // An agent that has restarted needs no leader to find the members again.
@@ -592,6 +614,7 @@ impl Agent {
         let jobs = live.iter().map(|(id, fence, _)| (id.job, self.replicas.witnesses(*id, *fence)));
         let mut lease_tracker = self.lease_tracker.lock();
         let leader_query = lease_tracker.poll(since_boot(), jobs);
+
         let mut leases = BTreeMap::new();
         for (id, fence, spec) in live {
             let previous = self.leases.get(&(id, fence)).copied();
@@ -610,6 +633,7 @@ impl Agent {
             }
             leases.insert((id, fence), until);
         }
+
         drop(lease_tracker);
         self.leases = leases;
         if let Some(leader_query) = leader_query {

@@ -113,6 +113,7 @@ pub(super) async fn credentials(
             }
         }
     };
+
     Ok((Credentials::identity(&identity), Some(identity)))
 }
 
@@ -128,6 +129,7 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
     };
     let addresses: Vec<&str> = addresses.split(',').map(str::trim).collect();
     let mut next = addresses.iter().cycle();
+
     let mut leader: Option<String> = None;
     let started = tokio::time::Instant::now();
     let mut last_logged = String::new();
@@ -141,6 +143,7 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
             reason,
             answered,
         };
+
         let endpoint = credentials
             .dialer()
             .endpoint(&through)
@@ -149,11 +152,13 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
         let mut client = TrustClient::new(InterceptedService::new(channel, credentials.clone()));
         let mut message = tonic::Request::new(request.clone());
         message.set_timeout(REQUEST_TIMEOUT);
+
         let status = match client.enrol(message).await {
             Ok(reply) => break reply.into_inner(),
             Err(status) => status,
         };
         let reason = explain(&status);
+
         let is_transient = is_transport_error(&status)
             || matches!(
                 status.code(),
@@ -162,10 +167,12 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
                     | Code::Cancelled
                     | Code::ResourceExhausted
             );
+
         let is_final = !is_transient || is_certificate_rejected(&status);
         if is_final || started.elapsed() > JOIN_TIMEOUT {
             return Err(refused(reason, is_final));
         }
+
         let hint = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());
         leader = hint.map(ToOwned::to_owned);
         if leader.is_none() {
@@ -176,16 +183,19 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
             tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
         }
     };
+
     let ca = CaCertificate::from_pem(&reply.ca).map_err(identity_error)?;
     if ca.fingerprint() != token.ca {
         return Err(Error::WrongAuthority);
     }
+
     let identity = signing_request
         .to_identity(&reply.certificate, &ca, &reply.cluster)
         .map_err(identity_error)?;
     if identity.subject() != subject {
         return Err(Error::WrongSubject);
     }
+
     info!(cluster = %reply.cluster, "joined; the agent has a certificate of its own now");
     Ok(identity)
 }

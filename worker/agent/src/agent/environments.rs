@@ -185,6 +185,7 @@ impl MappedImages {
         let permanent = |reason: String| ImageError { reason, permanent: true };
         let read = || EnvironmentRequest::from_annotations(annotations, directory.map(Path::new));
         let options = PodOptions::new(annotations);
+
         // A list of packages may name files.
         let has_packages = options.packages().or(options.process_packages()).is_some();
         let wishes = if has_packages { request.access_files(read)? } else { read() };
@@ -193,6 +194,7 @@ impl MappedImages {
             self.map.resolve(image, &wishes).map_err(|error| permanent(error.describe(origin)))?;
         let mut warning = resolved.warning;
         let selected = self.containers.select_source(request, warning.is_some())?;
+
         if selected != RunFrom::Environment {
             let is_mapped = warning.is_none();
             let text = match self.containers.fetch(request, selected == RunFrom::Image, progress) {
@@ -207,6 +209,7 @@ impl MappedImages {
             let fallback = "the environment that stands for the image is used".to_owned();
             warning = Some(format!("{text}; {}", warning.unwrap_or(fallback)));
         }
+
         match resolved.target {
             Target::None => Ok(ExecutionEnvironment {
                 description: "the machine's own environment".into(),
@@ -227,6 +230,7 @@ impl MappedImages {
                         ));
                     }
                 }
+
                 Ok(ExecutionEnvironment {
                     source: Source::Machine { path_prefix, variables },
                     description: format!("the machine's programs ({})", resolved.origin),
@@ -238,11 +242,13 @@ impl MappedImages {
                     gpu: self.gpu.lock().clone(),
                     cancel: request.cancel.cloned().unwrap_or_default(),
                 };
+
                 let mut report_progress = |update: muster_environments::Progress| {
                     if !matches!(update.phase, Phase::Done) {
                         progress(format!("environment of {image}: {}", update.phase));
                     }
                 };
+
                 let built =
                     self.store.ensure(&spec, &context, &mut report_progress).map_err(|error| {
                         let reason = format!(
@@ -254,6 +260,7 @@ impl MappedImages {
                 if warning.is_none() {
                     warning = built.notices.first().cloned();
                 }
+
                 Ok(ExecutionEnvironment {
                     description: format!("virtualenv {} ({})", built.key, resolved.origin),
                     source: Source::Shared(built),

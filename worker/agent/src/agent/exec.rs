@@ -124,6 +124,7 @@ pub(super) fn listen_for_ranks(
         listener.set_nonblocking(true)?;
         UnixListener::from_std(listener)
     };
+
     let listener = match listen() {
         Ok(listener) => listener,
         Err(error) => {
@@ -131,6 +132,7 @@ pub(super) fn listen_for_ranks(
             return;
         }
     };
+
     let link = link.clone();
     let connection_tasks = tasks.clone();
     let permits = Arc::new(tokio::sync::Semaphore::new(MAX_RANK_CONNECTIONS));
@@ -140,6 +142,7 @@ pub(super) fn listen_for_ranks(
             let (stream, _) = listener.accept().await?;
             let mut client = link.client();
             let isolated = isolated.clone();
+
             let caller = stream.peer_cred().ok().map(|peer| peer.uid());
             connection_tasks.spawn(PROGRAM, async move {
                 let _permit = permit;
@@ -154,6 +157,7 @@ pub(super) fn listen_for_ranks(
                 Ok::<(), Infallible>(())
             });
         }
+
         #[expect(unreachable_code, reason = "it names the type of the errors")]
         Ok::<(), io::Error>(())
     });
@@ -220,6 +224,7 @@ where
             }
         }
     };
+
     let down = async move {
         let result = async {
             let mut inbound = response.await?.into_inner();
@@ -236,6 +241,7 @@ where
         }
         Ok(())
     };
+
     let mut up = pin!(up);
     let mut down = pin!(down);
     tokio::select! {

@@ -67,6 +67,7 @@ fn write_archive(
             wanted.path
         )));
     }
+
     let source = folder.path.join(path);
     // If the path is a symbolic link, archive its target.
     let source = fs::canonicalize(&source)
@@ -79,6 +80,7 @@ fn write_archive(
         let inside = file.strip_prefix(&source).unwrap_or(file);
         sent.is_none_or(|sent| !sent.has(inside, file))
     })?;
+
     // The list of sent files may have been evicted, so it does not tell whether this is a copy.
     if wanted.written && folder.sent.is_some() {
         append_siblings(&mut archive, &folder.path, &Path::new(&wanted.name).join(PARENT_FOLDER))?;
@@ -122,6 +124,7 @@ fn append(
         }
         return Ok(());
     }
+
     if is_wanted(path) {
         archive.append_dir(name, path)?;
     }
@@ -137,6 +140,7 @@ fn append(
             added => added?,
         }
     }
+
     Ok(())
 }
 

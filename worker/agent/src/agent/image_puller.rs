@@ -129,6 +129,7 @@ impl ImagePuller {
         if !retry_fully && self.has_failed_recently(request.image) {
             return Ok(None);
         }
+
         let mut backoff = RATE_LIMIT_BACKOFF;
         let found = loop {
             let found = self.find_or_pull(request, logins, retry_fully, progress);
@@ -142,12 +143,14 @@ impl ImagePuller {
                 }
                 _ => break found,
             }
+
             let pause =
                 async { tokio::time::timeout(backoff.next_delay(), request.cancelled()).await };
             if !matches!(muster_service::block_on(pause), Ok(Err(_))) {
                 break Err(Error::Cancelled);
             }
         };
+
         match &found {
             Err(error) if error.class() == ErrorClass::Unreachable => {
                 if is_air_gapped() {
@@ -160,6 +163,7 @@ impl ImagePuller {
             // air gap.
             _ => drop(marker.map(|marker| std::fs::write(marker, ""))),
         }
+
         let advice = PodOptions::new(request.annotations).origin().choose(
             "set the annotation muster.dev/environment: host on the pod template",
             "leave out --image",
@@ -172,6 +176,7 @@ impl ImagePuller {
             ),
             permanent: error.is_permanent(),
         })?;
+
         found.map(Some).ok_or_else(|| ImageError {
             reason: format!(
                 "image {} is not on this node, and its imagePullPolicy is Never",
@@ -194,10 +199,12 @@ impl ImagePuller {
             .image
             .parse::<Source>()?
             .resolve_relative_to(request.directory.map(Path::new))?;
+
         // This comes first, because a neighbour's archive may be in the store.
         if let (Source::Archive { path, .. }, Some(rights)) = (&source, request.rights) {
             store = store.with_archive(open_archive(path, rights)?);
         }
+
         let login = logins.iter().find_map(|text| login::for_image(text, request.image));
         let login = login.and_then(|login| match (login.username, login.password) {
             (Some(user), Some(password)) => Some(Login::Password { user, password }),
@@ -209,6 +216,7 @@ impl ImagePuller {
                 store = store.private_to(login);
             }
         }
+
         let cached = store.find(&source)?;
         let policy = request.pull.unwrap_or_else(|| PullPolicy::default_for(request.image));
         let always_pull = policy == PullPolicy::Always;
@@ -217,6 +225,7 @@ impl ImagePuller {
             None if request.pull == Some(PullPolicy::Never) => return Ok(None),
             cached => cached,
         };
+
         let patience = if retry_fully {
             RetryPolicy::default()
         } else {
@@ -226,6 +235,7 @@ impl ImagePuller {
                 ..RetryPolicy::default()
             }
         };
+
         let sharing = request.gang.zip(self.credentials.as_ref());
         let sharing = sharing.map(|(gang, credentials)| Sharing {
             group: gang.id.to_owned(),
@@ -314,6 +324,7 @@ fn pull_with_progress(
         path: PathBuf::from("images"),
         source,
     })?;
+
     let (progress, latest_progress) = watch::channel(Progress::default());
     let pulled = runtime.block_on(async {
         let mut pulled = std::pin::pin!(store.pull(source, registries, login, &progress));
@@ -336,6 +347,7 @@ fn pull_with_progress(
             }
         }
     });
+
     // A DNS lookup may still be blocking, so do not wait for it.
     runtime.shutdown_background();
     pulled

@@ -82,6 +82,7 @@ async fn accept(
                 };
                 checked_job.replace(job) == Some(job) || runs_as(runtime, job, caller)
             };
+
             let rounds = client.lighthouse(ReceiverStream::new(reports));
             // The result is ignored because the shim reconnects in every case.
             let _ =
@@ -89,6 +90,7 @@ async fn accept(
                     None
                 })
                 .await;
+
             Ok::<(), Infallible>(())
         });
     }

@@ -220,6 +220,7 @@ impl Link {
                         backoff.reset();
                         logged_failures.clear();
                     }
+
                     // A first redirect to the leader is not a failure, so retry without increasing
                     // the backoff. Members that keep redirecting to each other count as a failure.
                     let is_redirect = leader.is_some() && !welcomed && !was_redirected;
@@ -228,14 +229,17 @@ impl Link {
                         RECONNECT_BACKOFF.clone().wait().await;
                         continue;
                     }
+
                     explain(&status)
                 }
             };
+
             if !logged_failures.contains(&failure) {
                 warn!(reason = %failure, "no session with the coordinator; running jobs continue; \
                     reconnecting");
                 logged_failures.insert(failure);
             }
+
             backoff.wait().await;
         }
     }
@@ -249,10 +253,12 @@ impl Link {
         let sent_at = since_boot();
         let first = wire::AgentMessage { body: Some(wire::agent_message::Body::Hello(hello())) };
         outbound.try_send(first).map_err(|_| SessionError::Agent)?;
+
         let refused = |status| SessionError::Coordinator { status, welcomed: false };
         let response = self.client().session(ReceiverStream::new(stream)).await.map_err(refused)?;
         let mut inbound = response.into_inner();
         send_event(events, LinkEvent::Up(outbound, sent_at)).await?;
+
         // A refused agent also gets a stream, so only a first message confirms the session.
         let mut welcomed = false;
         let result = loop {
@@ -268,6 +274,7 @@ impl Link {
                 Err(status) => break Err(SessionError::Coordinator { status, welcomed }),
             }
         };
+
         send_event(events, LinkEvent::Down).await?;
         result
     }

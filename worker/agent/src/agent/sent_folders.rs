@@ -86,6 +86,7 @@ impl SentFolders {
         let Ok(folder @ Digest::Sha256(_)) = folder.parse::<Digest>() else {
             return Err(Error::InvalidName);
         };
+
         let store = self.store()?;
         // The parts must not be evicted between their arrival and the copy.
         let lease = store.lease()?;
@@ -95,6 +96,7 @@ impl SentFolders {
             Some(previous) => store.update(previous, folder, target)?,
             None => store.unpack(folder, target)?,
         }
+
         drop(lease);
         let caches = self.caches.clone();
         thread::spawn(move || {
@@ -104,6 +106,7 @@ impl SentFolders {
             // Without this copy, the next job only takes longer to start.
             let _ = store.prepare(folder, caches.share(CacheKind::Folders));
         });
+
         Ok(())
     }
 

@@ -169,6 +169,7 @@ impl Tunnels {
                 member.silence = silence;
             }
         };
+
         let (results, outgoing) = mpsc::unbounded_channel();
         let mut is_accepted = false;
         let on_message = |open: wire::TunnelOpen| {
@@ -188,11 +189,13 @@ impl Tunnels {
                 }
             });
         };
+
         let error = tunnel::exchange(stream, outgoing, on_message).await;
         set_silence(None);
         if error.kind() == io::ErrorKind::TimedOut {
             silent.send_replace(());
         }
+
         error
     }
 

@@ -73,10 +73,12 @@ impl NodeInspector {
                     Some(answer::What::HasFile(may_ask && std::fs::symlink_metadata(path).is_ok()))
                 }
             };
+
             if let Ok(Some(what)) = tokio::task::spawn_blocking(inspect).await {
                 let answer = wire::Answer { number: question.number, what: Some(what) };
                 let _ = session.send(wire::AgentMessage { body: Some(Body::Answer(answer)) }).await;
             }
+
             Ok::<(), Infallible>(())
         });
     }

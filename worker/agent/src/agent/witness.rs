@@ -82,6 +82,7 @@ impl PeerListener {
         if identity.is_none() && !ip.is_loopback() {
             return Ok(None);
         }
+
         let preferred_port = required_port.or(previous_port).unwrap_or(0);
         let listener = match TcpListener::bind((ip, preferred_port)).await {
             Err(_) if required_port.is_none() => TcpListener::bind((ip, 0)).await,

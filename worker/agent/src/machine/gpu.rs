@@ -83,10 +83,12 @@ pub(super) fn detect() -> DetectedGpus {
             return DetectedGpus::default();
         }
     };
+
     let driver = library.sys_driver_version();
     if let Err(error) = &driver {
         warn!(%error, "the NVIDIA driver does not report its version");
     }
+
     let mut unusable = Vec::new();
     for (card, found) in (0..).zip(&cards) {
         match found {
@@ -96,12 +98,14 @@ pub(super) fn detect() -> DetectedGpus {
         }
         unusable.push(card);
     }
+
     let mut gpus = usable(cards);
     let needs_uuids = !unusable.is_empty() || gpus.iter().any(Gpu::is_slice);
     if let Ok(visible) = std::env::var(VISIBLE_DEVICES) {
         gpus = only_visible(gpus, &unusable, &visible);
         info!(gpus = gpus.len(), "only the GPUs in {VISIBLE_DEVICES}={visible} are offered");
     }
+
     DetectedGpus { gpus, driver: driver.ok(), needs_uuids }
 }
 

@@ -247,6 +247,7 @@ impl Source {
                     muster_privileges::access_files(rights.as_ref(), add)?
                         .map_err(io::Error::other)?;
                 }
+
                 Toolbox {
                     path_prefix: layer.bin.iter().map(text).collect(),
                     variables: layer.variables.into_iter().collect(),

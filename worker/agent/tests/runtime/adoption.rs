@@ -25,12 +25,14 @@ async fn a_shim_that_does_not_answer_costs_the_others_nothing() {
     for spec in &specs {
         node.start(spec).await;
     }
+
     let shims: Vec<i32> = specs.iter().map(|spec| node.shim(spec)).collect();
     node.close().await;
     // Hang the first shim that is queried, and one in the middle.
     for hung in [0, 2] {
         kill(shims[hung], Signal::STOP);
     }
+
     let mut node = lab.open().await;
     for hung in [0, 2] {
         assert!(
@@ -40,12 +42,14 @@ async fn a_shim_that_does_not_answer_costs_the_others_nothing() {
         );
         until("the shim to die", || !is_alive(shims[hung])).await;
     }
+
     for healthy in [1, 3] {
         assert!(adopted_state(&node, &specs[healthy]).contains("Running"), "rank {healthy}");
         assert!(is_alive(shims[healthy]));
         node.stop(&specs[healthy], 0);
         node.exit(&specs[healthy]).await;
     }
+
     specs.iter().for_each(|spec| node.remove(spec));
     node.finish(&lab).await;
     assert_eq!(traces::processes(&lab.job), Vec::<i32>::new());

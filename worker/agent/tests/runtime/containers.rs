@@ -268,6 +268,7 @@ async fn a_container_is_given_its_gpus_and_no_others() {
     let Some(_gpus) = FakeGpus::announce(&[3, 5]) else { return };
     lab.options.gpus = vec![3, 5, 7];
     let mut node = lab.open().await;
+
     let text =
         "cat made; echo $GIVEN_3 $GIVEN_5 $CUDA_VISIBLE_DEVICES $NVIDIA_VISIBLE_DEVICES; exit 4";
     let with_gpus = |count: u64| {
@@ -282,12 +283,14 @@ async fn a_container_is_given_its_gpus_and_no_others() {
         spec.role.pod.volumes = vec![empty_dir("data", false)];
         spec
     };
+
     for (rank, count, expected) in [(1, 2, "yes yes"), (2, 1, "yes"), (3, 0, "void")] {
         let spec = at_rank(with_gpus(count), rank);
         assert_eq!(node.run(&spec).await, ExitStatus::Code(4));
         assert_eq!(node.output(&spec).await, format!("data\n{expected}\n"));
         node.remove(&spec);
     }
+
     // The engine does not know the third GPU.
     let (why, permanent) = node.fail(&at_rank(with_gpus(3), 4)).await;
     assert!(permanent && why.contains("nvidia.com/gpu=7"), "{why}");

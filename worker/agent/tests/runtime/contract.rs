@@ -81,10 +81,12 @@ async fn a_replica_is_prepared_started_and_ends_with_its_code(lab: Lab) {
             // A container's PID 1 cannot send itself a fatal signal.
             continue;
         }
+
         let spec = at_rank(replica(&lab.job, script("main", text)), rank);
         node.start(&spec).await;
         let exit = node.exit(&spec).await;
         assert_eq!((exit.status, exit.after_stop), (status, false), "{text}");
+
         let states: Vec<&EventKind> = node
             .received(key(&spec))
             .iter()
@@ -102,6 +104,7 @@ async fn a_replica_is_prepared_started_and_ends_with_its_code(lab: Lab) {
             "{states:?}"
         );
     }
+
     node.finish(&lab).await;
 }
 

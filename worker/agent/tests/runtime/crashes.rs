@@ -290,17 +290,20 @@ fn whatever_is_killed_whenever_nothing_is_left_and_the_end_is_right() {
                 1 => Ending::Code(7),
                 _ => Ending::Stopped,
             };
+
             let victim = match rng.below(6) {
                 0 => Victim::Rank,
                 1 => Victim::Shim,
                 2 | 3 => Victim::Agent,
                 _ => Victim::AgentAndShim,
             };
+
             let rank = u32::try_from(number).expect("rounds are few");
             let mut spec = at_rank(replica(&lab.job, script("main", &program(ending))), rank);
             if rng.below(3) == 0 {
                 add_init_container(&mut spec);
             }
+
             // The kill times span the replica's whole life. Half of them fall into its preparation.
             let span = if rng.below(2) == 0 { 8_000 } else { 60_000 };
             let after = Duration::from_micros(rng.below(span));
@@ -311,6 +314,7 @@ fn whatever_is_killed_whenever_nothing_is_left_and_the_end_is_right() {
             let end = round.log.last().cloned().unwrap_or_default();
             *ends.entry(format!("{victim:?}: {end}")).or_default() += 1;
         }
+
         eprintln!("cgroups {cgroups}: {ends:#?}");
         driver.agent.kill();
         assert!(traces::shims(&lab.options.data).is_empty());

@@ -197,6 +197,7 @@ async fn a_replica_in_an_environment_of_its_own_is_ready_as_soon_as_one_without(
     if !muster_tests::is_long_run("a limit on the time of a start") {
         return;
     }
+
     let (lab, _folder) = lab();
     let mut node = lab.open().await;
     let mut times = [Vec::new(), Vec::new()];
@@ -218,6 +219,7 @@ async fn a_replica_in_an_environment_of_its_own_is_ready_as_soon_as_one_without(
             node.exit(&spec).await;
         }
     }
+
     let medians = times.map(|mut times| {
         // The first one built the environment.
         times.remove(0);

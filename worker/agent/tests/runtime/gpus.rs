@@ -93,6 +93,7 @@ async fn each_container_of_a_replica_has_its_own() {
     let mut lab = Lab::new();
     lab.options.gpus = vec![0, 1, 2, 3];
     let mut node = lab.open().await;
+
     // The others are stopped when the main container ends.
     let marker = |name: &str| lab.path(name).display().to_string();
     let print_gpus = |name: &str| {
@@ -103,11 +104,13 @@ async fn each_container_of_a_replica_has_its_own() {
         marker("side"),
         marker("bare")
     );
+
     let mut spec = replica(&lab.job, with_gpus(script("main", &wait), 2));
     spec.role.pod.containers.push(with_gpus(print_gpus("side"), 1));
     spec.role.pod.containers.push(print_gpus("bare"));
     spec.role.pod.init_containers.push(with_gpus(print_gpus("init"), 3));
     assert!(node.run(&spec).await.is_success());
+
     let entries = node.entries(&spec).await;
     let output_of = |name: Option<&str>| {
         let entry = entries.iter().find(|entry| entry.container.as_deref() == name);

@@ -48,6 +48,7 @@ async fn what_the_image_says_counts_unless_the_manifest_says_otherwise() {
             assert!(output.ends_with("1\nread-only\n"), "{output}");
         }
     }
+
     node.finish(&lab).await;
 }
 
@@ -66,6 +67,7 @@ async fn containers_write_for_themselves_and_share_volumes() {
         name: "v".into(),
         source: VolumeSource::EmptyDir { memory: false, size_limit: None },
     });
+
     let pod = &mut spec.role.pod;
     for container in pod.init_containers.iter_mut().chain(&mut pod.containers) {
         container.mounts.push(VolumeMount {
@@ -76,11 +78,13 @@ async fn containers_write_for_themselves_and_share_volumes() {
             expands: false,
         });
     }
+
     assert!(node.run(&spec).await.is_success(), "{}", node.output(&spec).await);
     assert!(node.output(&spec).await.ends_with("mine\nours\n"));
     let unknown = at_rank(replica(&lab.job, script("main", "")), 2);
     let mut unknown = unknown;
     unknown.role.pod.containers[0].command = vec!["/bin/nothing".into()];
+
     let (why, permanent) = node.fail(&unknown).await;
     assert!(permanent && why.contains("is not in image"), "{why}");
     node.finish(&lab).await;

@@ -108,6 +108,7 @@ async fn shim_is_killed(cgroups: bool) {
             skip!(Machine, "a leftover {what}, which needs control groups to be found");
             continue;
         }
+
         let file = format!("left{rank}");
         let path = lab.path(&file);
         let text = format!(
@@ -116,11 +117,13 @@ async fn shim_is_killed(cgroups: bool) {
         );
         let spec = at_rank(replica(&lab.job, script("main", &text)), rank);
         node.start(&spec).await;
+
         let main = pid_in(&lab.path(&format!("{file}.0"))).await;
         let pids = leftover_pids(&lab, &file);
         let started = Instant::now();
         kill(node.shim(&spec), Signal::KILL);
         until("the main process to die with its shim", || !is_alive(main)).await;
+
         let died = started.elapsed();
         let exit = node.exit(&spec).await;
         let reported = started.elapsed();
@@ -129,11 +132,13 @@ async fn shim_is_killed(cgroups: bool) {
         );
         assert_eq!((exit.status, exit.after_stop), (ExitStatus::Lost, false), "{what}");
         assert!(reported < Duration::from_secs(2), "{what}: reported after {reported:?}");
+
         for pid in pids {
             assert!(!is_alive(pid), "{what}: {pid} is alive");
         }
         assert_eq!(traces::processes(&lab.job), Vec::<i32>::new(), "{what}");
     }
+
     node.finish(&lab).await;
 }
 
@@ -159,6 +164,7 @@ async fn a_shim_that_was_killed_while_no_agent_was_there_is_found_lost() {
     node.start(&spec).await;
     node.runtime.prepare(ready.clone());
     node.ready(&ready).await;
+
     let daemon = pid_in(&daemon).await;
     let shims = [node.shim(&spec), node.shim(&ready)];
     node.close().await;
@@ -166,6 +172,7 @@ async fn a_shim_that_was_killed_while_no_agent_was_there_is_found_lost() {
         kill(shim, Signal::KILL);
         until("the shim to die", || !is_alive(shim)).await;
     }
+
     for _ in 0..2 {
         // Each reopened runtime reports the exit again, until the replica is removed.
         let node = lab.open().await;
@@ -177,6 +184,7 @@ async fn a_shim_that_was_killed_while_no_agent_was_there_is_found_lost() {
         assert!(!is_alive(daemon));
         node.close().await;
     }
+
     let node = lab.open().await;
     node.remove(&spec);
     node.remove(&ready);

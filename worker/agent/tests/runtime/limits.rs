@@ -32,6 +32,7 @@ async fn passing_the_memory_limit_is_distinguished_from_being_killed() {
     if !enforced("running out of memory") {
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     let limit = |mut spec: muster_model::LaunchSpec, mebibytes: u64| {
@@ -39,18 +40,22 @@ async fn passing_the_memory_limit_is_distinguished_from_being_killed() {
         spec.role.pod.containers[0].limits = limits;
         spec
     };
+
     let hog = container("main", &["python3", "-c", MEMORY_HOG]);
     let spec = limit(at_rank(replica(&lab.job, hog.clone()), 1), 64);
     assert_eq!(node.run(&spec).await, ExitStatus::OutOfMemory);
+
     // The shell's child runs out of memory, and the shell passes on its status.
     let shell = script("main", &format!("python3 -c '{MEMORY_HOG}'; exit $?"));
     let spec = limit(at_rank(replica(&lab.job, shell), 2), 64);
     assert_eq!(node.run(&spec).await, ExitStatus::OutOfMemory);
+
     // One replica has enough memory, and another is killed for an unrelated reason.
     let spec = limit(at_rank(replica(&lab.job, hog), 3), 512);
     assert_eq!(node.run(&spec).await, ExitStatus::Code(0));
     let spec = limit(at_rank(replica(&lab.job, script("main", "kill -9 $$")), 4), 64);
     assert_eq!(node.run(&spec).await, ExitStatus::Signal(9));
+
     // A child runs out of memory and the program exits with its own code. Both are reported.
     let handled = script("main", &format!("python3 -c '{MEMORY_HOG}'; exit 12"));
     let spec = limit(at_rank(replica(&lab.job, handled), 5), 64);

@@ -30,6 +30,7 @@ os.write(1, b"x" * 50000 + b"\n")
 os.write(1, b"no newline at the end")
 os.write(2, b"an error\n")
 "#;
+
     let spec = replica(&lab.job, container("main", &["python3", "-c", program]));
     assert!(node.run(&spec).await.is_success());
     let entries = node.entries(&spec).await;
@@ -43,11 +44,13 @@ os.write(2, b"an error\n")
         }
         bytes
     };
+
     let mut expected = b"one\ntwo \xff\xfe\x00 bytes\n\x1b[31mred\x1b[0m\r 10%\r 20%\n".to_vec();
     expected.extend(vec![b'x'; 50_000]);
     expected.extend(b"\nno newline at the end");
     assert!(bytes_of(Stream::Stdout) == expected);
     assert_eq!(bytes_of(Stream::Stderr), b"an error\n");
+
     let longest = entries.iter().map(|entry| entry.text.len()).max();
     assert_eq!(longest, Some(16 << 10));
     assert!(entries.is_sorted_by_key(|entry| entry.stamp));
@@ -59,6 +62,7 @@ async fn a_log_is_followed_live_to_the_end_of_the_replica() {
     let lab = Lab::new();
     let mut node = lab.open().await;
     let gate = lab.path("gate");
+
     // Each line contains the time at which it was written, in nanoseconds.
     let program = format!(
         "import os, time, sys
@@ -71,14 +75,17 @@ os.write(1, b' line\\nlast')
 ",
         gate.to_str().unwrap()
     );
+
     let spec = replica(&lab.job, container("main", &["python3", "-c", &program]));
     node.runtime.prepare(spec.clone());
     node.ready(&spec).await;
+
     // Start following before there is anything to read.
     let mut stream = node.log(&LogQuery { follow: true, ..query(&lab) });
     node.runtime.start(spec.id, spec.fence, crate::replica::generation_context(&spec));
     let mut delays = Vec::new();
     let mut entries_read = Vec::new();
+
     let mut opened = false;
     while let Some(chunk) =
         tokio::time::timeout(TEST_TIMEOUT, stream.next()).await.unwrap().unwrap()
@@ -96,6 +103,7 @@ os.write(1, b' line\\nlast')
             std::fs::write(&gate, "").unwrap();
         }
     }
+
     assert!(opened);
     assert!(text(&entries_read).ends_with("unfinished line\nlast"));
     assert_eq!(delays.len(), 40);
@@ -117,6 +125,7 @@ async fn the_last_lines_and_what_is_newer_can_be_asked_for() {
     );
     let spec = replica(&lab.job, script("main", &program));
     node.start(&spec).await;
+
     let mut stream = node.log(&LogQuery { follow: true, ..query(&lab) });
     while let Some(chunk) =
         tokio::time::timeout(TEST_TIMEOUT, stream.next()).await.unwrap().unwrap()
@@ -130,16 +139,19 @@ async fn the_last_lines_and_what_is_newer_can_be_asked_for() {
             std::fs::write(format!("{}{number}", ack.display()), "").unwrap();
         }
     }
+
     assert!(node.exit(&spec).await.status.is_success());
     let tail = |lines| LogQuery { tail: Some(lines), ..query(&lab) };
     for (lines, expected) in [(0, ""), (1, "4\n"), (3, "2\n3\n4\n"), (9, "1\n2\n3\n4\n")] {
         assert_eq!(text(&read(&mut node.log(&tail(lines))).await), expected);
     }
+
     let entries = node.entries(&spec).await;
     let Stamp(third) = entries[2].stamp;
     let since = Timestamp(third / 1_000_000);
     let newer = LogQuery { since: Some(since), ..query(&lab) };
     assert_eq!(text(&read(&mut node.log(&newer)).await), "3\n4\n");
+
     let both = LogQuery { since: Some(since), tail: Some(1), ..query(&lab) };
     assert_eq!(text(&read(&mut node.log(&both)).await), "4\n");
     // Following the log of an exited replica stops at its end.
@@ -153,6 +165,7 @@ async fn a_follower_passes_from_file_to_file() {
     let mut lab = Lab::new();
     lab.options.log_limit = 64 << 10;
     let mut node = lab.open().await;
+
     // Writes about five files. It waits for the reader, because only two files are kept.
     let ack = lab.path("seen");
     let program = format!(
@@ -163,11 +176,13 @@ for i in range(4000):
 ",
         ack.display()
     );
+
     let spec = replica(&lab.job, container("main", &["python3", "-c", &program]));
     node.runtime.prepare(spec.clone());
     node.ready(&spec).await;
     let mut stream = node.log(&LogQuery { follow: true, ..query(&lab) });
     node.runtime.start(spec.id, spec.fence, crate::replica::generation_context(&spec));
+
     let mut numbers: Vec<u32> = Vec::new();
     while let Some(chunk) =
         tokio::time::timeout(TEST_TIMEOUT, stream.next()).await.unwrap().unwrap()
@@ -180,11 +195,13 @@ for i in range(4000):
             }
         }
     }
+
     assert_eq!(numbers, (0..4000).collect::<Vec<_>>());
     // The beginning and the last two files are kept.
     let folder = lab.options.data.join("logs").join(&lab.job.0);
     let kept: Vec<_> = std::fs::read_dir(&folder).unwrap().collect();
     assert_eq!(kept.len(), 3, "{kept:?}");
+
     let last = node.output(&spec).await;
     assert!(last.lines().last().unwrap().starts_with("003999"));
     assert!(last.starts_with("000000 ") && !last.contains("001000 "));
@@ -193,6 +210,7 @@ for i in range(4000):
     while let Some(chunk) = whole.next().await.unwrap() {
         missing += chunk.missing_bytes;
     }
+
     assert!((100_000..500_000).contains(&missing), "{missing}");
     node.finish(&lab).await;
 }
@@ -208,6 +226,7 @@ for _ in range(5000): os.write(1, line)
 ";
     let spec = replica(&lab.job, container("main", &["python3", "-c", program]));
     node.start(&spec).await;
+
     let shim = node.shim(&spec);
     let started = Instant::now();
     let mut peak_kib = 0;
@@ -221,11 +240,13 @@ for _ in range(5000): os.write(1, line)
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     assert!(node.exit(&spec).await.status.is_success());
     let took = started.elapsed();
     let bytes = 5000 * 64_000_u64;
     eprintln!("{} MB in {took:?}; the shim's memory peaked at {peak_kib} KiB", bytes / 1_000_000);
     assert!(peak_kib < 32 << 10, "{peak_kib} KiB");
+
     let folder = lab.options.data.join("logs").join(&lab.job.0);
     let sizes = std::fs::read_dir(&folder).unwrap().map(|file| file.unwrap().metadata().unwrap());
     let total: u64 = sizes.map(|file| file.len()).sum();

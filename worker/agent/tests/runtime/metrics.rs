@@ -74,6 +74,7 @@ async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
         .expect("there is a port")
         .port();
     let path = "/metrics/metrics.log".to_owned();
+
     let filters = Vec::new;
     let cases = [
         (
@@ -103,6 +104,7 @@ async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
             ["8", "8"],
         ),
     ];
+
     for (rank, (main, source, expected)) in (1..).zip(cases) {
         let spec = with_metrics(at_rank(replica(&lab.job, main), rank), source);
         assert_eq!(spec.id.rank, Rank(rank));
@@ -113,5 +115,6 @@ async fn metrics_come_from_output_files_and_endpoints_and_before_the_end() {
         let least = metric.min.map(|least| least.value);
         assert_eq!([Some(metric.latest.value), least], expected.map(|value| Some(value.into())));
     }
+
     node.finish(&lab).await;
 }

@@ -61,10 +61,12 @@ async fn an_empty_directory_is_shared_by_the_containers_and_gone_afterwards() {
     if !can_mount("a volume at a path that does not exist") {
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     let root_before: Vec<_> =
         fs::read_dir("/").unwrap().map(|entry| entry.unwrap().file_name()).collect();
+
     // The volume is mounted deep below a missing top-level directory, and at a different path in
     // each container.
     let main = mounted(
@@ -74,6 +76,7 @@ async fn an_empty_directory_is_shared_by_the_containers_and_gone_afterwards() {
         ),
         vec![mount_at("shared", "/no-such-root/deep/er")],
     );
+
     let mut spec = with_volumes(&lab, main, vec![empty_dir("shared")]);
     spec.role.pod.init_containers = vec![mounted(
         script("init", "echo from init > /somewhere-else/file"),
@@ -82,12 +85,14 @@ async fn an_empty_directory_is_shared_by_the_containers_and_gone_afterwards() {
     assert!(node.run(&spec).await.is_success());
     assert_eq!(node.output(&spec).await, "from init\n/etc/passwd\n");
     assert!(!Path::new("/no-such-root").exists() && !Path::new("/somewhere-else").exists());
+
     let root_after: Vec<_> =
         fs::read_dir("/").unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(root_before, root_after);
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     let ours = [lab.options.data.to_str().unwrap(), "/no-such-root", "/somewhere-else"];
     assert!(!ours.iter().any(|path| mounts.contains(path)), "{mounts}");
+
     let directory = node.directory(&spec);
     assert!(directory.join("volumes/0/more").exists());
     node.remove(&spec);
@@ -100,32 +105,38 @@ async fn what_is_beside_a_made_mount_point_stays_as_it_is() {
     if !can_mount("a volume below an existing directory") {
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     let parent = lab.path("parent");
     fs::create_dir_all(parent.join("dir/sub")).unwrap();
     fs::write(parent.join("file"), "content").unwrap();
     std::os::unix::fs::symlink("file", parent.join("link")).unwrap();
+
     let text = format!(
         "cd {}; ls; cat link; echo; echo changed > file; echo new > dir/new; echo v > made/here/x; \
          (echo lost > direct) 2>/dev/null || echo refused",
         parent.display()
     );
+
     let target = parent.join("made/here");
     let main = mounted(script("main", &text), vec![mount_at("v", target.to_str().unwrap())]);
     let spec = with_volumes(&lab, main, vec![empty_dir("v")]);
     assert!(node.run(&spec).await.is_success());
+
     let output = node.output(&spec).await;
     assert_eq!(output, "dir\nfile\nlink\nmade\ncontent\nrefused\n");
     // Writes to existing files reach the host. Other writes are refused, and a notice says so.
     assert_eq!(fs::read_to_string(parent.join("file")).unwrap(), "changed\n");
     assert_eq!(fs::read_to_string(parent.join("dir/new")).unwrap(), "new\n");
     assert!(!parent.join("made").exists() && !parent.join("direct").exists());
+
     let notice = node.notice(&spec).await;
     assert!(notice.contains("made/here does not exist on this node"), "{notice}");
     // A directory like /tmp stays writable.
     use std::os::unix::fs::PermissionsExt as _;
     fs::set_permissions(&parent, fs::Permissions::from_mode(0o1777)).unwrap();
+
     let spec = at_rank(spec, 2);
     assert!(node.run(&spec).await.is_success());
     assert!(!node.output(&spec).await.contains("refused"));
@@ -138,6 +149,7 @@ async fn memory_is_limited_private_and_shared_within_the_replica() {
     if !can_mount("a volume in memory") {
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     let marker = format!("muster-test-{}", lab.job);
@@ -147,6 +159,7 @@ async fn memory_is_limited_private_and_shared_within_the_replica() {
          {}; sleep 1000",
         gate.display()
     );
+
     let side = mounted(script("side", &write), vec![mount_at("shm", "/dev/shm")]);
     let text =
         format!("while [ ! -e {} ]; do sleep 0.01; done; ls /dev/shm /elsewhere", gate.display());
@@ -157,6 +170,7 @@ async fn memory_is_limited_private_and_shared_within_the_replica() {
     let mut spec = with_volumes(&lab, main, vec![memory("shm", Some(2 << 20))]);
     spec.role.pod.containers.push(side);
     assert!(node.run(&spec).await.is_success());
+
     let entries = node.entries(&spec).await;
     let full = entries.iter().any(|entry| entry.container.is_some() && entry.text == b"full");
     assert!(full, "the limit of the memory is not enforced: {entries:?}");
@@ -255,10 +269,12 @@ async fn volumes_can_lie_in_each_other_and_differ_between_containers() {
     if !can_mount("nested volumes") {
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     let folder = lab.path("host");
     fs::create_dir_all(&folder).unwrap();
+
     let text = "echo a > /one/a; echo b > /one/two/b; echo c > /one/two/three/c; ls /one /one/two";
     let main = mounted(
         script("main", text),
@@ -268,6 +284,7 @@ async fn volumes_can_lie_in_each_other_and_differ_between_containers() {
             mount_at("host", "/one/two/three"),
         ],
     );
+
     let side = mounted(script("side", "ls /one; sleep 1000"), vec![mount_at("host", "/one")]);
     let mut spec = with_volumes(
         &lab,
@@ -282,6 +299,7 @@ async fn volumes_can_lie_in_each_other_and_differ_between_containers() {
     assert!(node.run(&spec).await.is_success(), "{}", node.output(&spec).await);
     assert_eq!(fs::read_to_string(folder.join("c")).unwrap(), "c\n");
     assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "the machine's directory was touched");
+
     let output = node.output(&spec).await;
     assert!(
         output.contains("/one:\na\ntwo\n") && output.contains("/one/two:\nb\nthree\n"),

@@ -22,6 +22,7 @@ async fn replicas_are_found_by_name_in_all_containers() {
         skip!(Machine, "names of replicas (needs root)");
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     let machine = fs::read("/etc/hosts").unwrap();
@@ -30,6 +31,7 @@ async fn replicas_are_found_by_name_in_all_containers() {
     let gate = lab.path("gate");
     let main = format!("while [ ! -e {} ]; do sleep 0.01; done; {lookup}", gate.display());
     let mut spec = with_naming(replica(&lab.job, script("main", &main)));
+
     let mut side = script("side", &format!("{lookup}; echo > {}; sleep 1000", gate.display()));
     side.mounts = vec![VolumeMount {
         volume: "v".into(),
@@ -38,20 +40,24 @@ async fn replicas_are_found_by_name_in_all_containers() {
         read_only: false,
         expands: false,
     }];
+
     spec.role.pod.containers.push(side);
     let source = VolumeSource::EmptyDir { memory: false, size_limit: None };
     spec.role.pod.volumes = vec![Volume { name: "v".into(), source }];
     node.runtime.prepare(spec.clone());
     node.ready(&spec).await;
+
     let mut context = generation_context(&spec);
     let peer = |address: &str| Peer { address: address.into(), port: None };
     context.peers = vec![vec![peer("10.1.2.3"), peer("10.1.2.4")]];
     node.runtime.start(spec.id, spec.fence, context);
     assert!(node.exit(&spec).await.status.is_success());
+
     let output = node.output(&spec).await;
     for address in ["10.1.2.3\n", "10.1.2.4\n"] {
         assert_eq!(output.matches(address).count(), 2, "{output}");
     }
+
     assert_eq!(output.lines().count(), 6, "{output}");
     assert_eq!(fs::read("/etc/hosts").unwrap(), machine);
     node.finish(&lab).await;

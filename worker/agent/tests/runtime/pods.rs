@@ -28,6 +28,7 @@ async fn init_containers_run_one_after_the_other_before_the_replica_is_ready() {
             user_wins: false,
         },
     ];
+
     let seen = lab.path("seen");
     let first = format!(
         "until [ -e {} ]; do sleep 0.01; done; {}; echo rank $RANK at '<'$MASTER_ADDR'>'",
@@ -37,6 +38,7 @@ async fn init_containers_run_one_after_the_other_before_the_replica_is_ready() {
     spec.role.pod.init_containers =
         vec![script("first", &first), script("second", &note("second"))];
     node.runtime.prepare(spec.clone());
+
     let is_first = |event: &EventKind| match event {
         EventKind::Progress { text } => (text == "init container first (1 of 2)").then_some(()),
         _ => None,
@@ -47,6 +49,7 @@ async fn init_containers_run_one_after_the_other_before_the_replica_is_ready() {
     assert_eq!(fs::read_to_string(&file).unwrap(), "first\nsecond\n");
     assert!(node.run(&spec).await.is_success());
     assert_eq!(fs::read_to_string(&file).unwrap(), "first\nsecond\nmain\n");
+
     let entries = node.entries(&spec).await;
     assert_eq!(entries[0].container.as_deref(), Some("first"));
     assert_eq!(entries[0].text, b"rank 1 at <>");
@@ -123,6 +126,7 @@ async fn the_first_failing_process_decides_and_the_others_are_stopped() {
     let mut node = lab.open().await;
     let folder = lab.path("stopped");
     fs::create_dir(&folder).unwrap();
+
     let text = format!(
         "if [ $MUSTER_LOCAL_RANK = 1 ]; then \
            while [ $(ls {0} | wc -l) -lt 2 ]; do sleep 0.01; done; exit 9; \
@@ -132,15 +136,18 @@ async fn the_first_failing_process_decides_and_the_others_are_stopped() {
         folder.display(),
         wait_for_signal(&format!("{}/$MUSTER_LOCAL_RANK", folder.display()))
     );
+
     let mut spec = replica(&lab.job, script("main", &text));
     spec.role.processes = 3;
     node.start(&spec).await;
     let exit = node.exit(&spec).await;
     assert_eq!((exit.status, exit.after_stop), (ExitStatus::Code(9), false));
+
     for rank in ["0", "2"] {
         let recorded = fs::read_to_string(folder.join(rank)).unwrap();
         assert_eq!(recorded, "\nstopped\n", "rank {rank} was not asked to end");
     }
+
     // A process that ignores SIGTERM is killed after the pod's grace period.
     let mut spec = at_rank(spec, 2);
     spec.role.pod.termination_grace = Millis(100);

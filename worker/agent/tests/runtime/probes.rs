@@ -31,6 +31,7 @@ async fn a_replica_is_ready_for_others_while_its_probe_says_so() {
         readiness: probe(&format!("test -e {} && test $MUSTER_RANK = 1", gate.display()), 1),
         ..Probes::default()
     };
+
     let spec = replica(&lab.job, main);
     node.start(&spec).await;
     for (ready, change) in [(true, "make"), (false, "take away")] {
@@ -43,6 +44,7 @@ async fn a_replica_is_ready_for_others_while_its_probe_says_so() {
             |event: &EventKind| (*event == EventKind::Update(Update::Serving(ready))).then_some(());
         node.until(key(&spec), change, is_expected).await;
     }
+
     // A restarted agent receives the state too.
     node.close().await;
     let mut node = lab.open().await;

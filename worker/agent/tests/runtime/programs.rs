@@ -44,6 +44,7 @@ async fn variables_reach_the_program_expanded_and_in_the_order_of_their_layers()
         EnvVar { name: "POD".into(), source: EnvSource::Field("metadata.name".into()) },
         EnvVar { name: "NODE".into(), source: EnvSource::Field("spec.nodeName".into()) },
     ];
+
     main.limits = Resources::new().with("cpu", 3000);
     let mut spec = replica(&lab.job, main);
     spec.role.env = vec![
@@ -60,12 +61,14 @@ async fn variables_reach_the_program_expanded_and_in_the_order_of_their_layers()
             user_wins: false,
         },
     ];
+
     node.runtime.prepare(spec.clone());
     let mut context = generation_context(&spec);
     context.leader_address = "fd00::7".into();
     context.store_port = Some(4242);
     node.runtime.start(spec.id, spec.fence, context);
     assert_eq!(node.exit(&spec).await.status, ExitStatus::Code(0));
+
     let output = node.output(&spec).await;
     let lines: Vec<&str> = output.lines().collect();
     assert_eq!(lines[0], "arg-hello world $(GREETING)-$(NONE)");
@@ -84,6 +87,7 @@ async fn variables_reach_the_program_expanded_and_in_the_order_of_their_layers()
     ] {
         assert!(lines.contains(&wanted), "{wanted} is not in\n{output}");
     }
+
     assert!(lines.iter().any(|line| line.starts_with("MUSTER_REPLICA_TOKEN=")));
     // Only listed variables of the agent's environment are inherited.
     assert!(!output.contains("CARGO_"), "{output}");
@@ -121,10 +125,12 @@ async fn what_is_missing_is_said_before_the_replica_is_ready() {
     let mut node = lab.open().await;
     let folder = lab.path("programs");
     fs::create_dir(&folder).unwrap();
+
     let write = |name: &str, text: &str, mode: u32| write_program(&folder.join(name), text, mode);
     let plain = write("plain", "echo hi", 0o644);
     let windows = write("windows", "#!/bin/sh\r\necho hi\r\n", 0o755);
     let orphan = write("orphan", "#!/opt/no/python -u\n", 0o755);
+
     let mut rank = 0;
     let mut case = |change: &dyn Fn(&mut muster_model::ContainerSpec)| {
         rank += 1;
@@ -132,6 +138,7 @@ async fn what_is_missing_is_said_before_the_replica_is_ready() {
         change(&mut main);
         at_rank(replica(&lab.job, main), rank)
     };
+
     let cases = [
         (
             case(&|main| main.command = vec!["trainn".into()]),
@@ -178,6 +185,7 @@ async fn what_is_missing_is_said_before_the_replica_is_ready() {
             vec!["env X", "status.phase"],
         ),
     ];
+
     for (spec, words) in &cases {
         node.runtime.prepare(spec.clone());
         let exit = node.exit(spec).await;
@@ -189,6 +197,7 @@ async fn what_is_missing_is_said_before_the_replica_is_ready() {
         }
         assert!(permanent && !exit.after_stop, "{why}");
     }
+
     let broken = at_rank(replica(&lab.job, container("main", &["true"])), 50);
     let mut broken = broken;
     broken.role.pod.containers[0].image = "broken:out of disk".into();
@@ -231,6 +240,7 @@ async fn a_container_starts_where_its_manifest_or_its_submitter_was() {
     let mut node = lab.open().await;
     let submitted = lab.path("submitted");
     fs::create_dir_all(submitted.join("sub")).unwrap();
+
     let text = |path: &std::path::Path| path.to_str().unwrap().to_owned();
     for (rank, working_dir, submit_dir, expected) in [
         (1, None, Some(text(&submitted)), text(&submitted)),
@@ -244,12 +254,14 @@ async fn a_container_starts_where_its_manifest_or_its_submitter_was() {
         assert!(node.run(&spec).await.is_success());
         assert_eq!(node.output(&spec).await.trim(), expected);
     }
+
     // If neither directory is set, or the submit directory is on another machine, the replica gets
     // its own.
     let mut spec = at_rank(replica(&lab.job, script("main", "echo > here; pwd")), 4);
     assert!(node.run(&spec).await.is_success());
     let own = node.output(&spec).await;
     assert_eq!(own.trim(), text(&node.directory(&spec).join("work")));
+
     spec = at_rank(spec, 5);
     spec.submit_dir = Some("/no/such/dir".into());
     assert!(node.run(&spec).await.is_success());

@@ -47,6 +47,7 @@ async fn a_start_after_a_pause_is_not_slower() {
     if !muster_tests::is_long_run("a limit on the time of a start") {
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     for (limited, offset) in [(false, 0), (true, 100)] {
@@ -66,6 +67,7 @@ async fn a_start_after_a_pause_is_not_slower() {
             times.push(started.elapsed());
             node.exit(&spec).await;
         }
+
         times.sort();
         eprintln!(
             "start after a pause, limited {limited}: median {:?}, slowest {:?}",
@@ -73,6 +75,7 @@ async fn a_start_after_a_pause_is_not_slower() {
         );
         assert!(times[5] < Duration::from_millis(200));
     }
+
     node.finish(&lab).await;
 }
 
@@ -81,10 +84,12 @@ async fn one_replica_is_ready_and_runs_within_milliseconds() {
     if !muster_tests::is_long_run("a limit on the time of a start") {
         return;
     }
+
     let lab = Lab::new();
     let mut node = lab.open().await;
     let mut ready = Vec::new();
     let mut running = Vec::new();
+
     let mut ended = Vec::new();
     for rank in 0..30 {
         let spec = at_rank(replica(&lab.job, container("main", &["true"])), rank);
@@ -100,6 +105,7 @@ async fn one_replica_is_ready_and_runs_within_milliseconds() {
         node.exit(&spec).await;
         ended.push(started.elapsed());
     }
+
     for (what, times) in [
         ("prepare to ready", &mut ready),
         ("start to running", &mut running),
@@ -113,5 +119,6 @@ async fn one_replica_is_ready_and_runs_within_milliseconds() {
         );
         assert!(times[times.len() / 2] < Duration::from_millis(200), "{what}");
     }
+
     node.finish(&lab).await;
 }

@@ -91,6 +91,7 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
     let folder = lab.path("host");
     fs::create_dir_all(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
+
     let text = "echo made > /no-such-root/v/file; cat /no-such-root/v/file; df /dev/shm | tail -1; \
                 echo > /no-such-root/host/x; ls /etc/passwd; (echo > /no-such-root/y) 2>/dev/null \
                 || echo refused";
@@ -100,6 +101,7 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
         mount("shm", "/dev/shm"),
         mount("host", "/no-such-root/host"),
     ];
+
     let mut spec = replica(&lab.job, main);
     let empty = |memory| VolumeSource::EmptyDir { memory, size_limit: Some(1 << 20) };
     let host = VolumeSource::HostPath {
@@ -111,6 +113,7 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
         Volume { name: "shm".into(), source: empty(true) },
         Volume { name: "host".into(), source: host },
     ];
+
     match run(&mut agent, &spec) {
         ExitStatus::StartFailed { reason: why, .. } if why.contains("user.max_user_namespaces") => {
             skip!(Machine, "volumes of an ordinary user (this kernel does not let it): {why}");
@@ -123,6 +126,7 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
             assert!(folder.join("x").exists());
         }
     }
+
     let mut other = traces::mounts(&lab.options.data);
     other.extend(traces::mounts(&folder));
     assert_eq!(other, Vec::<String>::new());

@@ -74,6 +74,7 @@ pub fn projected_files(
     let VolumeSource::Projected { sources, mode: default_mode } = &volume.source else {
         return Ok(None);
     };
+
     let mut files = BTreeMap::new();
     for projection in sources {
         match projection {
@@ -91,6 +92,7 @@ pub fn projected_files(
                 for item in items {
                     add(&item.key, &item.path, item.mode.unwrap_or(*default_mode))?;
                 }
+
                 if items.is_empty() {
                     entries.keys().try_for_each(|key| add(key, key, *default_mode))?;
                 }
@@ -110,6 +112,7 @@ pub fn projected_files(
                         // Admission never produces this source for a file.
                         EnvSource::Key { .. } => continue,
                     };
+
                     let mode = field.mode.unwrap_or(*default_mode);
                     let file = ProjectedFile { mode, content: content.into_bytes() };
                     files.insert(field.path.clone(), file);
@@ -117,6 +120,7 @@ pub fn projected_files(
             }
         }
     }
+
     Ok(Some(files))
 }
 
@@ -155,6 +159,7 @@ mod tests {
             content(SourceKind::Secret, vec![("k", Datum::Base64("/wA=".into()))]),
         ];
         spec.role.pod.labels = BTreeMap::from([("l".to_owned(), "v".to_owned())]);
+
         let item = KeyPath { key: "k".into(), path: "deep/key".into(), mode: Some(0o400) };
         let gone = KeyPath { key: "gone".into(), path: "gone".into(), mode: None };
         let field = |path: &str, field: &str| FieldFile {
@@ -162,12 +167,14 @@ mod tests {
             mode: None,
             source: EnvSource::Field(field.into()),
         };
+
         let fields = vec![field("labels", "metadata.labels"), field("name", "metadata.name")];
         let sources = vec![
             projection(SourceKind::ConfigMap, Vec::new()),
             projection(SourceKind::Secret, vec![item, gone]),
             Projection::Fields(fields),
         ];
+
         let volume =
             Volume { name: "v".into(), source: VolumeSource::Projected { sources, mode: 0o644 } };
         let files = projected_files(&volume, &spec, &NodeFacts::default()).unwrap().unwrap();

@@ -164,6 +164,7 @@ fn set_manifest_variables(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Ve
             key: key.to_owned(),
         })
     };
+
     for from in &inputs.container.env_from {
         for (key, datum) in entries(inputs.spec, &from.source).into_iter().flatten() {
             let name = format!("{}{key}", from.prefix);
@@ -171,11 +172,13 @@ fn set_manifest_variables(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Ve
             names.push(name);
         }
     }
+
     for variable in &inputs.container.env {
         let name = variable.name.as_str();
         if name.is_empty() || name.contains(['=', '\0']) {
             return Err(Error::BadName { container: container.clone(), variable: name.to_owned() });
         }
+
         let value = match &variable.source {
             EnvSource::Value(text) => expand(text, |other| layers.get(other)),
             EnvSource::Field(field) => {
@@ -196,6 +199,7 @@ fn set_manifest_variables(inputs: &Inputs<'_>, layers: &mut Layers) -> Result<Ve
         layers.set(name, &value);
         names.push(name.to_owned());
     }
+
     Ok(names)
 }
 
@@ -212,10 +216,12 @@ fn set_injected_variables(
         if template.user_wins && manifest.contains(&template.name) {
             continue;
         }
+
         let mentions = |variable| template.value.mentions(variable);
         if inputs.reports.is_none() && [ReportUrl, ReportFolder].into_iter().any(mentions) {
             continue;
         }
+
         let needs_opening = template.value.mentions_peers()
             || [LeaderAddress, LeaderHost, StorePort, FreePort].into_iter().any(mentions);
         let value = match inputs.opened {
@@ -234,8 +240,10 @@ fn set_injected_variables(
                 fill(&template.value, inputs)
             }
         };
+
         layers.set(&template.name, &value);
     }
+
     Ok(())
 }
 
@@ -295,6 +303,7 @@ fn set_muster_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     layers.set("MUSTER_ROLE_INDEX", &spec.index_in_role.to_string());
     layers.set("MUSTER_RANK", &spec.id.rank.to_string());
     layers.set("MUSTER_GANG_SIZE", &spec.gang_size.to_string());
+
     layers.set("MUSTER_ATTEMPT", &spec.fence.attempt.to_string());
     layers.set("MUSTER_GENERATION", &spec.fence.generation.to_string());
     layers.set("MUSTER_CONTAINER", &inputs.container.name);
@@ -303,17 +312,21 @@ fn set_muster_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     if let Some(share) = spec.role.pod.gpu_share {
         layers.set("MUSTER_GPU_FRACTION", &muster_model::show_gpu_millis(share.into()));
     }
+
     let options = spec.role.pod.options();
     if let Some(copy) = options.folder().and(spec.submit_dir.as_deref()) {
         layers.set("MUSTER_FOLDER_COPY", copy);
     }
+
     if let (Ok(Some(signal)), Some(deadline)) = (options.signal(), spec.deadline) {
         layers.set("MUSTER_SIGNAL", signal.name);
         layers.set("MUSTER_SIGNAL_TIME", &(signal.due(deadline).0 / 1000).to_string());
     }
+
     for (name, value) in &inputs.node.agent {
         layers.set(name, value);
     }
+
     // Set again, so that a manifest cannot override the marker.
     layers.set(MARKER_VARIABLE, inputs.marker);
 }

@@ -41,6 +41,7 @@ pub fn expand<'v>(text: &str, value_of: impl Fn(&str) -> Option<&'v str>) -> Str
             }
         };
     }
+
     out.push_str(rest);
     out
 }

@@ -18,6 +18,7 @@ fn spec(id: ReplicaId, fence: Fence) -> Box<LaunchSpec> {
         termination_grace: Millis(30_000),
         ..PodSpec::default()
     };
+
     Box::new(LaunchSpec {
         id,
         fence,

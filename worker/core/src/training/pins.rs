@@ -25,20 +25,24 @@ impl Trainers {
         if let Err(reason) = self.check_pin(&name, checkpoint) {
             return Some(Reply::Error { why: reason.to_string() });
         }
+
         // Only the last change of a name matters, so a superseded one makes room.
         if self.report.pins.len() >= MAX_UNCONFIRMED {
             let superseded = self.report.pins.iter().position(|request| request.name == name);
             self.report.pins.remove(superseded.unwrap_or(0));
         }
+
         self.pin_requests += 1;
         let id = PinId { generation: self.generation, number: self.pin_requests };
         let request = PinRequest { id, name, checkpoint };
         self.report.pins.push(request.clone());
+
         let process = self.processes.get_mut(&rank)?;
         // Within a block, the request reaches the coordinator no later than the acknowledgement.
         if process.state != State::Training {
             return Some(Reply::Pinned);
         }
+
         process.enter(State::Pinning(request), now);
         None
     }

@@ -86,6 +86,7 @@ impl Trainers {
                 call muster.init()";
             return error(why.to_owned()).filter(|_| is_overdue);
         }
+
         if let Restore::Impossible(why) = &order.restore {
             if self.report.settings.replicate {
                 return error(format!(
@@ -99,6 +100,7 @@ impl Trainers {
                  `muster checkpoints rm --all` lets the job start from the beginning"
             ));
         }
+
         let resume = |checkpoint| Some(Reply::Resume { checkpoint, kept: order.kept.clone() });
         let Some(latest) = &order.latest else { return resume(None) };
         let Some(verified) = verified.filter(|ack| ack.checkpoint == latest.id) else {
@@ -110,6 +112,7 @@ impl Trainers {
             }
             return Some(Reply::Verify { checkpoint: latest.id, shards: latest.shards.count });
         };
+
         match (&order.restore, verified.shards) {
             (Restore::Allowed, Ok(_)) => resume(Some(latest.id)),
             (Restore::Allowed, Err(why)) => {
@@ -159,11 +162,13 @@ impl Trainers {
                 _ => {}
             }
         }
+
         process.step = Some(step);
         let is_due = self.replica == Rank(0) && add(self.updated_at, REPORT_INTERVAL) <= now;
         if is_due || self.report.step.is_none() {
             self.update_report(now);
         }
+
         Some(Reply::Continue { save, stop: self.is_stopping && request.is_none() })
     }
 
@@ -197,6 +202,7 @@ impl Trainers {
             let stop = self.is_stopping && order.request.is_none();
             return Some(Reply::Committed { kept: order.kept.clone(), stop });
         }
+
         let closed = order.closed.as_ref().filter(|closed| closed.checkpoint >= checkpoint);
         if closed.is_some() || order.open > Some(checkpoint) || self.superseded == Some(checkpoint)
         {
@@ -205,6 +211,7 @@ impl Trainers {
                 why: why.unwrap_or_else(|| "other ranks save a later step".into()),
             });
         }
+
         if round.checkpoint != checkpoint {
             return Some(Reply::Undecided);
         }
@@ -219,6 +226,7 @@ impl Trainers {
             self.fail_save(why, now);
             return None;
         }
+
         is_overdue.then_some(Reply::Undecided)
     }
 }

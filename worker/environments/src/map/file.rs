@@ -134,10 +134,12 @@ impl Reader {
             let problem = "a rule needs image: (a pattern, or a list of them) or name:";
             self.report(position, path, problem);
         }
+
         let variables = fields
             .get("variables")
             .map(|node| self.variables(node, &path_of("variables")))
             .unwrap_or_default();
+
         let host = fields.get("host").is_some_and(|node| self.boolean(node, &path_of("host")));
         let outcome = if host {
             for key in ["python", "packages", "gpuPackages", "check"] {
@@ -156,6 +158,7 @@ impl Reader {
             }
             Outcome::Environment(self.template(&fields, path, &patterns))
         };
+
         let origin = match &self.origin {
             Origin::BuiltIn => Origin::BuiltIn,
             Origin::File { name, .. } => Origin::File { name: name.clone(), line: position.line },

@@ -166,17 +166,20 @@ fn annotations_that_cannot_be_followed_are_refused_with_a_reason() {
         refuse(&[(IMAGE, "yes")]).to_string(),
         r#"annotation muster.dev/image: "yes" cannot be used; use required"#
     );
+
     // Packages cannot be added to an unmapped image that is required.
     let both = request(&[(IMAGE, "required"), (PACKAGES, "six")]);
     assert_eq!(
         map.resolve("example.org/own:1", &both.expect("wishes")).expect_err("a refusal"),
         AnnotationError::PackagesForImage { image: "example.org/own:1".into() }
     );
+
     let AnnotationError::Packages(errors) =
         refuse(&[(PACKAGES, "six, -r evil.txt, x @ https://e.org/x.whl, requirements.txt")])
     else {
         panic!("packages");
     };
+
     assert_eq!(errors.len(), 3);
 }
 

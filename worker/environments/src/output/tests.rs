@@ -109,10 +109,12 @@ fn causes_of_failure_are_told_apart() {
         cause("error: Failed to write\n  cause: No space left on device (os error 28)"),
         Error::NoSpace { .. }
     ));
+
     let unsatisfiable = cause("error: No solution found when resolving dependencies");
     assert!(matches!(unsatisfiable, Error::Unsatisfiable { .. }));
     assert!(unsatisfiable.to_string().contains("six==99"), "{unsatisfiable}");
     assert!(unsatisfiable.is_permanent());
+
     let other = cause("Segmentation fault");
     assert!(matches!(other, Error::Tool { .. }));
     assert!(other.to_string().contains("exit status 1"), "{other}");

@@ -113,6 +113,7 @@ fn pips_own_configuration_reaches_uv() {
     let Some(fixture) = TestStore::new() else { return };
     let wheels = tempfile::tempdir().expect("a temporary folder");
     let maker = fixture.ensure("").expect("a Python");
+
     // A wheel is a zip with three files of metadata in it.
     let script = format!(
         "import zipfile\n\
@@ -129,17 +130,20 @@ fn pips_own_configuration_reaches_uv() {
         wheels.path().display()
     );
     python(&maker.path, &script);
+
     let home = tempfile::tempdir().expect("a temporary folder");
     let folder = home.path().join("pip");
     fs::create_dir(&folder).expect("a folder");
     let text =
         format!("[global]\nfind-links =\n    /nonexistent\n    {}\n", wheels.path().display());
     fs::write(folder.join("pip.conf"), text).expect("a file");
+
     let configured = [
         ("XDG_CONFIG_HOME", home.path().to_str().expect("text")),
         // Empty counts as not set: the file decides.
         ("PIP_FIND_LINKS", ""),
     ];
+
     let fixture = TestStore::with(&configured).expect("there was an index a moment ago");
     let built = fixture.ensure("muster-mirrored").expect("found by pip's configuration");
     assert_eq!(python(&built.path, "import muster_mirrored as m; print(m.answer)"), "42");

@@ -84,6 +84,7 @@ fn a_loop_of_kills_at_short_intervals_ends_with_a_whole_environment() {
     if !is_long_run("builds are killed again and again") {
         return;
     }
+
     let Some(fixture) = TestStore::new() else { return };
     let mut kills = 0;
     // Kill each process later than the previous one, until one finishes.
@@ -96,16 +97,20 @@ fn a_loop_of_kills_at_short_intervals_ends_with_a_whole_environment() {
                 None => break,
             }
         }
+
         process.kill();
         if last.is_some_and(|line| line.starts_with("READY")) {
             break;
         }
+
         kills += 1;
         for stored in fixture.store.list().expect("a list") {
             assert_eq!(python(&stored.path, "import six, pygments; print(1)"), "1");
         }
+
         assert!(kills < 200, "it never gets ready");
     }
+
     assert!(kills >= 3, "{kills}");
     let environment = fixture.ensure(PACKAGES).expect("an environment");
     assert_eq!(python(&environment.path, "import six, pygments; print(1)"), "1");

@@ -112,6 +112,7 @@ fn scripts_of_the_environment_run_with_the_layers_python() {
     let base = fixture.ensure("").expect("an environment");
     let folder = tempfile::tempdir().expect("a temporary folder");
     fs::write(base.path.join("lib/libnear.so"), "").expect("room");
+
     let layers: Vec<Layer> = std::thread::scope(|scope| {
         let make = |name: &'static str| {
             let base = &base;
@@ -121,6 +122,7 @@ fn scripts_of_the_environment_run_with_the_layers_python() {
         let threads: Vec<_> = ["a", "b", "c", "d"].into_iter().map(make).collect();
         threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
     });
+
     for layer in &layers {
         assert!(layer.path.join("lib/libnear.so").exists(), "libraries lie beside their Python");
         let packages = format!("{}/", layer.path.display());
@@ -136,6 +138,7 @@ fn scripts_of_the_environment_run_with_the_layers_python() {
         let pip = run(layer, "sh", &["-c", activated]);
         assert_eq!(pip.trim(), layer.bin[1].join("pip").display().to_string());
     }
+
     // uv leaves hidden files of its own.
     let left = fs::read_dir(&base.path).expect("a folder").flatten();
     let left = left.filter(|entry| entry.path().is_dir());

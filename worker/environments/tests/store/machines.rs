@@ -133,6 +133,7 @@ fn a_missing_python_is_fetched_once_and_a_failure_is_remembered() {
     let version = String::from_utf8(made.expect("a Python").stdout).expect("text");
     let home = mirror.path().to_str().expect("text");
     let empty = format!("{home}/empty");
+
     let builds = format!("{home}/builds.json");
     let fixture = |downloads| {
         let nowhere = ["HOME", "PYENV_ROOT", "UV_PYTHON_INSTALL_DIR"].map(|name| (name, &*empty));
@@ -143,6 +144,7 @@ fn a_missing_python_is_fetched_once_and_a_failure_is_remembered() {
         ];
         TestStore::with(&[nowhere, uv].concat())
     };
+
     let Some(forbidden) = fixture("never") else { return };
     assert!(matches!(forbidden.ensure(""), Err(Error::NoPython { .. })));
     let fixture = fixture("automatic").expect("there is a uv");

@@ -67,6 +67,7 @@ impl Downloader {
             login: self.login.clone(),
             request,
         };
+
         let variables = std::env::vars_os().filter(|(name, _)| {
             let name = name.to_string_lossy().to_ascii_uppercase();
             name.ends_with("_PROXY") || name.starts_with("SSL_CERT_")
@@ -77,12 +78,14 @@ impl Downloader {
         let (mut input, mut output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
         input.write_all(&serde_json::to_vec(&order)?).await?;
         drop(input);
+
         loop {
             let tag = output.read_u8().await?;
             let length = output.read_u32().await? as usize;
             if length > MAX_METADATA_BYTES {
                 return Err(io::ErrorKind::InvalidData.into());
             }
+
             let mut payload = vec![0; length];
             output.read_exact(&mut payload).await?;
             let result = match tag {
@@ -102,6 +105,7 @@ impl Downloader {
                     Report::Done => Ok(()),
                 },
             };
+
             worker.kill().await?;
             return Ok(result);
         }
@@ -122,6 +126,7 @@ pub(super) fn run() -> io::Result<()> {
             RegistryClient::new(&image, registries, login.as_ref(), tls?, &progress).await?;
         client.fetch(request, async |chunk: Bytes| write_frame(DATA, &chunk).is_ok()).await
     };
+
     let report_retries = async {
         while changes.changed().await.is_ok() {
             let reason = changes.borrow_and_update().retry_reason.clone();
@@ -129,6 +134,7 @@ pub(super) fn run() -> io::Result<()> {
         }
         Ok(())
     };
+
     muster_service::block_on(async {
         tokio::select! {
             result = report_retries => result,

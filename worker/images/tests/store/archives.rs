@@ -72,12 +72,14 @@ async fn what_docker_saves_is_read_also_when_it_is_compressed() {
     let manifest = json!([{
         "Config": "c.json", "RepoTags": ["one:latest"], "Layers": ["a/layer.tar"],
     }]);
+
     let archive = Layer::new()
         .entry(tar::EntryType::Regular, "b/layer.tar", 0o644, 0, "", layer)
         .link(tar::EntryType::Symlink, "a/layer.tar", "../b/layer.tar")
         .entry(tar::EntryType::Regular, "c.json", 0o644, 0, "", &test_image.configuration)
         .file("manifest.json", &manifest.to_string())
         .pack(Packed::Gzip);
+
     let path = folder.path().join("saved.tar.gz");
     fs::write(&path, &archive).expect("a file");
     let path = path.to_str().expect("a name");
@@ -85,6 +87,7 @@ async fn what_docker_saves_is_read_also_when_it_is_compressed() {
         let image = pull(&store, &name).await.expect("an image");
         assert!(image.layers[0].join("one").exists());
     }
+
     for (name, content) in [("empty", Layer::new().pack(Packed::Plain)), ("text", b"text".to_vec())]
     {
         let path = folder.path().join(name);
@@ -92,6 +95,7 @@ async fn what_docker_saves_is_read_also_when_it_is_compressed() {
         let refused = pull(&store, path.to_str().expect("a name")).await.expect_err("no image");
         assert!(matches!(refused, Error::Archive { .. }), "{refused}");
     }
+
     let missing = pull(&store, "/nowhere.tar").await.expect_err("no file");
     assert!(missing.is_permanent() && missing.to_string().contains("no such file"), "{missing}");
 }

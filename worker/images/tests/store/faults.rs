@@ -132,11 +132,13 @@ async fn tokens_are_fetched_where_the_registry_says() {
     let server = Server::start();
     let name = server.put("1", &large());
     server.file("/token", br#"{"access_token": "short"}"#);
+
     let challenge = format!(
         "401 Who\r\nWWW-Authenticate: Bearer realm=\"http://{}/token\",service=\"a \
          b\",scope=\"repository:a:pull\"",
         server.address
     );
+
     let challenge: &'static str = challenge.leak();
     let store = open(folder.path());
     let source: Source = name.parse().expect("a reference");
@@ -151,6 +153,7 @@ async fn tokens_are_fetched_where_the_registry_says() {
             .await
             .expect("an image");
     }
+
     let manifest_requests = server.requests("manifests/1");
     assert!(
         manifest_requests
@@ -159,6 +162,7 @@ async fn tokens_are_fetched_where_the_registry_says() {
             .step_by(2)
             .all(|request| request.authorization == "Bearer short")
     );
+
     let token_requests = server.requests("/token");
     assert_eq!(
         token_requests[0].line.trim_end(),

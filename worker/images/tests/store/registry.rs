@@ -31,10 +31,12 @@ impl Registry {
         for (name, part) in more.as_object().expect("parts of a configuration") {
             config[name] = part.clone();
         }
+
         let file = folder.join("config.yml");
         fs::write(&file, config.to_string()).expect("the folder is the test's own");
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(file).stderr(Stdio::piped()).stdout(Stdio::null());
+
         let mut child = match command.spawn() {
             Ok(child) => child,
             Err(error) => {
@@ -42,6 +44,7 @@ impl Registry {
                 return None;
             }
         };
+
         let mut log = BufReader::new(child.stderr.take().expect("it is piped"));
         let mut address = None;
         while address.is_none() {
@@ -51,6 +54,7 @@ impl Registry {
             let rest = listening.and_then(|rest| rest.split(['"', ',']).next());
             address = rest.map(|address| address.trim().to_owned());
         }
+
         // Keep reading the log: the registry exits if it writes to a closed pipe.
         std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
         Some(Self { child, address: address.expect("it was found") })

@@ -129,6 +129,7 @@ fn serve(stream: &TcpStream, shared: &(Mutex<State>, Condvar)) -> Option<()> {
                 _ => {}
             }
         }
+
         let mut body = vec![0; length];
         reader.read_exact(&mut body).ok()?;
         request.body = String::from_utf8(body).ok()?;
@@ -142,6 +143,7 @@ fn serve(stream: &TcpStream, shared: &(Mutex<State>, Condvar)) -> Option<()> {
             let fault = faults.find_map(|(_, faults)| faults.pop_front());
             (state.files.get(&path).cloned(), fault)
         };
+
         let mut to = stream;
         let (mut file, status) = match (file, &fault) {
             (_, Some(Fault::Status(status))) => {
@@ -159,11 +161,13 @@ fn serve(stream: &TcpStream, shared: &(Mutex<State>, Condvar)) -> Option<()> {
         if status == "206 Part" {
             file.drain(..request.range.unwrap_or_default().min(file.len()));
         }
+
         if request.line.starts_with("HEAD") {
             write!(to, "HTTP/1.1 {status}\r\nDocker-Content-Digest: {}\r\n\r\n", digest(&file))
                 .ok()?;
             continue;
         }
+
         write!(to, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", file.len()).ok()?;
         match fault {
             Some(Fault::Cut(length)) => return to.write_all(&file[..length]).ok(),

@@ -91,17 +91,20 @@ async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
         skip!(Machine, "only root can become another user");
         return;
     }
+
     let folder = tempfile::tempdir().expect("a folder");
     let device = Layer::new()
         .entry(EntryType::Block, "disk", 0o600, 0, "", b"")
         .link(EntryType::Link, "same", "disk")
         .directory("closed/", 0o555)
         .entry(EntryType::Regular, "closed/file", 0o400, 7, "", b"");
+
     let server = Server::start();
     let layers = changed().into_iter().chain([device]).map(|layer| layer.pack(Packed::Zstd));
     let name = server.put("1", &image(layers.collect(), json!({})));
     let open_to_all = fs::Permissions::from_mode(0o777);
     fs::set_permissions(folder.path(), open_to_all).expect("our folder");
+
     // Copy the program to a directory that the user can read.
     let program = folder.path().join("pull");
     fs::copy(super::concurrency::program(), &program).expect("cargo has built it");
@@ -109,6 +112,7 @@ async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
     let pulled = Command::new(&program).arg(&store).arg(name).uid(65534).gid(65534).output();
     let pulled = pulled.expect("it runs");
     assert!(pulled.status.success(), "{pulled:?}");
+
     let layers = |name: &str| -> Vec<PathBuf> {
         let images = fs::read_dir(store.join("images")).expect("a store");
         let record = images.flatten().next().expect("an image").path();
@@ -117,6 +121,7 @@ async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
         let ids = record["layers"].as_array().expect("a list").iter();
         ids.map(|id| store.join("layers").join(id.as_str().expect("text")).join(name)).collect()
     };
+
     let script = format!("{LIST_SCRIPT}; ls -A");
     let seen = run_in_overlay(&layers("fs"), ",userxattr", "-Urm", 65534, &script);
     let files = EXPECTED_LISTING.replace("d/new", "closed/file\nd/new");
@@ -139,6 +144,7 @@ async fn modes_owners_links_and_attributes_are_kept() {
         .file("twice", "two")
         .file("becomes/a", "")
         .file("becomes", "a file");
+
     let image = pull_layers(folder.path(), vec![layer]).await.expect("an image");
     let root = &image.layers[0];
     let found = |name: &str| fs::symlink_metadata(root.join(name)).expect(name);
@@ -148,9 +154,11 @@ async fn modes_owners_links_and_attributes_are_kept() {
     assert_eq!(found("bin/tool").mtime(), 1_000_000_000);
     assert_eq!(found("bin/tool").ino(), found("tool").ino());
     assert_eq!(fs::read_link(root.join("sh")).expect("a link"), Path::new("/bin/tool"));
+
     if is_root() {
         assert_eq!((found("bin/tool").uid(), found("bin/tool").gid()), (1234, 1234));
     }
+
     let attribute = |name: &str| {
         let mut value = [0; 16];
         let length = rustix::fs::getxattr(root.join("bin/tool"), name, &mut value).ok()?;
@@ -168,6 +176,7 @@ async fn nothing_leaves_the_folder_of_its_layer() {
     let outside = folder.path().join("outside");
     fs::create_dir(&outside).expect("a folder");
     fs::write(outside.join("secret"), "secret").expect("a file");
+
     let outside = outside.to_str().expect("a name");
     for layer in [
         Layer::new().file("../escaped", ""),
@@ -178,6 +187,7 @@ async fn nothing_leaves_the_folder_of_its_layer() {
         let refused = pull_layers(folder.path(), vec![layer]).await.expect_err("it leads out");
         assert!(matches!(refused, Error::Invalid { .. }), "{refused}");
     }
+
     // Links resolve as they would in a container, relative to the image's root.
     let layer = Layer::new()
         .link(EntryType::Symlink, "absolute", outside)
@@ -188,10 +198,12 @@ async fn nothing_leaves_the_folder_of_its_layer() {
         .file("to-real/file", "")
         .link(EntryType::Symlink, "secret", &format!("{outside}/secret"))
         .file("secret", "replaced");
+
     let image = pull_layers(folder.path(), vec![layer]).await.expect("an image");
     let root = &image.layers[0];
     assert!(root.join("top").exists() && root.join("real/file").exists());
     assert!(!root.join("secret").is_symlink());
+
     let through = Layer::new().link(EntryType::Symlink, "out", outside).file("out/secret", "mine");
     let refused = pull_layers(folder.path(), vec![through]).await;
     assert!(matches!(refused, Err(Error::Invalid { .. })), "{refused:?}");

@@ -101,6 +101,7 @@ pub(super) fn unpack_tar(stream: impl Read, folder: &Folder, limit: u64) -> Resu
         if total > limit {
             return Err(Error::Expands(limit));
         }
+
         remaining.set(size.saturating_add(MAX_HEADER_BYTES));
         let kind = entry.header().entry_type();
         match kind {
@@ -122,6 +123,7 @@ pub(super) fn unpack_tar(stream: impl Read, folder: &Folder, limit: u64) -> Resu
             _ => return Err(Error::SpecialFile(name)),
         }
     }
+
     for (target, link, name) in links {
         fs::hard_link(target, link).map_err(|_| Error::SpecialFile(name))?;
     }

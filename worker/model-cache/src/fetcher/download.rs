@@ -115,10 +115,12 @@ async fn fetch(source: &Source, remote: &RemoteFile, folder: &Folder) -> Result<
             }
             Ok::<(), Error>(())
         };
+
         let Err(error) = attempt.await else { break };
         if received > before {
             backoff.reset();
         }
+
         // The client of a bucket repeats a failed request itself.
         let is_temporary = match &error {
             Error::Connection(_) => true,
@@ -128,8 +130,10 @@ async fn fetch(source: &Source, remote: &RemoteFile, folder: &Folder) -> Result<
         if !is_temporary || backoff.failures() >= MAX_RETRIES {
             return Err(error);
         }
+
         backoff.wait().await;
     }
+
     let is_intact = remote.size.is_none_or(|size| size == received)
         && remote.digest.is_none_or(|digest| digest == hasher.finish());
     if is_intact { Ok(()) } else { Err(Error::Changed(remote.name.clone())) }

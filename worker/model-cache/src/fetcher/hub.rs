@@ -43,10 +43,12 @@ pub(super) async fn list(
             .map_err(|_| Error::Credentials { entry: "HF_TOKEN", problem: "is not a token" })?;
         headers.insert(AUTHORIZATION, value);
     }
+
     let web = Web::new(headers)?;
     let hub = remote.settings.get("HF_ENDPOINT").unwrap_or(DEFAULT_HUB).trim_end_matches('/');
     let revision = utf8_percent_encode(revision, ESCAPED_IN_SEGMENT).to_string();
     let mut url = format!("{hub}/api/models/{repository}/tree/{revision}?recursive=true");
+
     let mut files = Vec::new();
     for _ in 0..MAX_PAGES {
         let response = web.get(&url, 0).await?;
@@ -62,6 +64,7 @@ pub(super) async fn list(
                 name: entry.path,
             });
         }
+
         match next {
             _ if files.len() > MAX_FILES => break,
             // Only the query is taken, so that the token stays with the hub.
@@ -74,6 +77,7 @@ pub(super) async fn list(
             }
         }
     }
+
     Err(Error::TooManyFiles)
 }
 

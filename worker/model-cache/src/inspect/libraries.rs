@@ -70,6 +70,7 @@ impl Libraries {
             // These read the files of their earlier versions.
             Format::Onnx | Format::LightGbm | Format::Alibi => {}
         }
+
         Ok(found)
     }
 

@@ -72,6 +72,7 @@ impl Listener {
                 Err(_) => {}
             }
         }
+
         counts
     }
 

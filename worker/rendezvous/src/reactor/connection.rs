@@ -243,6 +243,7 @@ impl Connection {
                 Handshake::Refused => return Err(CloseReason::Refused(bytes.to_vec())),
             }
         }
+
         self.input.expected = ExpectedLength::default();
         while used < bytes.len() && self.output.is_none() {
             let bytes = &bytes[used..];
@@ -266,6 +267,7 @@ impl Connection {
                 }
             }
         }
+
         Ok(used)
     }
 

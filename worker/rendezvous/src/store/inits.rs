@@ -191,20 +191,24 @@ impl Inits {
                 }
             }
         };
+
         if is_new {
             self.last = SpaceId(self.last.0 + 1);
             self.rounds.push_back(Round::new(self.last));
         }
+
         let newest = self.rounds.back_mut().expect("a round was just made if there was none");
         newest.entered += 1;
         if by_key {
             newest.keys.insert(key.into());
         }
+
         newest.processes.extend(process);
         let space = newest.space;
         if let Some(process) = membership.process {
             self.latest.insert(process, space);
         }
+
         self.join(membership, space)
     }
 

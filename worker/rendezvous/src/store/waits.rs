@@ -132,6 +132,7 @@ impl Waits {
         if self.is_empty() {
             return;
         }
+
         let Some(keys) = self.by_key.get_mut(&space) else { return };
         let Some(waiters) = keys.get_mut(key) else { return };
         match wake {
@@ -157,6 +158,7 @@ impl Waits {
                 }
             }
         }
+
         if waiters.is_empty() {
             keys.remove(key);
         }

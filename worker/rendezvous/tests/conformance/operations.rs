@@ -218,21 +218,25 @@ fn queues_are_first_in_first_out_for_values_and_for_clients() {
     pusher.expect(&len, &word(0));
     pusher.expect(&push(b"A"), b"");
     pusher.expect(&push(b""), b"");
+
     pusher.expect(&len, &word(2));
     pusher.expect(&check(&[queue]), &[0]);
     pusher.expect(&pop, &[word(2), string(b"A")].concat());
     pusher.expect(&pop, &[word(1), string(b"")].concat());
     pusher.expect(&check(&[queue]), &[1]);
+
     let mut waiters: Vec<_> = (0..3).map(|_| fixture.client()).collect();
     for waiter in &mut waiters {
         waiter.expect(&wait(&[queue]), b"");
     }
+
     pusher.expect(&push(b"1"), b"");
     assert_eq!(waiters[0].read(1), STOP);
     waiters[1].expect_replies(b"");
     waiters[2].expect_replies(b"");
     pusher.expect(&push(b"2"), b"");
     assert_eq!(waiters[1].read(1), STOP);
+
     waiters[2].expect_replies(b"");
     pusher.expect(&set(queue, b"a value"), b"");
     assert_eq!(waiters[2].read(1), STOP);
@@ -264,10 +268,12 @@ fn limits_are_exact() {
     client.expect(&set(b"/v", &value), b"");
     client.expect(&get(b"/v"), &string(&value));
     client.expect(&check(&vec![&key[..]; 100]), &[0]);
+
     let max_keys = vec![&b"/v"[..]; 131_072];
     client.expect(&check(&max_keys), &[0]);
     let too_long = [&key[..], b"k"].concat();
     let too_much = [&value[..], b"x"].concat();
+
     let too_many = vec![&b"/v"[..]; 131_073];
     for (limit, size, request) in [
         (Limit::Key, 8_193, set(&too_long, b"v")),

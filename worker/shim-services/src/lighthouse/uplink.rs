@@ -66,6 +66,7 @@ impl Uplink<'_> {
         let mut chunk = vec![0; 32 << 10];
         let mut tick = tokio::time::interval(REPORT_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 read = stream.read(&mut chunk) => {
@@ -81,6 +82,7 @@ impl Uplink<'_> {
                 () = self.groups.changed.notified() => tick.reset(),
                 _ = tick.tick() => {}
             }
+
             self.reports += 1;
             let report = wire::LighthouseReport {
                 replica: Some(self.replica),
@@ -88,6 +90,7 @@ impl Uplink<'_> {
                 groups: self.groups.live(),
                 latest: unsent_latest.take(),
             };
+
             stream.write_all(&encode(&report)).await?;
         }
     }

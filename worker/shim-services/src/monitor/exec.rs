@@ -35,6 +35,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
     let mut signals: Vec<_> =
         FORWARDED_SIGNALS.into_iter().map(listen).collect::<io::Result<_>>()?;
     let mut resized = signal(SignalKind::window_change())?;
+
     let has_stdin = task.stdin || task.tty;
     let started = async {
         let engine = Engine::connect(&task.engine).await?;
@@ -46,6 +47,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
         let program = engine.exec(&task.container, &task.command, has_stdin, task.tty).await?;
         Ok::<_, Failure>((engine, program))
     };
+
     let (engine, mut program) = match started.await {
         Ok(started) => started,
         Err(failure) => {
@@ -53,6 +55,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
             return Ok(CANNOT_RUN);
         }
     };
+
     if task.tty {
         // The container has a terminal of its own. This one passes all input on unchanged.
         let mut modes = tcgetattr(io::stdin())?;
@@ -60,6 +63,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
         tcsetattr(io::stdin(), OptionalActions::Now, &modes)?;
         resize(&engine, &program).await;
     }
+
     let mut stdin = has_stdin.then(read_stdin);
     loop {
         tokio::select! {
@@ -86,6 +90,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
             Some(()) = resized.recv() => resize(&engine, &program).await,
         }
     }
+
     let code = timeout(ENGINE_TIMEOUT, async {
         loop {
             match engine.inspect_exec(&program).await {
@@ -94,6 +99,7 @@ async fn run_program(task: &ExecTask) -> io::Result<u8> {
             }
         }
     });
+
     Ok(u8::try_from(code.await.unwrap_or(137)).unwrap_or(CANNOT_RUN))
 }
 

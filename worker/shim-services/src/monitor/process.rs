@@ -33,6 +33,7 @@ impl<'a> Process<'a> {
             let Some(ContainerStatus::Running(number)) = engine.status(name).await? else {
                 return Ok(None);
             };
+
             let unusable = |error: std::io::Error| {
                 Failure::transient(format!("its process {number} cannot be watched: {error}"))
             };
@@ -43,10 +44,12 @@ impl<'a> Process<'a> {
                 Err(Errno::SRCH) => return Ok(None),
                 Err(error) => return Err(unusable(error.into())),
             };
+
             // The pid may already have been reused.
             if engine.status(name).await? != Some(ContainerStatus::Running(number)) {
                 continue;
             }
+
             let pidfd = Arc::new(pidfd);
             let ended = spawn_blocking({
                 let pidfd = Arc::clone(&pidfd);
@@ -55,6 +58,7 @@ impl<'a> Process<'a> {
                     while poll(&mut watched, None) == Err(Errno::INTR) {}
                 }
             });
+
             let memory = cgroup::memory_events(number).and_then(|path| File::open(path).ok());
             return Ok(Some(Self { engine, name, pid, pidfd, ended, memory }));
         }

@@ -16,6 +16,7 @@ pub(super) fn read(body: &[u8]) -> Result<Option<Value>, Vec<String>> {
     let Some(status) = status.as_object() else {
         return Err(vec!["trainerStatus: must be an object".into()]);
     };
+
     let mut errors = Vec::new();
     let mut parsed = Map::new();
     for (field, max) in [("progressPercentage", 100), ("estimatedRemainingSeconds", i32::MAX)] {
@@ -31,6 +32,7 @@ pub(super) fn read(body: &[u8]) -> Result<Option<Value>, Vec<String>> {
             )),
         }
     }
+
     match status.get("metrics").filter(|value| !value.is_null()).map(Value::as_array) {
         None => {}
         Some(Some(metrics)) if metrics.len() <= MAX_METRICS => {
@@ -47,6 +49,7 @@ pub(super) fn read(body: &[u8]) -> Result<Option<Value>, Vec<String>> {
             errors.push(format!("trainerStatus.metrics: must be a list of at most {MAX_METRICS}"));
         }
     }
+
     let time = status.get("lastUpdatedTime");
     match time.and_then(|time| time.as_str()?.parse::<jiff::Timestamp>().ok()) {
         // Truncate to seconds, as the API server does.
@@ -58,6 +61,7 @@ pub(super) fn read(body: &[u8]) -> Result<Option<Value>, Vec<String>> {
             errors.push("trainerStatus.lastUpdatedTime: Required value: a time of RFC 3339".into())
         }
     }
+
     if errors.is_empty() { Ok(Some(parsed.into())) } else { Err(errors) }
 }
 

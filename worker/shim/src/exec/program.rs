@@ -231,11 +231,13 @@ impl Program {
         let has_exited = self.end.is_some();
         self.stdout.read(has_exited);
         self.stderr.read(has_exited);
+
         let Some(connection) = connection else { return };
         if self.stdin_written != self.stdin_reported {
             self.stdin_reported = self.stdin_written;
             connection.send(Output::StdinTaken(self.stdin_written));
         }
+
         let mut progress = true;
         while progress && connection.has_room() {
             progress = false;
@@ -248,6 +250,7 @@ impl Program {
                 progress = true;
             }
         }
+
         if let Some(how) = &self.end
             && !self.end_sent
             && self.stdout.is_over()
@@ -280,6 +283,7 @@ impl Program {
                 Err(_) => self.stdin = None,
             }
         }
+
         if self.input_ended && !self.open.tty {
             self.stdin = None;
         } else if self.input_ended {

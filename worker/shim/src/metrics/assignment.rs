@@ -45,6 +45,7 @@ fn number(text: &str) -> Option<String> {
             return (!text[end..].starts_with(is_in_word)).then(|| text[..end].to_owned());
         }
     }
+
     let bytes = text.as_bytes();
     let digits = |from: usize| bytes.iter().skip(from).take_while(|b| b.is_ascii_digit()).count();
     let mut end = start + digits(start);
@@ -56,17 +57,20 @@ fn number(text: &str) -> Option<String> {
         }
         end += 4;
     }
+
     if bytes.get(end) == Some(&b'.') {
         end += 1 + digits(end + 1);
     }
     if !bytes[start..end].iter().any(u8::is_ascii_digit) {
         return None;
     }
+
     if matches!(bytes.get(end), Some(b'e' | b'E')) {
         let exponent = end + 1 + usize::from(matches!(bytes.get(end + 1), Some(b'+' | b'-')));
         if digits(exponent) > 0 {
             end = exponent + digits(exponent);
         }
     }
+
     Some(text[..end].replace(',', ""))
 }

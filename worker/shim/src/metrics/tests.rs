@@ -42,6 +42,7 @@ fn numbers_behind_names_are_found_as_katib_finds_them() {
     ] {
         assert_eq!(read(&["loss"], &[], &[line]), [format!("loss={value}")], "{line}");
     }
+
     for line in [
         "loss: 0.5",
         "loss=",
@@ -56,6 +57,7 @@ fn numbers_behind_names_are_found_as_katib_finds_them() {
     ] {
         assert!(read(&["loss"], &[], &[line]).is_empty(), "{line}");
     }
+
     let both = ["loss", "val/loss"];
     assert_eq!(read(&both, &[], &["loss=1 val/loss=2"]), ["loss=1", "val/loss=2"]);
 }

@@ -44,6 +44,7 @@ pub(super) fn directory(
             root.display()
         )));
     }
+
     let path = root.join(launch.spec.job.namespace.as_str()).join(claim);
     let is_new = !path.exists();
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
@@ -51,6 +52,7 @@ pub(super) fn directory(
         // The accounts of a namespace share its claims. Another one may have created this claim.
         let _ = fs::set_permissions(&path, Permissions::from_mode(0o2770));
     }
+
     created.map_err(|error| {
         Failure::transient(format!(
             "cannot create the directory {} of PersistentVolumeClaim {claim} on node {node}: \
@@ -58,6 +60,7 @@ pub(super) fn directory(
             path.display()
         ))
     })?;
+
     let notice = (!launch.spec.only_node && !is_shared(&path)).then(|| {
         format!(
             "PersistentVolumeClaim {claim} is {} on node {node}, on a file system that is not \
@@ -66,6 +69,7 @@ pub(super) fn directory(
             path.display()
         )
     });
+
     Ok((path, notice))
 }
 

@@ -59,6 +59,7 @@ pub(super) fn enter(
             NETWORK_FILES.contains(&path),
         )?);
     }
+
     for bind in binds {
         host_mounts.push(HostMount::open(
             bind.source.as_ref(),
@@ -66,6 +67,7 @@ pub(super) fn enter(
             bind.read_only,
         )?);
     }
+
     let root = backing.join("root");
     match mounted {
         // A user namespace cannot make an inherited mount its root, only a copy of it.
@@ -74,6 +76,7 @@ pub(super) fn enter(
             .map_err(|error| Failure::transient(format!("cannot mount the image: {error}")))?,
         None => overlay(image, &root, backing, MsFlags::empty())?,
     }
+
     let replaced = mount_proc(&root).and_then(|()| MountTable::in_new_root(&root, backing));
     let mut table = replaced.map_err(|error| {
         Failure::transient(format!("the image cannot become the container's root: {error}"))
@@ -82,6 +85,7 @@ pub(super) fn enter(
         // If this fails, the program that needs the directory reports it.
         let _ = fs::create_dir_all(Path::new("/").join(volume));
     }
+
     // The submit directory must not hide a directory of the image.
     host_mounts.extend(submitted.filter(|host_mount| !host_mount.target.exists()));
     for host_mount in &host_mounts {
@@ -99,6 +103,7 @@ pub(super) fn enter(
             ..failure
         })?;
     }
+
     Ok(table)
 }
 
@@ -129,6 +134,7 @@ pub(crate) fn overlay(
     for folder in [root, &upper, &work, &empty] {
         fs::create_dir_all(folder).map_err(|error| failed("cannot create a directory", &error))?;
     }
+
     // Pass the layers by descriptor: the kernel accepts only one page of options, and no colons in
     // paths.
     let open =
@@ -140,6 +146,7 @@ pub(crate) fn overlay(
         [] => name(&empty),
         layers => layers.iter().map(name).collect::<Vec<_>>().join(":"),
     };
+
     let attempt = || {
         let upper = File::open(&upper)?;
         let work = File::open(&work)?;
@@ -151,6 +158,7 @@ pub(crate) fn overlay(
         let kind = Some("overlay");
         mount(kind, root, kind, flags, Some(options.as_str())).map_err(io::Error::from)
     };
+
     let Err(first) = attempt() else { return Ok(()) };
     // Some file systems cannot be an upper layer, such as the overlay of the agent's own container.
     // A tmpfs can.
@@ -160,6 +168,7 @@ pub(crate) fn overlay(
         [root, &upper, &work].into_iter().try_for_each(fs::create_dir_all)?;
         attempt()
     });
+
     retried.map_err(|_| {
         failed(
             "the kernel cannot mount the image with overlayfs; name a container engine with \

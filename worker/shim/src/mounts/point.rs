@@ -52,6 +52,7 @@ pub(super) fn find(path: &Path, directory: bool) -> Result<Result<PathBuf, Missi
             "the path must be absolute, must not be / itself, and must not contain '..'",
         ));
     }
+
     for ancestor in path.ancestors() {
         let real = match fs::canonicalize(ancestor) {
             Ok(real) => real,
@@ -68,6 +69,7 @@ pub(super) fn find(path: &Path, directory: bool) -> Result<Result<PathBuf, Missi
                 return Err(Failure::permanent(format!("{}: {error}", ancestor.display())));
             }
         };
+
         let rest = path.strip_prefix(ancestor).unwrap_or(Path::new(""));
         let is_directory = real.is_dir();
         if rest.as_os_str().is_empty() {
@@ -81,11 +83,13 @@ pub(super) fn find(path: &Path, directory: bool) -> Result<Result<PathBuf, Missi
                 }
             };
         }
+
         if !is_directory {
             return Err(Failure::permanent(format!("{} is not a directory", real.display())));
         }
         return Ok(Err(Missing { parent: real, rest: rest.to_owned() }));
     }
+
     Err(Failure::transient("the root directory cannot be read"))
 }
 

@@ -76,6 +76,7 @@ impl Scratch {
             let source = &open(own).map_err(|error| failed(own, &error))?;
             table.bind(log_path, &Bind { source, own: true, read_only: false })?;
         }
+
         if self.has_own_tmp {
             self.cover(TMP_DIR, &folder.join("tmp"), &mut table)?;
         }
@@ -86,6 +87,7 @@ impl Scratch {
                 &Bind { source: &own, own: true, read_only: false },
             )?;
         }
+
         // The notices are dropped: a private view of these directories is intended.
         table.finish()?;
         if self.has_own_memory && mentioned_entries(SHARED_MEMORY, &self.launch_text).is_empty() {
@@ -93,6 +95,7 @@ impl Scratch {
             mount(Some("muster"), SHARED_MEMORY, Some("tmpfs"), flags, Some("mode=1777"))
                 .map_err(|error| Failure::transient(format!("{SHARED_MEMORY}: {error}")))?;
         }
+
         Ok(())
     }
 

@@ -30,6 +30,7 @@ pub(super) fn open(root: &Path, sub_path: &str, may_create: bool) -> Result<Owne
     let mut current =
         open_path(root, flags, Mode::empty()).map_err(|errno| failed(Path::new(""), errno))?;
     let top = current.try_clone().map_err(|error| Error::Open(root.into(), error))?;
+
     let mut walked = PathBuf::new();
     for component in Path::new(sub_path).components() {
         let name = match component {
@@ -38,6 +39,7 @@ pub(super) fn open(root: &Path, sub_path: &str, may_create: bool) -> Result<Owne
             _ => return Err(Error::Escapes),
         };
         walked.push(name);
+
         // Resolve from the root each time, so that a link may point anywhere in the volume.
         let step = || {
             openat2(
@@ -48,6 +50,7 @@ pub(super) fn open(root: &Path, sub_path: &str, may_create: bool) -> Result<Owne
                 ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
             )
         };
+
         current = match step() {
             Err(Errno::NOENT) if may_create => {
                 create_directory(&current, name).map_err(|errno| failed(&walked, errno))?;
@@ -57,6 +60,7 @@ pub(super) fn open(root: &Path, sub_path: &str, may_create: bool) -> Result<Owne
         }
         .map_err(|errno| failed(&walked, errno))?;
     }
+
     Ok(current)
 }
 

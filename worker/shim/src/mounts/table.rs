@@ -117,6 +117,7 @@ impl MountTable {
                 ))
             })?;
         }
+
         let failed = |error: io::Error| {
             Failure::transient(format!("cannot create the mount point: {error}"))
         };
@@ -126,6 +127,7 @@ impl MountTable {
             outermost.get_or_insert_with(|| created.to_owned());
         });
         let target = created.map_err(failed)?;
+
         // As in a container, the program may write next to the mount. A mount of its own keeps the
         // new directory writable when the cover becomes read-only.
         let is_in_cover =
@@ -135,6 +137,7 @@ impl MountTable {
                 .and_then(|source| bind_fd(&source, &outermost))
                 .map_err(|error| failed(error.into()))?;
         }
+
         Ok(target)
     }
 
@@ -170,10 +173,12 @@ impl MountTable {
         for name in names {
             copy_entry(&original, &fresh, &name, directory)?;
         }
+
         self.open.insert(directory.to_owned());
         let mode = rustix::fs::fstat(&original).map_err(errno)?.st_mode;
         let shown = directory.display();
         let wanted = missing.path();
+
         let effect = if mode & STICKY_FOR_ALL == STICKY_FOR_ALL {
             "files that the replica creates there are deleted with it"
         } else {
@@ -184,12 +189,14 @@ impl MountTable {
             }
             "the replica cannot create files directly in it"
         };
+
         self.notices.push(format!(
             "{} does not exist on this node and was created for this replica only, which therefore \
              has its own view of {shown}: {effect}; create {} on the node to avoid this",
             wanted.display(),
             wanted.display()
         ));
+
         Ok(())
     }
 

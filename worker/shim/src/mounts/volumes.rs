@@ -102,14 +102,17 @@ impl Volumes {
                     return Err(Failure::permanent(format!("volume {name} has not been fetched")));
                 }
             };
+
             if matches!(root, Root::Host(_))
                 && launch.spec.role.pod.options().is_copy_on_write(&volume.name)
             {
                 let changes = directory.join(index.to_string());
                 volumes.copy_on_write.insert(volume.name.clone(), changes);
             }
+
             volumes.roots.insert(volume.name.clone(), root);
         }
+
         Ok(volumes)
     }
 
@@ -237,6 +240,7 @@ fn check_host(name: &str, path: &Path, kind: HostPathKind) -> Result<(), Failure
         fail(format!("does not exist on this node{advice}"))
             .map_err(|failure| Failure { cause: Some(cause), ..failure })
     };
+
     let create = |created: io::Result<()>| match created {
         Ok(()) => Ok(()),
         Err(error) => fail(format!("cannot be created: {error}")),

@@ -97,6 +97,7 @@ fn install_filter() -> io::Result<OwnedFd> {
         instruction(RETURN, libc::SECCOMP_RET_ALLOW),
         instruction(RETURN, libc::SECCOMP_RET_USER_NOTIF),
     ];
+
     let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     let install = |flags: libc::c_ulong| {
         // SAFETY: the kernel reads the program, which outlives the call.
@@ -114,6 +115,7 @@ fn install_filter() -> io::Result<OwnedFd> {
         // SAFETY: the call has returned a new descriptor, which nothing else owns.
         Ok(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) })
     };
+
     // Without `SPEC_ALLOW`, older kernels would slow the replica down with mitigations.
     let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
     // From Linux 5.19 on, signals can be kept from interrupting a call that is being performed.
@@ -127,20 +129,24 @@ fn serve(listener: &Arc<OwnedFd>, handle: impl Fn(Call)) {
         if watched[0].revents().contains(PollFlags::HUP) {
             return;
         }
+
         // SAFETY: the structure has only numbers, and the kernel requires it to be zeroed.
         let mut notification: libc::seccomp_notif = unsafe { std::mem::zeroed() };
         // SAFETY: the request writes one `seccomp_notif`.
         let result = unsafe {
             libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut notification)
         };
+
         // It fails if the caller was killed meanwhile.
         if result != 0 {
             continue;
         }
+
         let [descriptor, pointer, length, ..] = notification.data.args;
         let length = length as u32 as usize;
         let is_bind = i64::from(notification.data.nr) == libc::SYS_bind;
         let operation = if is_bind { Operation::Bind } else { Operation::Connect };
+
         let mut reply = Reply { listener: Arc::clone(listener), id: notification.id, errno: None };
         match read_address(notification.pid, pointer, length) {
             Ok(Some(address)) => {

@@ -85,6 +85,7 @@ unsafe fn run_init(mounts: &[RawFd], error_write: RawFd) -> ! {
     let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
     let at = c"/proc".as_ptr();
     let proc = c"proc".as_ptr();
+
     // SAFETY: the calls take numbers, static texts, and one buffer on the stack.
     unsafe {
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
@@ -93,6 +94,7 @@ unsafe fn run_init(mounts: &[RawFd], error_write: RawFd) -> ! {
         if libc::getppid() != 0 {
             libc::_exit(1);
         }
+
         libc::setsid();
         // Let the kernel reap exited orphans.
         libc::signal(libc::SIGCHLD, libc::SIG_IGN);
@@ -105,6 +107,7 @@ unsafe fn run_init(mounts: &[RawFd], error_write: RawFd) -> ! {
                 libc::_exit(1);
             }
         }
+
         libc::syscall(libc::SYS_close_range, 0u32, u32::MAX, 0u32);
         loop {
             libc::pause();

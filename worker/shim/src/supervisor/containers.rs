@@ -78,6 +78,7 @@ impl Supervisor {
         // The files of the job's kind are mounted at their own paths.
         let mut environment = launch::compose(&inputs(&self.launch, container, process, ""))?;
         let (command, args) = launch::command_and_args(spec, &environment)?;
+
         let (mut binds, memory) =
             self.namespaces.volumes().for_engine(&self.launch.spec.role.pod, spec)?;
         if process.opened.is_some() {
@@ -95,6 +96,7 @@ impl Supervisor {
                 environment.push((name.to_owned(), value));
             }
         }
+
         training::announce(&mut environment, container.plan, &self.directory.join(TRAINING_DIR));
         hosts::set_hostname(&mut environment, &self.launch, true);
         if spec.name == self.launch.spec.role.pod.main_container().name {
@@ -104,12 +106,14 @@ impl Supervisor {
             let target = termination_log::path(&self.launch).to_owned();
             binds.push(Bind { source: path_to_string(&file), target, read_only: false });
         }
+
         binds.push(training::bind(&self.directory));
         binds.extend(self.launch.reports.iter().map(|reports| Bind {
             source: reports.folder.clone(),
             target: reports.folder.clone(),
             read_only: true,
         }));
+
         if !spec.mounts.iter().any(|mount| mount.path == hosts::HOSTS_PATH) {
             let replica_hosts = self.directory.join(HOSTS_FILE);
             // The machine's own file must not be changed.
@@ -118,6 +122,7 @@ impl Supervisor {
                 if read_only { hosts::HOSTS_PATH.into() } else { path_to_string(&replica_hosts) };
             binds.push(Bind { source, target: hosts::HOSTS_PATH.into(), read_only });
         }
+
         let replica = self.directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let job = &self.launch.spec.job;
         let label = |name: &str, value: &dyn std::fmt::Display| {

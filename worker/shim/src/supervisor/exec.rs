@@ -45,10 +45,12 @@ impl Supervisor {
                 },
             )?,
         };
+
         let index = first + position;
         if open.command.is_empty() {
             return Err(StartError::NoCommand);
         }
+
         let terminal = open.tty.then(|| terminal(open.size)).transpose();
         let terminal = terminal.map_err(StartError::Terminal)?;
         let input = match &terminal {
@@ -56,11 +58,13 @@ impl Supervisor {
             None if open.stdin => Input::Pipe,
             None => Input::Nothing,
         };
+
         let started = match self.launch.containers[index].engine.clone() {
             Some(engine) => self.run_in_container(index, engine, open, input)?,
             None => self.run_in_process(index, open, input)?,
         };
         self.children.add(started.pid, Role::Exec, index);
+
         let streams = match terminal {
             Some((master, _)) => Streams::Terminal(master),
             None => Streams::Pipes {
@@ -69,6 +73,7 @@ impl Supervisor {
                 stderr: started.stderr,
             },
         };
+
         Ok((started.pid, streams))
     }
 
@@ -83,6 +88,7 @@ impl Supervisor {
         if open.tty {
             defaults.push(("TERM", "xterm".into()));
         }
+
         if open.own_tmp {
             // Daemons of one MPI job on the same machine would mix up their temporary files.
             let folder = match self.launch.containers[index].image {
@@ -98,6 +104,7 @@ impl Supervisor {
             defaults.push(("OMPI_MCA_btl_vader_backing_directory", folder.clone()));
             defaults.push(("TMPDIR", folder));
         }
+
         let command = Command { argv: &open.command, defaults };
         let process = ProcessContext { opened: self.opened.as_ref(), local_rank: 0 };
         let container = self.container(index);
@@ -109,6 +116,7 @@ impl Supervisor {
             process,
             command,
         )?;
+
         let started = self.spawn(index, &program, input);
         let name = &self.container(index).spec.name;
         let origin = self.launch.spec.role.pod.options().origin();

@@ -76,6 +76,7 @@ impl Supervisor {
             self.probing = Probing::default();
             return;
         }
+
         let now = Instant::now();
         for (pid, command) in &mut self.probing.commands {
             if !command.overdue && now >= command.until {
@@ -83,6 +84,7 @@ impl Supervisor {
                 kill_group(*pid);
             }
         }
+
         let terminating = std::mem::take(&mut self.probing.terminating);
         for (container, at) in terminating {
             if now >= at {
@@ -94,6 +96,7 @@ impl Supervisor {
                 self.probing.terminating.push((container, at));
             }
         }
+
         let at = since_boot();
         let due = self.probing.health.iter_mut();
         let due: Vec<(usize, ProbeKind)> = due
@@ -101,6 +104,7 @@ impl Supervisor {
                 health.due(at).into_iter().map(move |kind| (*container, kind))
             })
             .collect();
+
         for (container, kind) in due {
             if let Err(error) = self.start_probe(container, kind) {
                 self.handle_probe_result(container, kind, Err(error));
@@ -117,6 +121,7 @@ impl Supervisor {
         let node_address = self.launch.node.address.clone();
         let timeout = Duration::from_millis(probe.timeout.0);
         let until = Instant::now() + timeout;
+
         let spawned = match probe.check {
             Check::Exec { command } => match &self.launch.containers[container].engine {
                 Some(engine) => {
@@ -147,6 +152,7 @@ impl Supervisor {
                 );
             }),
         };
+
         Ok(spawned?)
     }
 
@@ -256,6 +262,7 @@ impl Supervisor {
             }
             (Outcome::Unchanged, _) | (_, Ok(())) => {}
         }
+
         let ready =
             self.phase == Phase::Running && self.probing.health.values().all(Health::is_ready);
         if ready != self.probing.ready {

@@ -38,16 +38,19 @@ impl Supervisor {
                 Err(failure) => return self.fail(failure),
             }
         }
+
         let signals = self.launch.containers.iter().enumerate().filter_map(|(index, plan)| {
             Some((index, parse_signal(plan.image.as_ref()?.stop_signal.as_deref()?)?))
         });
         self.children.stop_signals = signals.collect();
+
         let command = &self.launch.spec.role.pod.main_container().command;
         if let Err(error) = self.training.listen(&self.directory, command) {
             return self.fail(Failure::transient(format!(
                 "cannot create the socket for checkpoints: {error}"
             )));
         }
+
         let metrics_listener = self.start_metrics();
         self.output.last_output = self.launch.spec.role.pod.is_service().then(Default::default);
         let namespaces = self.make_namespaces();
@@ -57,6 +60,7 @@ impl Supervisor {
         {
             return self.fail(Failure::transient(format!("cannot drop privileges: {error}")));
         }
+
         match namespaces {
             Ok(namespaces) => {
                 if let Some(processes) = &namespaces.pid_namespace {
@@ -66,12 +70,14 @@ impl Supervisor {
             }
             Err(failure) => return self.fail(failure),
         }
+
         for notice in std::mem::take(&mut self.namespaces.notices) {
             self.control.notice(notice);
         }
         if let Some(listener) = metrics_listener {
             self.serve_metrics(listener);
         }
+
         if self
             .launch
             .spec
@@ -90,6 +96,7 @@ impl Supervisor {
                 }
             }
         }
+
         if let Err(error) = self.serve_lighthouse() {
             return self.fail(Failure::transient(format!("cannot serve the lighthouse: {error}")));
         }
@@ -110,6 +117,7 @@ impl Supervisor {
             let gpus = self.launch.gpus();
             mounts::number_cards(&mut self.launch, &gpus);
         }
+
         program::expand_mounts(&mut self.launch)?;
         let has_images = self.launch.containers.iter().any(|plan| plan.image.is_some());
         let library_path = launch::value_of(&self.launch.node.host, LIBRARY_PATH);
@@ -118,6 +126,7 @@ impl Supervisor {
         let mut tools = if has_images { self.tools_for_images()? } else { Vec::new() };
         tools.extend(self.prepare_endpoint()?);
         tools.extend(driver.iter().flat_map(Driver::binds));
+
         let launch = &self.launch;
         let directory = self.directory.as_path();
         let files = files::prepare(launch, directory)?;
@@ -127,12 +136,14 @@ impl Supervisor {
             target: target.display().to_string(),
             read_only: true,
         });
+
         let common = CommonMounts {
             scratch: Some(Scratch::of(launch, directory)),
             hosts: hosts::prepare(launch, directory, self.metrics_address)?,
             for_images: tools.into_iter().chain(folders).collect(),
             files,
         };
+
         let mut namespaces = Namespaces::create(launch, directory, &common)?;
         let hosts_error = namespaces
             .hosts_error
@@ -141,17 +152,20 @@ impl Supervisor {
         let files_error = namespaces.files_error.take().zip(common.files.as_ref());
         let files_error =
             files_error.and_then(|(reason, files)| files::missing_notice(files, launch, &reason));
+
         namespaces.notices.extend(
             hosts_error
                 .into_iter()
                 .chain(files_error)
                 .chain(image::security_context_notice(launch)),
         );
+
         if let Some(driver) = &driver {
             self.install_driver(driver, &namespaces).map_err(|error| {
                 Failure::transient(format!("cannot enter the mount namespace: {error}"))
             })?;
         }
+
         Ok(namespaces)
     }
 
@@ -289,12 +303,14 @@ impl Supervisor {
         files::write(&self.launch, main, context, &self.directory.join(WORK_DIR), are_mounted)?;
         hosts::write_names(&self.launch, &self.directory, context, self.metrics_address)?;
         self.close_other_gpus()?;
+
         // From now on the program may bind the port.
         self.free_port = None;
         self.make_ports_private()?;
         let pod = &self.launch.spec.role.pod;
         let first = pod.init_containers.len();
         let main = pod.main;
+
         let count = pod.containers.len();
         for index in 0..count {
             let collector = self.launch.spec.role.pod.options().metrics_collector();
@@ -310,6 +326,7 @@ impl Supervisor {
                 self.start_process(first + index, role, process)?;
             }
         }
+
         Ok(())
     }
 

@@ -201,6 +201,7 @@ impl Supervisor {
         if self.phase == Phase::Exited {
             return;
         }
+
         self.phase = Phase::Exited;
         // Accept an agent that has just connected, so that it gets all reports. Its orders no
         // longer apply.
@@ -208,16 +209,19 @@ impl Supervisor {
         self.handle_events();
         self.send_progress(true);
         self.finish_training();
+
         let metrics = self.metrics.as_mut().map(|collector| &mut collector.metrics);
         if let Some(notice) = self.output.finish(metrics) {
             self.control.notice(notice);
         }
+
         let metrics = self.finish_metrics();
         let outputs = self.collect_outputs();
         self.execs.finish();
         if let Some(store) = self.store.take() {
             store.close();
         }
+
         // Only a main process that hangs in the kernel has no status.
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let has_failed = !status.is_success() && !self.stop_requested;
@@ -227,6 +231,7 @@ impl Supervisor {
             })
             .or(self.output.exception.take().filter(|_| has_failed))
             .or_else(|| self.metrics.as_ref()?.metrics.telling_line(has_failed));
+
         let exit = Exit { status, after_stop: self.stop_requested, message };
         let record = ExitRecord { exit: exit.clone(), metrics, outputs };
         let mut written = record::write(&self.directory, EXIT_FILE, &record);
@@ -234,12 +239,14 @@ impl Supervisor {
         if let Err(error) = &written {
             log_error(format_args!("cannot write how the replica ended ({exit:?}): {error}"));
         }
+
         // If the disk is full, only the shim knows the status. It keeps running and reports it to
         // every agent that connects.
         if written.is_err() {
             // The replica's own files may have filled the disk.
             let _ = fs::remove_dir_all(self.directory.join(MOUNTS_DIR));
         }
+
         while written.is_err() && self.directory.exists() {
             let mut watched: Vec<PollFd<'_>> = self
                 .control

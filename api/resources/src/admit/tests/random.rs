@@ -46,6 +46,7 @@ fn full() -> Value {
         "activeDeadlineSeconds": 1, "suspend": true, "managedBy": "kubeflow.org/training-operator",
         "schedulingPolicy": {"queue": "q"},
     });
+
     let file = json!({"name": "b", "hostPath": {"path": "/b", "type": "File"}});
     let cores = json!({"resourceFieldRef": {"resource": "limits.cpu", "divisor": "1m"}});
     with(

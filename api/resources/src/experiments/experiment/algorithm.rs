@@ -38,6 +38,7 @@ pub(super) fn check(
             }
         }
     }
+
     let stopping = spec.field("earlyStopping");
     if stopping.is_set()
         && is_named(&stopping, findings)

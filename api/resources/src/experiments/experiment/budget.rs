@@ -15,11 +15,13 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) {
     if failed.int().is_some_and(|count| count < 0) {
         findings.invalid(failed.path(), failed.int(), "should not be less than 0");
     }
+
     for count in [&max_trials, &parallel] {
         if count.int().is_some_and(|count| count <= 0) {
             findings.invalid(count.path(), count.int(), "must be greater than 0");
         }
     }
+
     if let Some(limit) = max_trials.int().filter(|limit| *limit > 0) {
         for count in [&failed, &parallel] {
             if count.int().is_some_and(|count| count > limit) {
@@ -28,6 +30,7 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) {
             }
         }
     }
+
     // Otherwise the experiment would run without a budget.
     let is_mistyped = |name: &&str| {
         let name = name.to_ascii_lowercase();
@@ -39,6 +42,7 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) {
     {
         findings.error(spec.field(name).path(), Problem::Unknown, "did you mean maxTrialCount?");
     }
+
     let policy = spec.field("resumePolicy");
     if let Some(text) = policy.nonempty().filter(|text| !POLICIES.contains(text)) {
         findings.not_supported(policy.path(), text, &POLICIES);
@@ -58,11 +62,13 @@ pub(super) fn check_change(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings:
     if fields.is_empty() {
         return;
     }
+
     for name in fields.iter().filter(|name| !EDITABLE.contains(&&***name)) {
         let advice = "only spec.parallelTrialCount, spec.maxTrialCount and \
             spec.maxFailedTrialCount are editable";
         findings.forbidden(after.field(name).path(), advice);
     }
+
     let holds = |kind: &str| {
         let mut conditions = status.field("conditions").items();
         conditions.find(|condition| {
@@ -70,6 +76,7 @@ pub(super) fn check_change(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings:
                 && condition.field("status").text() == Some("True")
         })
     };
+
     let succeeded = holds("Succeeded");
     let is_used_up = succeeded.as_ref().is_some_and(|condition| {
         condition.field("reason").text() == Some("ExperimentMaxTrialsReached")
@@ -82,6 +89,7 @@ pub(super) fn check_change(old: &JsonCursor<'_>, new: &JsonCursor<'_>, findings:
                       FromVolume, when experiment is completed";
         findings.invalid(policy.path(), policy.value().cloned().unwrap_or(Value::Null), advice);
     }
+
     let max_trials = after.field("maxTrialCount");
     let trials = status.field("trials").int().unwrap_or(0);
     if let Some(count) = max_trials.int().filter(|count| *count <= trials) {

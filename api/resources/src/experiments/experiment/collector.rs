@@ -56,6 +56,7 @@ pub(super) fn check(spec: &JsonCursor<'_>, context: &AdmitContext, findings: &mu
                     "must be a positive integer value for metrics collector kind: PrometheusMetric",
                 );
             }
+
             if !path.text().is_some_and(|path| path.starts_with('/')) {
                 findings.invalid(
                     path.path(),
@@ -81,6 +82,7 @@ pub(super) fn check(spec: &JsonCursor<'_>, context: &AdmitContext, findings: &mu
         }
         other => findings.not_supported(kind.path(), other, &KINDS),
     }
+
     warn_of_unused(spec, findings);
     for format in source.field("filter").field("metricsFormat").items() {
         let Some(text) = format.text() else { continue };

@@ -13,6 +13,7 @@ pub(super) fn fill(experiment: &mut Value) {
     let Some(spec) = experiment.get_mut("spec").and_then(Value::as_object_mut) else { return };
     set(spec, "parallelTrialCount", || 3.into());
     set(spec, "resumePolicy", || "Never".into());
+
     for parameter in spec.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten()
     {
         if let Some(space) = parameter.get_mut("feasibleSpace").and_then(Value::as_object_mut) {
@@ -27,10 +28,12 @@ pub(super) fn fill(experiment: &mut Value) {
             set(space, "distribution", || "uniform".into());
         }
     }
+
     if let Some(objective) = spec.get_mut("objective").and_then(Value::as_object_mut) {
         extra_objectives.iter().for_each(|extra| add_objective_metric(objective, extra));
         strategies(objective);
     }
+
     set(spec, "metricsCollectorSpec", || json!({}));
     if let Some(collector) = spec.get_mut("metricsCollectorSpec").and_then(Value::as_object_mut) {
         metrics(collector);

@@ -25,6 +25,7 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) -> BTreeSet<
         ),
         _ => {}
     }
+
     let mut names = BTreeSet::new();
     let mut invalid_names = BTreeSet::new();
     for parameter in parameters.items() {
@@ -37,6 +38,7 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) -> BTreeSet<
             }
             Some(_) => {}
         }
+
         check_parameter(&parameter, findings);
         // The schema has reported the fields that are not strings.
         let space = parameter.field("feasibleSpace");
@@ -48,12 +50,14 @@ pub(super) fn check(spec: &JsonCursor<'_>, findings: &mut Findings) -> BTreeSet<
             invalid_names.insert(name.text().unwrap_or_default().to_owned());
         }
     }
+
     for operation in nas.field("operations").items() {
         operation
             .field("parameters")
             .items()
             .for_each(|parameter| check_parameter(&parameter, findings));
     }
+
     invalid_names
 }
 
@@ -111,6 +115,7 @@ fn check_range(kind: &str, space: &JsonCursor<'_>, findings: &mut Findings) {
         let advice = format!("feasibleSpace.list is not supported for parameterType: {kind}");
         findings.forbidden(list.path(), advice);
     }
+
     let mut number = |name: &str| {
         let node = space.field(name);
         let text = node.nonempty()?;
@@ -122,6 +127,7 @@ fn check_range(kind: &str, space: &JsonCursor<'_>, findings: &mut Findings) {
         }
         value
     };
+
     let min = number("min");
     let max = number("max");
     let step = number("step");
@@ -135,16 +141,19 @@ fn check_range(kind: &str, space: &JsonCursor<'_>, findings: &mut Findings) {
             findings.required(bound.path(), advice);
         }
     }
+
     if let (Some(least), Some(greatest)) = (min, max)
         && least > greatest
     {
         let max = space.field("max");
         findings.invalid(max.path(), max.text(), "must not be less than feasibleSpace.min");
     }
+
     if step.is_some_and(|step| step <= 0.0) {
         let step = space.field("step");
         findings.invalid(step.path(), step.text(), "must be greater than 0");
     }
+
     let distribution = space.field("distribution");
     let is_log = distribution.text().is_some_and(|text| text.starts_with("log"));
     if is_log && min.is_some_and(|least| least <= 0.0) {

@@ -20,11 +20,13 @@ pub(super) fn check(experiment: &JsonCursor<'_>, context: &AdmitContext, finding
     if !template.is_set() {
         return findings.required(template.path(), missing_template_advice(&spec));
     }
+
     let primary = template.field("primaryContainerName");
     if primary.nonempty().is_none() {
         findings
             .required(primary.path(), "must be specified: the container that reports the metrics");
     }
+
     for name in ["successCondition", "failureCondition"] {
         let condition = template.field(name);
         if condition.nonempty().is_none() {
@@ -32,10 +34,12 @@ pub(super) fn check(experiment: &JsonCursor<'_>, context: &AdmitContext, finding
             findings.required(condition.path(), advice);
         }
     }
+
     if !template.field("trialParameters").is_set() {
         let advice = "must be specified; each names a parameter for the template";
         findings.required(template.field("trialParameters").path(), advice);
     }
+
     let job = template.field("trialSpec");
     let config_map = template.field("configMap");
     match (job.value(), config_map.is_set()) {
@@ -61,6 +65,7 @@ pub(super) fn check(experiment: &JsonCursor<'_>, context: &AdmitContext, finding
         }
         (Some(_), false) => {}
     }
+
     // The text in a ConfigMap may come later; it is checked when the first trial is made.
     let text = job.value().map(TemplateText::Inline);
     let parameters = trial_parameters(&spec, text, findings);
@@ -99,6 +104,7 @@ fn trial_parameters(
         .items()
         .filter_map(|parameter| parameter.field("name").text())
         .collect();
+
     let used = template.map(|template| template.names());
     let mut names = BTreeSet::new();
     let mut references = BTreeSet::new();
@@ -112,16 +118,19 @@ fn trial_parameters(
             findings.required(empty.path(), "name and reference must be specified");
             continue;
         };
+
         if name_text.contains(['{', '}']) {
             findings.invalid(name.path(), name_text, "name must not contain '{' or '}'");
         }
         if !names.insert(name_text) {
             findings.duplicate(name.path(), name_text, "each parameter needs a name of its own");
         }
+
         if !references.insert(reference_text) {
             let advice = "each is referred to once; use its placeholder several times instead";
             findings.duplicate(reference.path(), reference_text, advice);
         }
+
         // An architecture search has no `spec.parameters` and uses its own names.
         let is_known = known.is_empty() || known.contains(&reference_text);
         if !is_metadata_reference(reference_text) && !is_known {
@@ -131,6 +140,7 @@ fn trial_parameters(
             );
             findings.invalid(reference.path(), reference_text, advice);
         }
+
         if used.as_ref().is_some_and(|used| !used.contains(name_text)) {
             let advice = format!(
                 "spec.trialTemplate does not use it; write ${{trialParameters.{name_text}}} where \
@@ -138,15 +148,18 @@ fn trial_parameters(
             );
             findings.invalid(name.path(), name_text, advice);
         }
+
         let name = name_text.to_owned();
         let reference = reference_text.to_owned();
         found.push(TrialParameter { name, reference });
     }
+
     for name in used.iter().flatten().filter(|name| !names.contains(&&***name)) {
         let advice =
             format!("spec.trialTemplate uses ${{trialParameters.{name}}}, which is not defined");
         findings.invalid(entries.path(), name.as_str(), advice);
     }
+
     for parameter in spec.field("parameters").items().filter(|_| entries.is_set()) {
         let name = parameter.field("name");
         if let Some(text) = name.nonempty().filter(|text| !references.contains(text)) {
@@ -155,6 +168,7 @@ fn trial_parameters(
             findings.invalid(name.path(), text, advice);
         }
     }
+
     found
 }
 
@@ -176,6 +190,7 @@ fn check_job(
             findings.forbidden(&path.field("metadata").field(field), advice);
         }
     }
+
     let text = |node: JsonCursor<'_>| node.text().unwrap_or_default().to_owned();
     let given = experiment.field("metadata");
     let namespace = text(given.field("namespace"));
@@ -188,6 +203,7 @@ fn check_job(
         Ok(job) => job,
         Err(error) => return findings.invalid(&path, Value::Null, error.to_string()),
     };
+
     let resource = match Resource::of_manifest(&job) {
         Ok(resource) if resource.is_job() => resource,
         _ => {
@@ -199,6 +215,7 @@ fn check_job(
             return findings.invalid(&path.field("kind"), template["kind"].clone(), advice);
         }
     };
+
     let rebase = |found: FieldPath| found.within(&path);
     match resource.admit(&job, context) {
         Ok(Admission::Job(job)) => {
@@ -216,6 +233,7 @@ fn check_job(
                 );
                 findings.invalid(primary.path(), name, advice);
             }
+
             check_primary(&spec, &job, findings);
             findings.absorb(Findings::of(Vec::new(), job.warnings), rebase);
         }

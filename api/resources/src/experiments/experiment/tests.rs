@@ -198,6 +198,7 @@ fn each_rule_names_its_field() {
         });
         assert!(is_there, "{field} = {value}: {errors:#?}");
     }
+
     assert_eq!(errors(&[]), [""; 0]);
 }
 
@@ -237,6 +238,7 @@ fn only_the_budget_can_change_and_an_end_is_one_unless_the_policy_says_otherwise
             Err(other) => panic!("{other}"),
         }
     };
+
     let more = ("spec.maxTrialCount", json!(20));
     let reached = "ExperimentMaxTrialsReached";
     assert_eq!(change("Never", "", std::slice::from_ref(&more)), [""; 0]);
@@ -254,6 +256,7 @@ fn only_the_budget_can_change_and_an_end_is_one_unless_the_policy_says_otherwise
         change("FromVolume", "ExperimentFailed", std::slice::from_ref(&more)),
         ["spec.resumePolicy"]
     );
+
     let other = ("spec.algorithm.algorithmName", json!("sobol"));
     assert_eq!(change("Never", "", &[more, other]), ["spec.algorithm"]);
     let label = ("metadata.labels", json!({"a": "b"}));

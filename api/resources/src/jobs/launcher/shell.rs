@@ -85,6 +85,7 @@ impl Scanner<'_> {
                 c => self.push(c),
             }
         }
+
         self.end_command();
     }
 

@@ -128,6 +128,7 @@ fn a_rendezvous_of_its_own_is_one_with_a_place_or_another_backend() {
     ] {
         assert_eq!(argv(words).own_rendezvous, expected, "{words:?}");
     }
+
     for (name, value, expected) in [
         ("PET_RDZV_ENDPOINT", Some("a:1"), true),
         ("PET_RDZV_ENDPOINT", None, true),

@@ -61,12 +61,14 @@ impl Kind for MpiJobV1 {
         roles::check_counts(&job.spec.field(SPECS), &replica_specs, findings);
         let slots = super::slots(job, findings);
         let container = main_container(job, &replica_specs, findings);
+
         labels::apply_to(
             &mut replica_specs,
             job,
             &KIND_INFO,
             Launcher { job_role: "master", is_worker: false },
         );
+
         for replica_spec in &mut replica_specs {
             set_label(
                 &mut replica_spec.pod.labels,
@@ -74,6 +76,7 @@ impl Kind for MpiJobV1 {
                 &replica_spec.role.to_ascii_lowercase(),
             );
         }
+
         let has_gpus = replica_specs
             .iter()
             .any(|replica_spec| replica_spec.role == LAUNCHER && limits_gpus(replica_spec));
@@ -94,8 +97,10 @@ impl Kind for MpiJobV1 {
                     super::hide_gpus(&mut injection);
                 }
             }
+
             injection
         };
+
         super::assemble(job, replica_specs, injection, findings)
     }
 

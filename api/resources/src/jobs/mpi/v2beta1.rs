@@ -77,10 +77,12 @@ impl Kind for MpiJob {
         let implementation =
             super::one_of(&spec.field("mpiImplementation"), &[OPEN_MPI, INTEL, MPICH], findings);
         super::one_of(&spec.field("launcherCreationPolicy"), &CREATION_POLICIES, findings);
+
         let launcher_is_worker = spec.field("runLauncherAsWorker").flag();
         for replica_spec in &mut replica_specs {
             set_command(replica_spec, findings);
         }
+
         let launcher = Launcher { job_role: "launcher", is_worker: launcher_is_worker };
         labels::apply_to(&mut replica_specs, job, &KIND_INFO, launcher);
         for replica_spec in
@@ -88,12 +90,14 @@ impl Kind for MpiJob {
         {
             set_label(&mut replica_spec.pod.labels, "job-role", "worker");
         }
+
         let hosts = Hosts {
             domain: format!(".{}.{}.svc", job.name, job.namespace),
             launcher: launcher_is_worker,
             launcher_is_discovered: launcher_is_worker,
             ..Hosts::new(job, &replica_specs)
         };
+
         let injection = |replica_spec: &ReplicaSpec<'_>| {
             let mut injection = Injection::new();
             injection.set_in_main("K_MPI_JOB_ROLE", text(replica_spec.role.to_ascii_lowercase()));
@@ -111,6 +115,7 @@ impl Kind for MpiJob {
             }
             injection
         };
+
         super::assemble(job, replica_specs, injection, findings)
     }
 

@@ -38,6 +38,7 @@ fn container(container: &mut Map<String, Value>) {
     default(container, "terminationMessagePath", "/dev/termination-log");
     default(container, "terminationMessagePolicy", "File");
     default(container, "resources", json!({}));
+
     let resources = container.get_mut("resources").and_then(Value::as_object_mut);
     if let Some(resources) = resources
         && let Some(limits) = resources.get("limits").cloned()
@@ -49,6 +50,7 @@ fn container(container: &mut Map<String, Value>) {
         }
         resources.insert("requests".into(), requests);
     }
+
     each(container, "ports", |port| default(port, "protocol", "TCP"));
     each(container, "env", |variable| {
         let field = variable.get_mut("valueFrom").and_then(|from| from.get_mut("fieldRef"));
@@ -56,6 +58,7 @@ fn container(container: &mut Map<String, Value>) {
             default(field, "apiVersion", "v1");
         }
     });
+
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(probe) = container.get_mut(name).and_then(Value::as_object_mut) {
             for (name, value) in [

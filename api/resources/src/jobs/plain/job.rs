@@ -106,6 +106,7 @@ impl Kind for BatchJob {
         {
             findings.not_supported(mode.path(), other, &[INDEXED, "NonIndexed"]);
         }
+
         let is_indexed = mode.text() == Some(INDEXED);
         let (count, at_a_time) = completions(spec, is_indexed, findings);
         let template = spec.field("template");
@@ -113,6 +114,7 @@ impl Kind for BatchJob {
             findings.required(template.path(), "describe the pod");
             return None;
         }
+
         check_restart_policy(&template.field("spec").field("restartPolicy"), findings);
         let mut replica_spec = ReplicaSpec {
             role: ROLE,
@@ -122,10 +124,12 @@ impl Kind for BatchJob {
             pod: pods::read(&template, PodRules::PLAIN, findings),
             node: spec.clone(),
         };
+
         if is_indexed {
             // This placeholder is replaced with each pod's index.
             replica_spec.pod.labels.insert(COMPLETION_INDEX.to_owned(), "0".to_owned());
         }
+
         let injection = |_: &ReplicaSpec<'_>| {
             let mut injection = Injection { naming: Naming::Index, ..Injection::new() };
             if is_indexed {
@@ -133,17 +137,20 @@ impl Kind for BatchJob {
             }
             injection
         };
+
         let success = Some(SuccessRule::All(RoleIndex(0)));
         let plan = Plan { rendezvous: Rendezvous::None, success, injection };
         let mut gang = roles::assemble(job, vec![replica_spec], plan, findings)?;
         gang.parallelism = at_a_time;
         gang.scheduling.array = array_policy(job, &gang, findings);
+
         if let Some(array) = gang.scheduling.array {
             gang.parallelism.get_or_insert(count);
             if array.backoff_limit.is_some() && !spec.field("backoffLimit").is_set() {
                 gang.run_policy.backoff_limit = None;
             }
         }
+
         Some(gang)
     }
 
@@ -208,6 +215,7 @@ fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Opti
         );
         is_array = false;
     }
+
     let mut limit = |parent: &JsonCursor<'_>, name: &'static str, min: u64| {
         let field = parent.field(name);
         let value = u64::try_from(field.int()?).ok().filter(|value| *value >= min);
@@ -222,6 +230,7 @@ fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Opti
         }
         value
     };
+
     let pod = spec.field("template").field("spec");
     let count = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
     let policy = ArrayPolicy {
@@ -229,6 +238,7 @@ fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Opti
         backoff_limit: limit(spec, "backoffLimitPerIndex", 0).map(count),
         max_failed: limit(spec, "maxFailedIndexes", 0).map(count),
     };
+
     if is_array && policy.max_failed.is_some() && policy.backoff_limit.is_none() {
         let field = spec.field("maxFailedIndexes");
         findings.not_acted_on(
@@ -237,6 +247,7 @@ fn array_policy(job: &Job<'_>, gang: &GangSpec, findings: &mut Findings) -> Opti
             "set backoffLimitPerIndex too",
         );
     }
+
     is_array.then_some(policy)
 }
 
@@ -280,10 +291,12 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
     if !spec.contains_key("parallelism") {
         defaults::default(spec, "completions", 1);
     }
+
     defaults::default(spec, "parallelism", 1);
     if !spec.contains_key("backoffLimitPerIndex") {
         defaults::default(spec, "backoffLimit", DEFAULT_BACKOFF_LIMIT);
     }
+
     defaults::default(spec, "completionMode", "NonIndexed");
     defaults::default(spec, "suspend", false);
     defaults::default(spec, "podReplacementPolicy", "TerminatingOrFailed");
@@ -291,6 +304,7 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
     if let Some(pod) = pod.and_then(Value::as_object_mut) {
         defaults::pod(pod);
     }
+
     let mut status = Map::new();
     insert_conditions(&mut status, job, condition);
     let sum = |count: fn(&crate::RoleCounts) -> u32| job.roles.iter().map(count).sum::<u32>();
@@ -304,6 +318,7 @@ fn status(job: &JobView<'_>, spec: &mut Map<String, Value>) -> Map<String, Value
             status.insert(name.into(), count.into());
         }
     }
+
     // Upstream has a completion time for successes only.
     let completed =
         if job.conditions.holds(ConditionType::Succeeded) { job.completed } else { None };

@@ -126,22 +126,27 @@ pub(super) fn read<'m>(
             "must be configured if elasticPolicy is used",
         );
     }
+
     let (min, max) = range(&node, replica_specs, findings);
     if let Some(worker) = worker {
         warn_about_count(worker, replica_specs, min, max, findings);
     }
+
     let port = node.field("rdzvPort");
     if let Some(value) = port.int().filter(|value| !(1..=65_535).contains(value)) {
         findings.invalid(port.path(), value, "a port is between 1 and 65535");
     }
+
     let restarts = node.field("maxRestarts");
     if let Some(value) = restarts.int().filter(|value| *value < 0) {
         findings.invalid(restarts.path(), value, "must not be negative");
     }
+
     let standalone = node.field("standalone");
     if standalone.flag() {
         findings.note(standalone.path(), "every replica trains alone, without the others");
     }
+
     Some(Elastic {
         min,
         max,

@@ -29,11 +29,13 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
     let hole = Template::hole;
     let text = |value: &dyn ToString| Template::text(value.to_string());
     let is_launcher = matches!(plan.launch, Launch::Launcher { .. });
+
     // A single-process gang may spawn its own ranks and rendezvous however it likes.
     let is_alone = plan.total == 1
         && !plan.has_lighthouse
         && plan.launch.processes() == 1
         && plan.elastic.is_none_or(|elastic| elastic.max == 1);
+
     // A launcher binds the port itself; any other program finds the gang's store there.
     let port = if is_launcher || is_alone { Variable::FreePort } else { Variable::StorePort };
     let rank = match plan.launch {
@@ -41,6 +43,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         Launch::Script { .. } | Launch::Launcher { .. } => Variable::Rank,
     };
     let world = u64::from(plan.total) * u64::from(plan.launch.ranks_per_replica());
+
     let nodes = match plan.elastic {
         Some(elastic) => format!("{}:{}", elastic.min, elastic.max),
         None => plan.total.to_string(),
@@ -57,6 +60,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         ("PET_NPROC_PER_NODE", text(&plan.nproc.text)),
         ("PET_NNODES", Template::text(nodes)),
     ];
+
     let uses_gang_store = matches!(rendezvous, Plan::Store { .. });
     env.extend(rendezvous.variables());
     if let Some(elastic) = plan.elastic {
@@ -65,6 +69,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
             env.push(("PET_STANDALONE", text(&1)));
         }
     }
+
     if !is_launcher {
         if !is_alone && plan.has_store {
             env.push(("TORCHELASTIC_USE_AGENT_STORE", text(&"True")));
@@ -72,6 +77,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         env.push(("NODE_RANK", hole(Variable::Rank)));
         env.push(("TORCHELASTIC_RESTART_COUNT", hole(Variable::RestartCount)));
     }
+
     if let Launch::Agent { processes } = plan.launch {
         env.extend(torchrun_variables(plan, processes, world));
     }
@@ -83,6 +89,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
             env.extend([("LOCAL_RANK", text(&0)), ("LOCAL_WORLD_SIZE", text(&1))]);
         }
     }
+
     let mut env: Vec<EnvTemplate> =
         env.into_iter().map(|(name, value)| injected(name, value)).collect();
     // Otherwise torchrun looks up the machine's full name (`socket.getfqdn`), which can be slow and
@@ -92,6 +99,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
         value: hole(Variable::NodeAddress),
         user_wins: true,
     });
+
     // After its own restart, torchrun would let the new ranks see stale keys in the store that it
     // shares with them (pytorch/pytorch issue 135712).
     if is_launcher && plan.elastic.is_some() && uses_gang_store {
@@ -101,6 +109,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
             user_wins: true,
         });
     }
+
     // A launcher's processes share the replica's cores, and torchrun gives each one thread unless
     // this variable is set.
     if !is_launcher || plan.nproc.text == "1" {
@@ -110,6 +119,7 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
             user_wins: true,
         });
     }
+
     env
 }
 

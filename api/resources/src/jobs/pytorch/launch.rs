@@ -97,6 +97,7 @@ pub(super) fn read_nproc(
             findings.note(deprecated.path(), advice);
         }
     }
+
     if let (Some(number), false) = (elastic.and_then(|elastic| elastic.nproc), node.is_set()) {
         return Nproc {
             text: number.to_string(),
@@ -104,6 +105,7 @@ pub(super) fn read_nproc(
             factor: false,
         };
     }
+
     let text = node.text().unwrap_or("auto");
     let count = match text.parse() {
         Ok(number) => number_of(number, &node, findings),
@@ -116,6 +118,7 @@ pub(super) fn read_nproc(
             }
         },
     };
+
     Nproc { text: text.to_owned(), count, factor: true }
 }
 
@@ -147,6 +150,7 @@ pub(super) fn decide(
              can run on a node; add --master_port=$(MASTER_PORT)",
         );
     }
+
     let launcher = started.and_then(|found| found.launcher);
     let Some((choice, node)) = requested_launcher(job, replica_specs, findings) else {
         return match launcher {
@@ -154,6 +158,7 @@ pub(super) fn decide(
             None => Launch::Script { world_factor },
         };
     };
+
     match (choice, launcher) {
         (LauncherChoice::Command, _) => Launch::Launcher { world_factor },
         (LauncherChoice::Agent, _) if findings.is_on_kubernetes() => {

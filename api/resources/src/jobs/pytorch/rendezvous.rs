@@ -39,6 +39,7 @@ pub(super) fn plan(
     let own = |pair: &(&str, &str)| (pair.0.to_owned(), pair.1.to_owned());
     let mut conf: Vec<_> =
         elastic.map_or(&[][..], |elastic| &elastic.conf).iter().map(own).collect();
+
     let chosen = !has_store || inspect(replica_specs).any(|found| found.own_rendezvous);
     match elastic {
         None if chosen => Plan::UserDefined,
@@ -111,6 +112,7 @@ impl Plan {
                 ("c10d".to_owned(), endpoint, conf, Some(id))
             }
         };
+
         let mut variables =
             vec![("PET_RDZV_BACKEND", Template::text(backend)), ("PET_RDZV_ENDPOINT", endpoint)];
         if !conf.is_empty() {
@@ -118,6 +120,7 @@ impl Plan {
                 conf.drain(..).map(|(key, value)| format!("{key}={value}")).collect();
             variables.push(("PET_RDZV_CONF", Template::text(pairs.join(","))));
         }
+
         variables.extend(id.map(|id| ("PET_RDZV_ID", id)));
         variables
     }

@@ -210,14 +210,17 @@ fn the_agent_as_launcher_sets_what_torchrun_sets() {
     + TORCHELASTIC_RUN_ID=<uid>
     ");
     assert_eq!(warnings(&manifest), Vec::<String>::new());
+
     let gang = admitted(&manifest).gang;
     assert_eq!(processes(&gang), [4, 4]);
     assert_eq!(processes(&admitted(&job()).gang), [1, 1]);
+
     // On a pod template it means the same.
     let template =
         "spec.pytorchReplicaSpecs.Worker.template.metadata.annotations.muster!dev/launcher";
     let on_template = with(job(), &[(NPROC, json!("4")), (template, json!("agent"))]);
     assert_eq!(admitted(&on_template).gang.roles[0].env, gang.roles[0].env);
+
     // The processes get Muster's restart limit.
     let limited = with(manifest.clone(), &[("spec.runPolicy.backoffLimit", json!(7))]);
     insta::assert_snapshot!(changed(&limited, &manifest), @"
@@ -330,6 +333,7 @@ fn a_rendezvous_of_its_own_is_left_to_the_job() {
     + PET_RDZV_ENDPOINT=<LeaderHost>:23456
     + PET_STANDALONE=1
     ");
+
     let command = json!(["torchrun", "--rdzv-endpoint=a:1", "train.py"]);
     let own = with(elastic(json!({})), &[("C.command", command.clone())]);
     insta::assert_snapshot!(changed(&own, &base), @"
@@ -340,6 +344,7 @@ fn a_rendezvous_of_its_own_is_left_to_the_job() {
     + PET_NNODES=2:2
     + PET_RDZV_ENDPOINT=<LeaderHost>:23456
     ");
+
     // Without an elastic policy there is nothing to derive.
     let plain = with(workers(), &[("C.command", command)]);
     insta::assert_snapshot!(changed(&plain, &base), @"
@@ -348,10 +353,12 @@ fn a_rendezvous_of_its_own_is_left_to_the_job() {
     - PET_RDZV_CONF=is_host=false
     - PET_RDZV_ID=<uid>-g<Generation>
     ");
+
     let in_env =
         with(base.clone(), &[("C.env", json!([{"name": "PET_RDZV_ENDPOINT", "value": "a:1"}]))]);
     assert_eq!(env(&in_env), env(&plain));
     assert_eq!(warnings(&in_env), Vec::<String>::new());
+
     // The backend alone does not choose an endpoint.
     let backend =
         json!(["python", "-m", "torch.distributed.run", "--rdzv_backend=c10d", "./echo.py"]);

@@ -33,6 +33,7 @@ fn a_job_is_shown_as_upstream_shows_it() {
     conditions.set(condition(ConditionType::Created, true, 1_795_426_506_000));
     conditions.set(condition(ConditionType::Running, true, 1_795_426_516_000));
     conditions.set(condition(ConditionType::Succeeded, true, 1_795_426_526_000));
+
     let shown = show(&JobView {
         key: &admitted.key,
         manifest: &admitted.manifest,
@@ -159,6 +160,7 @@ fn replicas_carry_the_labels_of_the_operator() {
     training.kubeflow.org/replica-type=worker
     ");
     assert_eq!(lines(3), "");
+
     let without = admitted(&workers());
     let master = |rank| {
         let labels = replica_labels(&without.key, &without.gang, Rank(rank));

@@ -51,6 +51,7 @@ impl Sizes {
             Policy::Torch { processes, .. } => processes.as_ref(),
             _ => None,
         };
+
         let per_gpu = i64::try_from(gpus.max(1)).unwrap_or(i64::MAX);
         let slots = match (given.and_then(Value::as_i64), policy) {
             (Some(given), _) => given,
@@ -58,6 +59,7 @@ impl Sizes {
             (None, Policy::Mpi { slots, .. }) => *slots,
             (None, _) => 1,
         };
+
         Self {
             nodes,
             processes: processes(given.or(runtime_default), gpus, cores),
@@ -131,6 +133,7 @@ pub(super) fn for_trainer(job: &Job<'_>, policy: &Policy, sizes: &Sizes) -> Inje
         .set_in_main("KUBEFLOW_TRAINER_SERVER_URL", hole(Variable::ReportUrl))
         .set_in_main("KUBEFLOW_TRAINER_SERVER_CA_CERT", report_file("/ca.crt"))
         .set_in_main("KUBEFLOW_TRAINER_SERVER_TOKEN", report_file("/token"));
+
     match policy {
         Policy::Plain | Policy::Flux => {}
         Policy::Torch { targets, .. } => {
@@ -168,6 +171,7 @@ pub(super) fn for_trainer(job: &Job<'_>, policy: &Policy, sizes: &Sizes) -> Inje
             mpi::add_remote_shell_defaults(&mut injection);
         }
     }
+
     injection
 }
 

@@ -192,6 +192,7 @@ fn mpi_has_a_launcher_that_is_a_node() {
     exec "${MUSTER_BINARY:-muster}" rsh "$@"
     "#);
     assert_eq!(environment(&mpi(), 1), "JOB_COMPLETION_INDEX=0");
+
     let gang = admitted(&mpi()).gang;
     let sizes: Vec<(&str, u32)> =
         gang.roles.iter().map(|role| (role.name.0.as_str(), role.replicas)).collect();
@@ -202,6 +203,7 @@ fn mpi_has_a_launcher_that_is_a_node() {
         crate::jobs::mpi::IDLE_COMMAND
     );
     assert_eq!(gang.role(RoleIndex(0)).pod.main_container().command[0], "torchrun");
+
     // At least one node remains besides the launcher.
     let single_node = with(mpi(), &[("spec.trainer.numNodes", json!(1))]);
     assert_eq!(admitted(&single_node).gang.size(), 2);
@@ -213,6 +215,7 @@ fn nodes_of_mpi_start_no_sshd() {
     let node = "spec.template.spec.replicatedJobs.0";
     let sshd = json!(["/usr/sbin/sshd", "-De"]);
     let command = format!("{node}.template.spec.template.spec.containers.0.command");
+
     let launcher = json!({
         "name": "launcher",
         "template": {
@@ -222,11 +225,13 @@ fn nodes_of_mpi_start_no_sshd() {
             ]}}},
         },
     });
+
     let changes = [
         ("spec.mlPolicy", mpi),
         (&*command, sshd),
         ("spec.template.spec.replicatedJobs.1", launcher),
     ];
+
     let found = admit_with(runtime(&changes), &own(&[])).expect("is right");
     let notes: Vec<String> = found.warnings.iter().map(ToString::to_string).collect();
     assert_eq!(
@@ -234,6 +239,7 @@ fn nodes_of_mpi_start_no_sshd() {
         ["runtime.node.template.spec.containers[0]: sshd is not started: ranks come through \
              Muster"]
     );
+
     let node = found.gang.role(RoleIndex(1));
     assert_eq!(node.pod.main_container().command, crate::jobs::mpi::IDLE_COMMAND);
     // The launcher is no node here.
@@ -276,6 +282,7 @@ fn three_generations_of_patches_say_the_same() {
             {"name": "node", "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}]},
         ],
     });
+
     let mut flat = pod.clone();
     flat["targetJobs"] = json!([{"name": "node"}]);
     let template = json!({"targetJobs": [{"name": "node"}], "spec": pod});
@@ -285,6 +292,7 @@ fn three_generations_of_patches_say_the_same() {
             {"name": "node", "template": {"spec": {"template": {"spec": pod}}}},
         ]}}},
     });
+
     let read = |field: &str, patch: Value| gang(runtime(&[]), &own(&[(field, json!([patch]))]));
     let gangs = [
         read("spec.podSpecOverrides", flat),
@@ -292,11 +300,13 @@ fn three_generations_of_patches_say_the_same() {
         read("spec.runtimePatches", newest),
     ];
     assert!(gangs.windows(2).all(|pair| pair[0] == pair[1]));
+
     let role = gangs[0].role(RoleIndex(0));
     assert_eq!(role.pod.node_selector["zone"], "a");
     assert_eq!(role.pod.volumes.len(), 1);
     assert_eq!(role.pod.main_container().mounts.len(), 1);
     assert_eq!(role.pod.main_container().command, ["python", "-m", "own"]);
+
     // Without targets, the patch applies to all jobs.
     let gang = read("spec.podTemplateOverrides", json!({"metadata": {"labels": {"a": "b"}}}));
     assert_eq!(gang.role(RoleIndex(0)).pod.labels["a"], "b");
@@ -381,11 +391,13 @@ fn runtimes_that_cannot_run_are_refused() {
     TrainJob train is invalid:
       spec.runtimeRef: forbidden: runtimes with the policy flux are not supported
     ");
+
     let two = json!({"torch": {}, "jax": {}});
     insta::assert_snapshot!(refused(&[("spec.mlPolicy", two)]), @"
     TrainJob train is invalid:
       spec.runtimeRef: forbidden: the runtime has two policies, torch and jax
     ");
+
     let launcher = json!({"mpi": {"runLauncherAsNode": true}});
     insta::assert_snapshot!(refused(&[("spec.mlPolicy", launcher)]), @"
     TrainJob train is invalid:
@@ -395,6 +407,7 @@ fn runtimes_that_cannot_run_are_refused() {
     TrainJob train is invalid:
       spec.runtimeRef: forbidden: the runtime has no job that trains: none is labelled as the step trainer, and none is called node
     ");
+
     let volume = "spec.template.spec.replicatedJobs.0.template.spec.template.spec.volumes";
     let claim = json!([{"name": "v", "nfs": {"server": "s", "path": "/"}}]);
     insta::assert_snapshot!(refused(&[(volume, claim)]), @"
@@ -446,6 +459,7 @@ fn status(kind: ConditionType, holds: bool, counts: (u32, u32, u32)) -> Value {
             overdue: false,
         });
     }
+
     let (active, succeeded, failed) = counts;
     let role = admitted.gang.role(RoleIndex(0)).name.clone();
     let shown = crate::show(&JobView {
@@ -493,6 +507,7 @@ fn the_status_is_that_of_the_trainer() {
       ]
     }
     "#);
+
     let conditions = |status: &Value| status.get("conditions").cloned();
     let running = status(ConditionType::Running, true, (2, 0, 0));
     assert_eq!(conditions(&running), None);
@@ -501,12 +516,14 @@ fn the_status_is_that_of_the_trainer() {
         (job["active"].clone(), job["ready"].clone())
     };
     assert_eq!(numbers(&running), (1.into(), 1.into()));
+
     let starting = status(ConditionType::Created, true, (0, 0, 0));
     assert_eq!(numbers(&starting), (1.into(), 0.into()));
     assert_eq!(conditions(&status(ConditionType::Suspended, false, (0, 0, 0))), None);
     let suspended = status(ConditionType::Suspended, true, (0, 0, 0));
     assert_eq!(suspended["conditions"][0]["type"], "Suspended");
     assert_eq!(suspended["jobsStatus"][0]["suspended"], 1);
+
     let failed = status(ConditionType::Failed, true, (1, 0, 1));
     assert_eq!(failed["conditions"][0]["message"], "why");
     assert_eq!(failed["jobsStatus"][0]["failed"], 1);

@@ -142,6 +142,7 @@ pub(super) fn initialize(
         if !field.is_set() {
             continue;
         }
+
         let uri = field.field("storageUri");
         if let Some(text) = uri.nonempty() {
             let scheme = text.split_once("://").map_or("", |(scheme, _)| scheme);
@@ -149,6 +150,7 @@ pub(super) fn initialize(
                 findings.invalid(uri.path(), text, "must be SCHEME://..., at most 2048 characters");
             }
         }
+
         let step = blueprint.steps.iter_mut().find(|step| step.name == container);
         let Some(found) = step.and_then(|step| step.container(container)) else {
             let path = spec.field("runtimeRef").path().clone();
@@ -159,11 +161,13 @@ pub(super) fn initialize(
             findings.forbidden(&path, advice);
             continue;
         };
+
         put_variables(found, &field.field("env"));
         if let Some(text) = uri.nonempty() {
             let variable = json!([{"name": "STORAGE_URI", "value": text}]);
             put_variables(found, &JsonCursor::new(Some(&variable), uri.path().clone()));
         }
+
         let secret = field.field("secretRef");
         if let Some(reference) = secret.value() {
             let sources = &mut found["envFrom"];

@@ -30,6 +30,7 @@ fn every_replica_finds_the_tracker_and_the_workers() {
     MUSTER_ENDPOINTS=10.0.0.0:4000,10.0.0.1:4001,10.0.0.2:4002
     MUSTER_ENDPOINT=10.0.0.0:4000
     ");
+
     let declared = with(
         whole(),
         &[(

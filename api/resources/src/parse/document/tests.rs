@@ -64,6 +64,7 @@ fn plain_scalars_mean_what_they_mean_to_kubernetes() {
         ("|\n  a\n  b", json!("a\nb")),
         (">-\n  a\n  b\n", json!("a b")),
     ];
+
     for (text, expected) in table {
         assert_eq!(values(&format!("v: {text}")), [json!({"v": expected})], "{text}");
     }

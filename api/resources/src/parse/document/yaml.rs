@@ -194,6 +194,7 @@ impl<'t> Composer<'t> {
             if matches!(event, Event::MappingEnd) {
                 break;
             }
+
             let merges = is_merge(&event);
             let key = self.node(event, &span, depth)?;
             let (event, value_span) = self.next()?;
@@ -204,6 +205,7 @@ impl<'t> Composer<'t> {
                 mapping.merge(value.value).map_err(|error| self.no_json(error, &value_span))?;
                 continue;
             }
+
             let key = scalar::key(&key.value).map_err(|error| self.no_json(error, &span))?;
             if let Err(first) = mapping.insert(&key, value.value, span.start.line()) {
                 return Err(Error::DuplicateKey {
@@ -213,6 +215,7 @@ impl<'t> Composer<'t> {
                 });
             }
         }
+
         let height = mapping.height + 1;
         Ok(YamlNode { value: Value::Object(mapping.finish()), size, height })
     }

@@ -36,6 +36,7 @@ fn play(manifest: &Value) -> Option<Vec<String>> {
         platform.deadline(),
         parameters(json!({"word": "not allowed"})).is_ok()
     )];
+
     let run = Run {
         pipeline: pipeline.spec().pipeline_info.name.clone(),
         root: pipeline.spec().default_pipeline_root.clone(),
@@ -44,6 +45,7 @@ fn play(manifest: &Value) -> Option<Vec<String>> {
         keep_going: true,
         ..Run::default()
     };
+
     let records: RefCell<BTreeMap<String, (Attempt, Record)>> = RefCell::default();
     loop {
         let progress = pipeline.progress(&run, &|path| records.borrow().get(path).cloned());
@@ -51,6 +53,7 @@ fn play(manifest: &Value) -> Option<Vec<String>> {
         if progress.start.is_empty() {
             return Some(history);
         }
+
         for step in progress.start {
             let record = match &*step.program.image {
                 "fail" => {

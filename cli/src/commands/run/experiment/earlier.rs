@@ -69,18 +69,21 @@ impl Earlier {
                 }
             }
         }
+
         let file = RunHistory::of(global, namespace, name)?.save_results(&results.csv())?;
         let end = if condition(&self.object, "Failed").is_some() { "failed" } else { "succeeded" };
         print_message(format!(
             "replacing {name} from an earlier run ({end}); its results are in {}",
             file.display()
         ));
+
         let target = Target { kind: EXPERIMENTS.into(), name: name.clone() };
         match delete::delete(client, namespace, &target, DeleteOptions::default()).await {
             // Someone else has deleted it.
             Err(error) if error.is_not_found() => return Ok(()),
             other => drop(other?),
         }
+
         delete::wait_until_gone(client, &self.reference).await
     }
 }

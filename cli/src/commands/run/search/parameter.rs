@@ -77,6 +77,7 @@ impl Parameter {
             value.ok_or_else(|| ParseError::Number { text: text.to_owned() })
         };
         let low = number(min)?;
+
         let high = number(max)?;
         let stride = step.map(number).transpose()?;
         let is_whole = [min, max].into_iter().chain(step).all(|text| text.parse::<i64>().is_ok());
@@ -89,6 +90,7 @@ impl Parameter {
         } else if is_whole && (min, max) == ("0", "1") {
             return Err(ParseError::AmbiguousRange);
         }
+
         let mut space = json!({"min": min, "max": max});
         let mut description = format!("{name} from {min} to {max}");
         if let Some(step) = step {
@@ -97,10 +99,12 @@ impl Parameter {
         } else if is_whole {
             description += " in whole numbers";
         }
+
         if is_logarithmic {
             space["distribution"] = "logUniform".into();
             description += ", logarithmic";
         }
+
         let stride = stride.or(is_whole.then_some(1.0));
         // Rounding errors must not drop the last value.
         let count = stride.map(|stride| (((high - low) / stride + 1e-9) as u64).saturating_add(1));

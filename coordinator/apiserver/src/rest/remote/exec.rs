@@ -247,6 +247,7 @@ async fn relay(
     let mut received = wire::ExecReceived::default();
     let mut acknowledged = 0;
     let mut stdin_sent = 0;
+
     let mut stdin_consumed = 0;
     let exit = loop {
         let reply = tokio::select! {
@@ -281,17 +282,20 @@ async fn relay(
             }
             _ = keepalive.tick() => Some(Message::Pong(Vec::new().into())),
         };
+
         if let Some(reply) = reply
             && socket.send(reply).await.is_err()
         {
             return;
         }
+
         let total = received.stdout + received.stderr;
         if total - acknowledged >= ACK_INTERVAL_BYTES {
             acknowledged = total;
             let _ = inputs.send(wire::ExecInput { body: Some(Input::Received(received)) }).await;
         }
     };
+
     let last = wire::ExecReceived { end: true, ..received };
     let _ = inputs.send(wire::ExecInput { body: Some(Input::Received(last)) }).await;
     channels::end(socket, &exit).await;

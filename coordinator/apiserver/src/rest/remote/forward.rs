@@ -81,6 +81,7 @@ fn open<Key: Copy + Send + 'static>(
     let context = context.clone();
     let request = Arc::clone(request);
     let events = events.clone();
+
     let tasks = context.tasks.clone();
     tasks.spawn(PORT_TASK, async move {
         let (inputs, stream) = mpsc::channel(CHANNEL_CAPACITY);
@@ -95,6 +96,7 @@ fn open<Key: Copy + Send + 'static>(
                 return Ok::<(), std::convert::Infallible>(());
             }
         };
+
         loop {
             let event = tokio::select! {
                 input = input_receiver.recv() => {
@@ -111,13 +113,16 @@ fn open<Key: Copy + Send + 'static>(
                     None => PortEvent::End(None),
                 },
             };
+
             let is_last = matches!(event, PortEvent::End(_));
             if events.send((key, event)).await.is_err() || is_last {
                 break;
             }
         }
+
         Ok(())
     });
+
     inputs
 }
 
@@ -175,6 +180,7 @@ impl Tunnel {
                         self.errors.insert(request_id, stream);
                         continue;
                     }
+
                     let error = self.errors.remove(&request_id).unwrap_or_default();
                     match header("port").parse() {
                         Ok(port) if port > 0 && self.ports.len() < MAX_CONNECTIONS => {
@@ -203,6 +209,7 @@ impl Tunnel {
                 Frame::Ping(payload) => bytes.extend(spdy::pong(&payload)),
             }
         }
+
         Ok(bytes)
     }
 
@@ -239,6 +246,7 @@ async fn forward_over_channels(
         }
         open_ports.push(Some(open(&context, &request, port, &events, index)));
     }
+
     while open_ports.iter().any(Option::is_some) {
         tokio::select! {
             message = socket.recv() => {
@@ -271,5 +279,6 @@ async fn forward_over_channels(
             }
         }
     }
+
     channels::close(socket).await;
 }

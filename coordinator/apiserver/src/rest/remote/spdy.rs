@@ -68,10 +68,12 @@ impl Spdy {
             else {
                 return Ok(None);
             };
+
             let length = u32::from_be_bytes([0, e, f, g]) as usize;
             if length > MAX_FRAME_BYTES {
                 return Err(invalid_data("a frame is too long"));
             }
+
             let Some(payload) = rest.get(..length) else { return Ok(None) };
             let payload = payload.to_vec();
             self.received.drain(..length + 8);
@@ -83,6 +85,7 @@ impl Spdy {
                     last: flags & FLAG_FIN != 0,
                 }));
             }
+
             let stream = payload.first_chunk::<4>().map(|id| u32::from_be_bytes(*id));
             match (u16::from_be_bytes([c, d]), stream) {
                 (SYN_STREAM_FRAME, Some(stream)) => {
@@ -199,12 +202,14 @@ mod tests {
             data(3, b"", true),
         ]
         .concat();
+
         let mut spdy = Spdy::new();
         let mut found = Vec::new();
         for byte in bytes {
             spdy.extend(&[byte]);
             found.extend(spdy.next().unwrap());
         }
+
         assert_eq!(found.len(), 5, "{found:?}");
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let headers = error.iter().map(owned).collect();

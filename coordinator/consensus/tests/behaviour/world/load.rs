@@ -44,6 +44,7 @@ impl World {
                 self.with_node(leader, |node| drop(node.propose(data.into(), context)));
             }
         }
+
         if rng.hits(load.read) {
             self.reads += 1;
             let read = ReadId(self.reads);
@@ -51,17 +52,20 @@ impl World {
             self.ledger.read_begins(read);
             self.with_node(leader, |node| drop(node.read_index(read)));
         }
+
         if rng.hits(load.transfer)
             && let Some(to) = rng.pick(&self.ids())
         {
             self.with_node(leader, |node| drop(node.transfer_leader(to)));
         }
+
         // A joint membership that was entered explicitly must be left explicitly.
         let stuck = load.change == 0
             && self.leader_membership().is_some_and(|now| now.is_joint() && !now.auto_leave);
         if stuck || rng.hits(load.change) {
             self.propose_random_change(leader, &mut rng);
         }
+
         self.load_rng = rng;
         self.drain(leader)
     }
@@ -77,11 +81,13 @@ impl World {
         else {
             return;
         };
+
         let now = node.membership();
         let everyone: Vec<_> = self.plan_ids().collect();
         let outside: Vec<_> =
             everyone.iter().copied().filter(|member| !now.contains(*member)).collect();
         let voters: Vec<_> = now.voters.iter().copied().collect();
+
         let learners: Vec<_> = now.learners.iter().copied().collect();
         let change = match (rng.below(6), rng.pick(&outside), rng.pick(&learners)) {
             _ if now.is_joint() => Change::LeaveJoint,
@@ -101,10 +107,12 @@ impl World {
             }
             _ => return,
         };
+
         let Some(node) = self.members.get_mut(&leader).and_then(|member| member.node.as_mut())
         else {
             return;
         };
+
         drop(node.propose_membership(&change, Bytes::new()));
     }
 

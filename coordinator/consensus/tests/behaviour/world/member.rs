@@ -102,14 +102,17 @@ impl Member {
             if let Some(leadership) = ready.leadership() {
                 ledger.leadership(self.id, leadership)?;
             }
+
             for entry in ready.take_committed() {
                 ledger.committed(self.id, &entry)?;
                 self.machine.apply(&entry);
                 ledger.applied(self.id, &self.machine)?;
             }
+
             for read in ready.take_reads() {
                 ledger.read_ends(read.id, read.index)?;
             }
+
             let write = ready.write().clone();
             let mut persisted = None;
             if self.mistake == Mistake::AnswersFirst && write.snapshot.is_none() {
@@ -127,12 +130,14 @@ impl Member {
                 if write.sync {
                     self.before_write = Some(self.disk.clone());
                 }
+
                 self.disk.write(&write);
                 if let Some(Snapshot { meta, data }) = &write.snapshot {
                     self.machine = Machine::from_snapshot(meta, data);
                     ledger.snapshots_installed += 1;
                     ledger.applied(self.id, &self.machine)?;
                 }
+
                 if cut == Cut::AfterWrite && !write.is_empty() {
                     return Ok(outbox);
                 }
@@ -140,12 +145,14 @@ impl Member {
                 outbox.extend(messages);
                 persisted.replace(committed);
             }
+
             for entry in persisted.unwrap_or_default() {
                 ledger.committed(self.id, &entry)?;
                 self.machine.apply(&entry);
                 ledger.applied(self.id, &self.machine)?;
             }
         }
+
         assert_eq!(node.membership(), self.machine.membership);
         self.node = Some(node);
         Ok(outbox)

@@ -100,6 +100,7 @@ impl World {
             } else {
                 Boot::joining()
             };
+
             let config = Config {
                 seed: plan.seed,
                 max_message_bytes: 200,
@@ -108,10 +109,12 @@ impl World {
                 max_apply_bytes: 300,
                 ..Config::new(id)
             };
+
             let mut member = Member::new(config, boot, plan.mistake);
             member.start();
             members.insert(id, member);
         }
+
         let mut seeds = Rng::new(plan.seed);
         Self {
             members,

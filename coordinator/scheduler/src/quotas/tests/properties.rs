@@ -96,6 +96,7 @@ fn admit(
             victims.insert(0, index);
         }
     }
+
     let mut is_allowed = quotas.fit(claim).fits();
     victims.retain(|&index| {
         quotas.charge(&running[index]);
@@ -105,6 +106,7 @@ fn admit(
         }
         is_needed
     });
+
     victims.iter().for_each(|&index| quotas.charge(&running[index]));
     victims.reverse();
     victims.sort_by_key(|&index| !is_own(&running[index]));
@@ -112,10 +114,12 @@ fn admit(
         is_allowed &= quotas.may_preempt(claim, &running[index]).is_some();
         quotas.release(&running[index]);
     }
+
     if !is_allowed || !victims.is_empty() && !quotas.may_have_victims(claim) {
         victims.iter().for_each(|&index| quotas.charge(&running[index]));
         return None;
     }
+
     victims.sort_unstable();
     let victims = victims.into_iter().rev().map(|index| running.remove(index)).collect();
     quotas.charge(claim);

@@ -67,6 +67,7 @@ pub(in crate::decide) fn check_room(
     if reusable.repaired.is_some() {
         rules = rules.into_iter().map(NodeRules::tolerating_spares).collect();
     }
+
     let mut requested: BTreeMap<NodeId, Requested> = BTreeMap::new();
     for ((_, role, _), slot) in spec.ranks().zip(slots) {
         let share = spec.role(role).gpu_share();
@@ -78,6 +79,7 @@ pub(in crate::decide) fn check_room(
         on_node.resources.add(&requests[role.0]);
         on_node.shares.add(slot.shared_gpu, share);
     }
+
     let kept = reusable.repaired.and_then(|job| lifecycle::kept_slots(draft, job));
     let kept: BTreeSet<NodeId> =
         kept.into_iter().flatten().flatten().map(|slot| slot.node).collect();
@@ -88,10 +90,12 @@ pub(in crate::decide) fn check_room(
         {
             return Err(stale(format!("node {} cannot be used any more: {obstacle}", node.name)));
         }
+
         let mut reused = Resources::new();
         let mut own = Resources::new();
         let mut shared = draft.base.shared_gpus(id);
         let shared_before = shared.devices();
+
         for (job, replica) in reusable.replicas_on(draft, id) {
             let role = draft.expect_job(job).gang.role(replica.role);
             let request = role.pod.request();
@@ -101,15 +105,18 @@ pub(in crate::decide) fn check_room(
                 own.add(&request);
             }
         }
+
         let shared_by_others = shared.devices();
         shared.merge(&shares);
         if let Some(number) = shared.oversold() {
             return Err(stale(format!("shared GPU {number} of node {} is full", node.name)));
         }
+
         reused.add(&shared_before.saturating_sub(&shared_by_others));
         requested.add(&shared.devices().saturating_sub(&shared_by_others));
         own.add(&shared_before.saturating_sub(&shared_by_others));
         let free = node.capacity.saturating_sub(&draft.base.reserved(id).saturating_sub(&reused));
+
         // Survivors stay even on a node whose capacity has shrunk.
         let is_unchanged = kept.contains(&id) && own.covers(&requested);
         if !is_unchanged && !free.covers(&requested) {
@@ -119,5 +126,6 @@ pub(in crate::decide) fn check_room(
             )));
         }
     }
+
     Ok(())
 }

@@ -42,6 +42,7 @@ impl Process {
         ours.set_nonblocking(true)?;
         let channel = Channel(BufReader::new(UnixStream::from_std(ours)?));
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::piped()).kill_on_drop(true);
+
         let mut child = match confinement {
             Some(confinement) => {
                 if io::stderr().is_terminal() {
@@ -57,6 +58,7 @@ impl Process {
             }
             None => command.spawn()?,
         };
+
         let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n');
         tasks.spawn(NCCL_LOG, async move {
             while let Some(line) = lines.next_segment().await? {
@@ -65,6 +67,7 @@ impl Process {
             }
             Ok::<(), io::Error>(())
         });
+
         Ok((Self { child, _links: links }, channel))
     }
 

@@ -30,6 +30,7 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
         let message = format!("NVIDIA driver {version} finds no GPU");
         return vec![DRIVER.warning(message, "If the machine has one, look for NVRM in `dmesg`.")];
     }
+
     let mut findings = vec![DRIVER.ok(format!("NVIDIA driver {version}"))];
     findings.extend(cards.iter().enumerate().map(|(index, card)| check_card(index, card)));
     let Libraries { cuda, nccl } = Libraries::load(&[], environments);
@@ -41,6 +42,7 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
              LD_LIBRARY_PATH.",
         ),
     });
+
     findings.push(match nccl {
         Ok(library) => NCCL.ok(format!("NCCL {} at {}", library.version, library.path.display())),
         Err(error) => NCCL.warning(
@@ -49,6 +51,7 @@ pub(super) fn check(sysfs: &Path, environments: &Path) -> Vec<Finding> {
              own NCCL are not affected.",
         ),
     });
+
     findings
 }
 

@@ -82,6 +82,7 @@ pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> 
         {
             return Ok(Some(LogFile { file: Arc::new(file), number }));
         }
+
         // The most recently rotated file is the oldest one that is kept.
         let wanted = number.max(newest).max(1);
         let (path, is_current) = if wanted > newest {
@@ -89,6 +90,7 @@ pub(super) fn open_from(log: &Path, number: u64) -> io::Result<Option<LogFile>> 
         } else {
             (rotated_path(log, wanted), false)
         };
+
         // A confined job can put a link there.
         match untrusted::open(&path) {
             Ok(file) => {

@@ -79,6 +79,7 @@ impl LogStream {
         } else {
             None
         };
+
         let (current, next) = match query.tail {
             None => (None, 0),
             Some(lines) => {
@@ -96,6 +97,7 @@ impl LogStream {
                 }
             }
         };
+
         let since = query.since.map_or(0, |at| at.0.saturating_mul(1_000_000));
         let container = query.container.clone();
         Ok(Self { log, current, next, missing_bytes: 0, since, container, follow })
@@ -144,6 +146,7 @@ impl LogStream {
             self.current = Some(Cursor { file, offset: 0, full: false });
             return Ok(Some(Vec::new()));
         };
+
         let bytes =
             read_at(&current.file, current.offset).await.map_err(|error| read(&self.log, error))?;
         let complete_len = bytes.iter().rposition(|byte| *byte == b'\n').map(|at| at + 1);
@@ -159,6 +162,7 @@ impl LogStream {
             }
             return Ok(Some(Vec::new()));
         };
+
         current.offset += complete_len as u64;
         let since = self.since;
         let container = self.container.as_deref();
@@ -167,6 +171,7 @@ impl LogStream {
             .filter_map(log_line::parse)
             .filter(|entry| entry.stamp.0 >= since && entry.is_of(container))
             .collect();
+
         Ok(Some(entries))
     }
 }
@@ -208,6 +213,7 @@ fn select_generation(
     {
         return Ok(wanted);
     }
+
     let name = || query.short_name.clone();
     let mut available = files::generations(folder, &query.short_name);
     if let Some(known) = newest_known
@@ -216,14 +222,17 @@ fn select_generation(
         available.push(known);
         available.sort();
     }
+
     let Some(newest) = available.last().copied() else {
         return Err(LogError::NotFound { name: name() });
     };
+
     let wanted = query.generation.unwrap_or(newest);
     if query.previous {
         let before = available.into_iter().rfind(|generation| *generation < wanted);
         return before.ok_or_else(|| LogError::NoPrevious { name: name() });
     }
+
     if let Some(first) = available.iter().copied().rfind(|generation| *generation <= wanted)
         && (first == wanted
             || files::last_generation(&files::path(folder, &query.short_name, first))
@@ -231,6 +240,7 @@ fn select_generation(
     {
         return Ok(first);
     }
+
     let available: Vec<String> = available.iter().map(Generation::to_string).collect();
     Err(LogError::NoGeneration {
         name: name(),

@@ -50,6 +50,7 @@ fn search(
         let mut block = vec![0; usize::try_from(length).expect("a block is small")];
         log_file.file.read_exact_at(&mut block, start)?;
         block.append(&mut carried);
+
         // Scan lines backwards. Bytes before the first newline belong to the preceding block.
         let mut scan_end = block.len();
         while let Some(newline) = block[..scan_end].iter().rposition(|byte| *byte == b'\n') {
@@ -66,9 +67,11 @@ fn search(
             }
             scan_end = line_start;
         }
+
         carried = block[..scan_end].to_vec();
         end = start;
     }
+
     Ok(None)
 }
 

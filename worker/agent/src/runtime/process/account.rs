@@ -56,11 +56,13 @@ pub(super) fn choose(
         ));
         fallback(namespace)
     });
+
     let allows_root = job.run_as == RunAs::Root;
     let pod = &spec.role.pod;
     let mut containers = pod.init_containers.iter().chain(&pod.containers);
     let requested =
         if job.run_as != RunAs::OwnAccount { pod.main_container().security.user } else { None };
+
     let numeric = |name: String, id| Account::numeric(name, id, data.home_of(id));
     let (mut account, is_numeric) = match (&job.identity, requested) {
         (Identity::Unmapped { user }, _) => {
@@ -88,6 +90,7 @@ pub(super) fn choose(
     if account.uid == 0 && allows_root {
         return Ok(None);
     }
+
     if account.uid == 0 || account.gid == 0 {
         return Err(Failure::permanent(format!(
             "the account {} is root or has root's group on node {node}, and jobs do not run as \
@@ -95,10 +98,12 @@ pub(super) fn choose(
             account.name
         )));
     }
+
     account.groups.push(job.namespace_id);
     account.groups.retain(|group| *group != 0);
     account.groups.sort_unstable();
     account.groups.dedup();
+
     if !is_numeric && !can_enter(&account, &account.home) {
         let home = data.home_of(account.uid);
         notices.push(format!(
@@ -110,6 +115,7 @@ pub(super) fn choose(
         ));
         account.home = home;
     }
+
     let namespace_group = job.namespace_id;
     Ok(Some(ReplicaAccount {
         account,

@@ -82,6 +82,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
     let mut adopted = Vec::new();
     let mut known = BTreeSet::new();
     let mut lost_replicas = Vec::new();
+
     // Scan all directories first, then query the shims, and sweep lost replicas last because that
     // is slow.
     for (path, found) in scan(shared)? {
@@ -114,8 +115,10 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
             }
             DirectoryState::Lost(launch) => lost_replicas.push((path, launch)),
         }
+
         known.extend(name);
     }
+
     for (path, launch) in lost_replicas {
         adopted.push(adopt_lost(shared, &path, launch).await);
     }
@@ -126,6 +129,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
             sweep::remove_groups(groups).await;
         }
     }
+
     Ok(adopted)
 }
 

@@ -35,6 +35,7 @@ pub(super) async fn materialize(
     let copy = copy(&copies, spec.submit_dir.as_deref());
     let mut guard =
         shared.image_locks.get(&spec.job_uid.0, &BTreeMap::new()).lock.lock_owned().await;
+
     // A suspended job may resume with a different folder.
     let previous =
         if copy.exists() { fs::read_to_string(folder.join(NAME_FILE)).ok() } else { None };
@@ -47,11 +48,13 @@ pub(super) async fn materialize(
             );
             shared.emit(key, EventKind::Notice { text }).await;
         }
+
         shared.report_progress(key, "fetching the folder that the job runs in".to_owned());
         let logs = shared.data.logs_of(&spec.job_uid);
         let task_spec = spec.clone();
         let images = Arc::clone(&shared.images);
         let target = copy.clone();
+
         let handed_over = account.map(|_| copies.clone());
         // The lock moves along because this work continues if the replica is stopped.
         let result = tokio::task::spawn_blocking(move || {
@@ -62,12 +65,14 @@ pub(super) async fn materialize(
             {
                 ownership::take(copies).map_err(failed)?;
             }
+
             let previous =
                 if handed_over.is_none() || !target.is_symlink() { previous } else { None };
             if previous.is_none() {
                 // Discard any partial copy left by a killed agent.
                 sweep::remove_directory(&folder).map_err(failed)?;
             }
+
             // Both directories are removed when the job is forgotten.
             directory::create_private(&logs)
                 .and_then(|()| directory::create_private(&folder))
@@ -78,13 +83,16 @@ pub(super) async fn materialize(
                 permanent: error.permanent,
                 cause: None,
             })?;
+
             fs::write(folder.join(NAME_FILE), name).map_err(failed)?;
             Ok::<_, Failure>(guard)
         });
+
         guard = result.await.unwrap_or_else(|panic| {
             Err(Failure::transient(format!("fetching the job's folder has failed: {panic}")))
         })?;
     }
+
     if let Some(account) = account.cloned() {
         let given = tokio::task::spawn_blocking(move || {
             let _guard = guard;
@@ -94,6 +102,7 @@ pub(super) async fn materialize(
             Failure::transient(format!("cannot give the job's folder to its account: {error}"))
         })?;
     }
+
     spec.submit_dir = Some(copy.to_string_lossy().into_owned());
     Ok(spec)
 }

@@ -73,6 +73,7 @@ pub(super) fn plan(
     ];
     paths.extend_from_slice(&chosen.model_paths);
     paths.extend(Some(data.trial_folder_of(&spec.job_uid)).filter(|folder| folder.exists()));
+
     let agent_path = |name| value_of(&launch.node.agent, name).map(Path::new);
     paths.extend(agent_path(AGENT_SOCKET).and_then(Path::parent).map(Path::to_owned));
     paths.extend(agent_path(BINARY_VARIABLE).map(Path::to_owned));
@@ -81,6 +82,7 @@ pub(super) fn plan(
             paths.extend(environment.folders());
         }
     }
+
     if account.home == data.home_of(account.uid) {
         create_home(account).map_err(|error| {
             let home = account.home.display();
@@ -89,6 +91,7 @@ pub(super) fn plan(
         })?;
         paths.push(account.home.clone());
     }
+
     // The shim reports a missing directory of claims.
     if has_claims(spec)
         && let Ok(root) = fs::canonicalize(&launch.claims)
@@ -107,6 +110,7 @@ pub(super) fn plan(
         launch.claims = root;
         paths.push(claims);
     }
+
     set_personal_variables(&mut launch.node, account);
     let cards = launch.minors(&launch.gpus());
     launch.isolation = Some(Isolation {
@@ -115,6 +119,7 @@ pub(super) fn plan(
         namespace_group: chosen.namespace_group,
         helpers,
     });
+
     Ok(())
 }
 
@@ -163,6 +168,7 @@ fn share_claims(root: &Path, claims: &Path, chosen: &ReplicaAccount) -> io::Resu
             .and_then(|()| fs::set_permissions(claims, Permissions::from_mode(0o2770)))
             .inspect_err(|_| drop(fs::remove_dir(claims)))
     };
+
     // Ids are assigned in ascending order. A deleted namespace's files must not go to its
     // successor.
     if let Ok(found) = fs::symlink_metadata(claims)
@@ -171,6 +177,7 @@ fn share_claims(root: &Path, claims: &Path, chosen: &ReplicaAccount) -> io::Resu
         // If this fails, the check below refuses the directory.
         let _ = fs::rename(claims, claims.with_extension(found.gid().to_string()));
     }
+
     let found = match fs::symlink_metadata(claims) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             // Storage that squashes root may let the account create it.
@@ -184,10 +191,12 @@ fn share_claims(root: &Path, claims: &Path, chosen: &ReplicaAccount) -> io::Resu
     if found.is_dir() && found.gid() == group {
         return Ok(());
     }
+
     // Where others can create directories, this one may be a neighbour's.
     let is_open = fs::metadata(root)?.mode() & 0o022 != 0;
     if !found.is_dir() || is_open || NAMESPACE_IDS.contains(&found.gid()) {
         return Err(io::Error::other("it was not created for the namespace's group"));
     }
+
     ownership::share(claims, group)
 }

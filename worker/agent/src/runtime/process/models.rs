@@ -27,6 +27,7 @@ pub(super) async fn provide(
     if !muster_models::is_needed(&spec.role.pod) {
         return Ok((spec, Vec::new()));
     }
+
     // The download continues as long as any replica of the revision waits for it.
     let revisions: String = spec.role.pod.models().map(|model| model.revision.as_str()).collect();
     let ImageLock { lock, cancel_guard } = shared.image_locks.get(&revisions, &BTreeMap::new());
@@ -37,6 +38,7 @@ pub(super) async fn provide(
             lock.lock_owned().await
         }
     };
+
     let cancel = cancel_guard.0.clone();
     let account = chosen.as_ref().map(|chosen| chosen.account.clone());
     let task_shared = Arc::clone(shared);
@@ -57,12 +59,15 @@ pub(super) async fn provide(
             is_cancelled: &|| cancel.is_cancelled(),
             progress: &|text| shared.report_progress(key, text),
         };
+
         let provided = muster_models::provide(&mut spec, &node)?;
         if provided.has_grown {
             shared.images.enforce_budget();
         }
+
         Ok::<_, muster_models::Error>((spec, provided))
     });
+
     let (spec, provided) = match providing.await {
         Ok(result) => result.map_err(|error| Failure::transient(error.to_string()))?,
         Err(panic) => {
@@ -75,5 +80,6 @@ pub(super) async fn provide(
     if let Some(chosen) = chosen {
         chosen.model_paths = provided.paths;
     }
+
     Ok((spec, provided.leases))
 }

@@ -94,6 +94,7 @@ async fn environment(
             lock.lock_owned().await
         }
     };
+
     let cancel = cancel_guard.0.clone();
     let (busy, finished) = oneshot::channel::<Infallible>();
     shared.tasks.spawn(IMAGE, async move {
@@ -101,6 +102,7 @@ async fn environment(
         let _ = finished.await;
         Ok::<(), Infallible>(())
     });
+
     let task_shared = Arc::clone(shared);
     let image = image.to_owned();
     let annotations = pod.annotations.clone();
@@ -111,6 +113,7 @@ async fn environment(
     let is_chosen = pod.options().environment().is_some() || pod.options().packages().is_some();
     let rights = chosen.map(|chosen| file_rights(shared, spec, chosen));
     let allows_engine = chosen.is_none_or(|chosen| chosen.allows_root);
+
     let is_service = pod.is_service();
     let needs_its_script = |container: &&ContainerSpec| {
         needs_its_script(container, directory.as_deref(), rights.as_ref())
@@ -119,6 +122,7 @@ async fn environment(
     let logins = launch::logins(spec);
     let gang = format!("{} {}", spec.job_uid, spec.fence);
     let fetch_from = spec.fetch_from.clone();
+
     let is_alone = spec.witnesses.is_empty();
     let resolving = tokio::task::spawn_blocking(move || {
         // These are held here because the work continues briefly if the replica is stopped.
@@ -128,6 +132,7 @@ async fn environment(
         let gang = (!is_alone).then(|| Gang { id: &gang, fetch_from: fetch_from.as_deref() });
         let image = &image;
         let annotations = &annotations;
+
         let directory = directory.as_deref();
         let request = ImageRequest {
             image,
@@ -143,8 +148,10 @@ async fn environment(
             allows_engine,
             is_service,
         };
+
         task_shared.images.environment_for(&request, &mut progress)
     });
+
     match resolving.await {
         Ok(Ok(environment)) => Ok(environment),
         Ok(Err(error)) => {
@@ -225,6 +232,7 @@ fn plans(
             let has_share = spec.shared_gpu.is_some() && index == init_count + pod.main;
             indices.iter().skip(offset).take(gpus_of(container, resource).max(has_share.into()))
         });
+
         let environment = &environments[&container.image];
         let sent_folder = pod.options().folder().and(submit_dir).map(Path::new);
         let layer = layers.join(index.to_string());
@@ -240,6 +248,7 @@ fn plans(
             }),
         })
     };
+
     containers(pod).enumerate().map(plan).collect()
 }
 
@@ -302,6 +311,7 @@ fn try_create_replica(
             shared.config.node.name
         ))
     };
+
     // Discard any partial directory left by a killed agent.
     sweep::remove_directory(&path)
         .and_then(|()| directory::create_private(&path))
@@ -313,12 +323,14 @@ fn try_create_replica(
         &spec.short_name,
         spec.fence.generation,
     );
+
     let limits: Vec<Limits> = containers(&spec.role.pod).map(Limits::of).collect();
     let account = chosen.as_ref().map(|chosen| &chosen.account);
     if shared.config.isolates_users {
         isolation::record_account(&shared.data, &spec.job_uid, account)
             .map_err(|error| failed("the record of the job's account", &error))?;
     }
+
     let helpers = account
         .map_or(Ok(None), |account| shared.cgroups.create_account(account.uid))
         .map_err(|error| failed("the account's control groups", &error))?;
@@ -328,6 +340,7 @@ fn try_create_replica(
         .map_err(|error| failed("the replica's control groups", &error))?;
     let log = shared.data.log(&spec.job_uid, &spec.short_name, spec.fence.generation);
     let node = shared.devices().describe(&shared.config.node);
+
     let cards = shared.devices().offer.cards.clone();
     let mut launch = Launch {
         reports: None,
@@ -348,20 +361,24 @@ fn try_create_replica(
     if let Some(chosen) = chosen {
         isolation::plan(shared, &mut launch, &environments, chosen, helpers)?;
     }
+
     if shared.config.isolates_users {
         shared.fork_servers.standbys.lock().stop_on_gpus_of(&launch, &shared.data);
     }
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");
     }
+
     if let Some(module) = &shared.module {
         let owner = launch.isolation.as_ref().map(|confined| &confined.confinement.account);
         module.link_into(&path, owner);
     }
+
     if let Some(confined) = &launch.isolation {
         isolation::hand_over(&shared.data, &path, &launch, confined)
             .map_err(|error| failed("the account's files", &error))?;
     }
+
     record::write(&path, LAUNCH_FILE, &launch)
         .map_err(|error| failed("the replica's launch file", &error))?;
     let (child, stream) =

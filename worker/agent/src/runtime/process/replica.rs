@@ -170,10 +170,12 @@ impl Replica {
                 spec.job_uid.0, spec.short_name
             )));
         }
+
         let gpus = prepare::gpus_needed(&spec.role.pod);
         self.warn_about_unenforced_limits(&spec).await;
         let mut orders = self.orders.clone();
         let stopped = orders.wait_for(|orders| orders.stop.is_some());
+
         let prepared = async {
             let mut chosen = self.choose_account(&spec).await?;
             let owner = chosen.as_ref().map(|chosen| &chosen.account);
@@ -191,15 +193,18 @@ impl Replica {
                 self.acquire_start_permit().await,
             ))
         };
+
         let (spec, environments, chosen, _leases, start_permit) = tokio::select! {
             prepared = prepared => prepared?,
             // This cancels the work on its images, unless other replicas are waiting for them.
             _ = stopped => return Ok(None),
         };
+
         let gpus = match spec.shared_gpu {
             Some(number) => self.shared.devices().share(self.key, number)?,
             None => self.shared.devices().allocate(self.key, &gpus)?,
         };
+
         // From here on a shim may exist, so a stop order must go through it.
         let shared = Arc::clone(&self.shared);
         let started = tokio::task::spawn_blocking(move || {
@@ -274,10 +279,12 @@ impl Replica {
                 }
                 return exit;
             }
+
             if self.is_overdue() {
                 warn!(replica = %self.key.0, fence = %self.key.1, "a shim does not stop its replica");
                 break;
             }
+
             // The shim disconnected without reporting an exit: it was killed, or it closed only
             // this connection.
             match connect(&self.path).and_then(ShimLink::new) {
@@ -285,12 +292,14 @@ impl Replica {
                 Err(_) => break,
             }
         }
+
         let was_stop_ordered = self.orders.borrow().stop.is_some();
         let swept = sweep::sweep(&self.path, &shim.launch, was_stop_ordered).await;
         reap(shim.child).await;
         if let Some(text) = prepare::last_error(&self.path) {
             warn!(replica = %self.key.0, fence = %self.key.1, last_error = %text, "a shim was lost");
         }
+
         if swept.leftovers {
             let text = format!(
                 "processes of {} do not die although they were killed; they hang in the kernel",
@@ -298,6 +307,7 @@ impl Replica {
             );
             self.shared.emit(self.key, EventKind::Notice { text }).await;
         }
+
         swept.exit
     }
 
@@ -332,18 +342,21 @@ impl Replica {
                 sent_lease = Some(until);
                 link.send(&Order::CacheLock(until)).await;
             }
+
             if let Some(order) = orders.training
                 && training.as_ref() != Some(&order)
             {
                 training = Some(order.clone());
                 link.send(&Order::Training(order)).await;
             }
+
             if let Some(context) = orders.start
                 && !started
             {
                 started = true;
                 link.send(&Order::Start(context)).await;
             }
+
             if let Some(until) = orders.stop
                 && sent_stop_deadline.is_none_or(|earlier| until < earlier)
             {
@@ -352,6 +365,7 @@ impl Replica {
                 let grace = Millis::from(remaining);
                 link.send(&Order::Stop { grace }).await;
             }
+
             tokio::select! {
                 report = link.next() => match self.handle_report(report?, shim).await {
                     Some(exit) => return Some(exit),
@@ -394,6 +408,7 @@ impl Replica {
             }
             Report::Stage(stage) => stage,
         };
+
         let observation = match stage {
             Stage::Preparing { step } => {
                 self.shared.report_progress(self.key, step);
@@ -403,11 +418,13 @@ impl Replica {
             Stage::Ready { store_port, free_port } => Observation::Ready { store_port, free_port },
             Stage::Running => Observation::Running,
         };
+
         // A new connection repeats the last state, which must not be reported twice.
         if shim.last_state.as_ref() != Some(&observation) {
             shim.last_state = Some(observation.clone());
             self.shared.observe(self.key, observation).await;
         }
+
         None
     }
 

@@ -128,11 +128,13 @@ impl Shared {
             let path = data.accounts();
             directory::create_private(&path).map_err(|source| Error::Directory { path, source })?;
         }
+
         let agent = format!("{:016x}", fingerprint(data.path().as_os_str().as_encoded_bytes()));
         let cgroups = Cgroups::open(&config.cgroups, &agent);
         if let Some(warning) = cgroups.missing_limits() {
             warn!("{warning}");
         }
+
         let watcher = Watcher::start(&tasks);
         let (events_tx, events) = Events::channel();
         let shared = Self {
@@ -152,6 +154,7 @@ impl Shared {
             watcher,
             _lock: lock,
         };
+
         Ok((Arc::new(shared), events))
     }
 

@@ -99,6 +99,7 @@ fn poll(shared: &Shared, jobs: &mut BTreeMap<JobId, WatchedJob>, delay: Duration
     for (key, path) in shared.directories() {
         first_replicas.entry(key.0.job).or_insert((key, path));
     }
+
     let present: BTreeSet<JobId> = shared.replicas().keys().map(|(id, _)| id.job).collect();
     for (id, (replica, path)) in first_replicas {
         let new = || {
@@ -113,10 +114,12 @@ fn poll(shared: &Shared, jobs: &mut BTreeMap<JobId, WatchedJob>, delay: Duration
                 is_repetition,
             }
         };
+
         let job = jobs.entry(id).or_insert_with(new);
         if job.replica != replica {
             *job = new();
         }
+
         if job.next_inspection <= now {
             job.next_inspection = now + job.interval;
             job.interval = (job.interval * 2).min(MAX_INSPECTION_INTERVAL);
@@ -125,12 +128,14 @@ fn poll(shared: &Shared, jobs: &mut BTreeMap<JobId, WatchedJob>, delay: Duration
             }
         }
     }
+
     jobs.retain(|id, job| {
         if present.contains(id) {
             job.last_seen = now;
         }
         now < job.last_seen + RESTART_GRACE_PERIOD
     });
+
     shared.fork_servers.standbys.lock().prune(|id| jobs.contains_key(id));
 }
 
@@ -212,6 +217,7 @@ fn start(
         Some(bin) if is_layer => Path::new(bin).join(name),
         _ => process.python.clone(),
     };
+
     // These decide where Python finds its libraries and packages.
     let variables = process.invocation.variables.iter().filter(|(name, _)| {
         ["HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONNOUSERSITE", "PYTHONUSERBASE"]
@@ -226,6 +232,7 @@ fn start(
     let server =
         servers.start(&interpreter, launch, confinement.as_ref(), &shared.data, configure)?;
     let users = launch.environments.iter().map(|users| users.register(server.pid()));
+
     Ok(Standby {
         _users: users.collect::<Result<_, _>>().map_err(io::Error::other)?,
         name: name.to_string_lossy().into_owned(),

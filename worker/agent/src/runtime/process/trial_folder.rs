@@ -57,11 +57,13 @@ fn fill(
     let staging = folder.with_extension("new");
     // The name of the archive's top entry.
     let staged = staging.join("folder");
+
     // The job's folders are removed together with its logs.
     directory::create_private(&shared.data.logs_of(&spec.job_uid))
         .and_then(|()| sweep::remove_directory(&staging))
         .and_then(|()| directory::create_private(&staged))
         .map_err(failed)?;
+
     if spec.role.pod.options().parent_job().is_some() {
         let mut file = tempfile::tempfile_in(&staging).map_err(failed)?;
         shared.images.fetch_parent_folder(spec, &mut file).map_err(|error| Failure {
@@ -78,6 +80,7 @@ fn fill(
         archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
         archive.unpack(&staging).map_err(failed)?;
     }
+
     fs::set_permissions(&staged, Permissions::from_mode(0o777))
         .and_then(|()| account.map_or(Ok(()), |account| ownership::give(&staged, account)))
         .and_then(|()| fs::rename(&staged, folder))

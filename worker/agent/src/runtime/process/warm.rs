@@ -175,6 +175,7 @@ impl ForkServers {
         if pod.has_private_ports() {
             return Ok(());
         }
+
         let source = &environments[&pod.main_container().image].source;
         let offer = match (pod.options().warm_start(), source) {
             (Some(modules), Source::Shared(environment)) => {
@@ -193,6 +194,7 @@ impl ForkServers {
             }
             _ => self.standby_offer(launch, data),
         };
+
         let Some(offer) = offer else { return Ok(()) };
         let shebang = format!("#!{binary} warm\n");
         if shebang.len() > MAX_SHEBANG_BYTES
@@ -201,6 +203,7 @@ impl ForkServers {
         {
             return Err(io::Error::other(format!("{binary:?} cannot be a script's interpreter")));
         }
+
         let index = main_index(launch);
         let replica = data.replica(&directory::name(&launch.spec));
         let layer = replica.join(LAYERS_DIR).join(index.to_string());
@@ -208,6 +211,7 @@ impl ForkServers {
         let groups =
             join.unified.map(|group| group.join("cgroup.procs")).into_iter().chain(join.files);
         let bin = layer.join(WRAPPER_DIR);
+
         let plan = Plan {
             folder: servers_folder(launch, data),
             socket: offer.socket,
@@ -216,20 +220,24 @@ impl ForkServers {
             groups: groups.collect(),
             timeout: offer.timeout,
         };
+
         let script = shebang + &serde_json::to_string(&plan)?;
         fs::create_dir_all(&bin)?;
         for name in offer.names {
             fs::write(bin.join(&name), &script)?;
             fs::set_permissions(bin.join(&name), Permissions::from_mode(0o755))?;
         }
+
         if let Some(isolation) = &mut launch.isolation {
             isolation.confinement.paths.push(plan.folder);
         }
+
         let toolbox = &mut launch.containers[index].toolbox;
         if toolbox.path_prefix.is_empty() {
             // Only a container without a prefix inherits these variables.
             toolbox.variables = [launch.node.host.as_slice(), &toolbox.variables].concat();
         }
+
         toolbox.path_prefix.insert(0, bin.display().to_string());
         Ok(())
     }
@@ -279,6 +287,7 @@ impl ForkServers {
         } else {
             return Ok(None);
         };
+
         let names = vec!["python".into(), "python3".into()];
         Ok(Some(Offer { socket, names, prefix: None, timeout: None }))
     }
@@ -303,6 +312,7 @@ impl ForkServers {
             .env_clear()
             .stdin(OwnedFd::from(socket::listen(&folder, &socket)?))
             .stdout(Stdio::piped());
+
         configure(&mut command, &socket);
         if confinement.is_some() {
             // Only the server's account can reach the folder.
@@ -312,10 +322,12 @@ impl ForkServers {
                 command.stderr(Stdio::null());
             }
         }
+
         let server = Server { child: spawn_group(&mut command, confinement)?, folder, socket };
         if let Some(helpers) = launch.isolation.as_ref().and_then(|found| found.helpers.as_ref()) {
             fs::write(helpers.join("cgroup.procs"), server.pid().to_string())?;
         }
+
         Ok(server)
     }
 

@@ -425,17 +425,20 @@ fn entries_of_objects_become_variables_and_later_ones_can_use_them() {
         name: name.into(),
         source: EnvSource::Key { source: source.clone(), key: key.into(), optional: true },
     };
+
     let mut case = Case::new().env(vec![
         key("TOKEN", &secret, "t"),
         key("GONE", &secret, "gone"),
         text("lr", "own"),
         text("URL", "$(TOKEN)@$(CFG_host)"),
     ]);
+
     let from = |source: &SourceRef, prefix: &str| EnvFrom {
         source: source.clone(),
         prefix: prefix.into(),
         optional: true,
     };
+
     let absent = object(SourceKind::ConfigMap, "absent");
     case.spec.role.pod.containers[0].env_from =
         vec![from(&map, "CFG_"), from(&map, ""), from(&absent, "")];
@@ -445,12 +448,14 @@ fn entries_of_objects_become_variables_and_later_ones_can_use_them() {
         Content { source: map, entries: [plain("host", "h"), plain("lr", "0.1")].into() },
         Content { source: secret, entries: [token].into() },
     ];
+
     // A value that was put in is not expanded again.
     assert_eq!(case.value("TOKEN").as_deref(), Some("$(HOME)"));
     assert_eq!(case.value("URL").as_deref(), Some("$(HOME)@h"));
     assert_eq!(case.value("CFG_lr").as_deref(), Some("0.1"));
     assert_eq!(case.value("lr").as_deref(), Some("own"));
     assert_eq!(case.value("GONE"), None);
+
     case.spec.contents[1].entries.insert("t".into(), Datum::Base64("/w==".into()));
     let error = case.compose().unwrap_err().to_string();
     assert!(error.contains("env TOKEN") && error.contains("Secret s"), "{error}");

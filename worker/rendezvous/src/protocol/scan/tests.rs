@@ -20,6 +20,7 @@ fn samples() -> Vec<(Opcode, Vec<u8>)> {
     let one_le = 1u64.to_le_bytes();
     let two_le = 2u64.to_le_bytes();
     let list = [&two_le[..], &key, &key].concat();
+
     let pairs = [&two_le[..], &key, &value, &key, &value].concat();
     let cases: [(u8, Vec<u8>); 18] = [
         (1, [&key[..], &value].concat()),
@@ -41,6 +42,7 @@ fn samples() -> Vec<(Opcode, Vec<u8>)> {
         (17, Vec::new()),
         (18, [&key[..], &one_le].concat()),
     ];
+
     cases
         .into_iter()
         .map(|(byte, rest)| {

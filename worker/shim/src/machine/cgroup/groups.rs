@@ -261,6 +261,7 @@ fn apply_limits(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
             set("cpu.shares", &limits.shares().to_string())?;
         }
     }
+
     if limits.cpu_limit > 0 {
         if cpu_v2 {
             set("cpu.max", &format!("{} {CPU_PERIOD_MICROS}", limits.quota()))?;
@@ -269,6 +270,7 @@ fn apply_limits(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
             set("cpu.cfs_quota_us", &limits.quota().to_string())?;
         }
     }
+
     if limits.memory_limit > 0 {
         let bytes = limits.memory_limit.to_string();
         // Swap is not limited if the kernel has no swap accounting.
@@ -282,6 +284,7 @@ fn apply_limits(kind: TreeKind, dir: &Path, limits: Limits) -> io::Result<()> {
             let _ = set("memory.memsw.limit_in_bytes", &bytes);
         }
     }
+
     Ok(())
 }
 

@@ -58,12 +58,14 @@ fn parse(mounts: &str, own: &str) -> Vec<Mount> {
         });
         line.unwrap_or_else(|| PathBuf::from("/"))
     };
+
     let mut found: Vec<Mount> = Vec::new();
     for line in mounts.lines() {
         let fields: Vec<&str> = line.split(' ').collect();
         let [_, point, kind, options, ..] = fields[..] else {
             continue;
         };
+
         let controllers: Vec<String> = match kind {
             "cgroup2" => Vec::new(),
             "cgroup" => {
@@ -73,13 +75,16 @@ fn parse(mounts: &str, own: &str) -> Vec<Mount> {
             }
             _ => continue,
         };
+
         let named_only = kind == "cgroup" && controllers.is_empty();
         let is_duplicate = found.iter().any(|mount| mount.controllers == controllers);
         if named_only || is_duplicate {
             continue;
         }
+
         found.push(Mount { point: PathBuf::from(point), own: own_path(&controllers), controllers });
     }
+
     found
 }
 

@@ -38,6 +38,7 @@ impl Volumes {
                 }
                 _ => {}
             }
+
             let mut source = self.path(mount)?;
             let mut read_only = self.is_read_only(mount);
             if let Some(scratch) = self.scratch_for_changes(mount) {
@@ -46,8 +47,10 @@ impl Volumes {
                     Err(_) => read_only = true,
                 }
             }
+
             binds.push(Bind { source, target: mount.path.clone(), read_only });
         }
+
         Ok((binds, memory))
     }
 

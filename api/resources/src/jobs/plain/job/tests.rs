@@ -112,6 +112,7 @@ fn shown_because(kind: ConditionType, overdue: bool, counts: (u32, u32, u32)) ->
             overdue,
         });
     }
+
     let (active, succeeded, failed) = counts;
     let role = admitted.gang.role(RoleIndex(0)).name.clone();
     crate::show(&JobView {
@@ -152,10 +153,12 @@ fn the_status_is_that_of_the_job_controller() {
     }
     "#);
     assert_eq!(complete["spec"]["completions"], 1);
+
     let failed = shown(ConditionType::Failed, (0, 0, 1))["status"].clone();
     let reason = |status: &Value| status["conditions"][0]["reason"].clone();
     assert_eq!(failed["conditions"][0]["type"], "Failed");
     assert_eq!(reason(&failed), "BackoffLimitExceeded");
+
     let late = shown_because(ConditionType::Failed, true, (0, 0, 1))["status"].clone();
     assert_eq!(reason(&late), "DeadlineExceeded");
     assert_eq!((&failed["failed"], failed.get("completionTime")), (&json!(1), None));

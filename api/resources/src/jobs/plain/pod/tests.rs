@@ -67,6 +67,7 @@ fn the_status_has_a_phase() {
             transitioned: Timestamp(0),
             overdue: false,
         });
+
         let view = JobView {
             key: &admitted.key,
             manifest: &admitted.manifest,
@@ -82,8 +83,10 @@ fn the_status_has_a_phase() {
             progress: None,
             roles: Vec::new(),
         };
+
         crate::show(&view)["status"].to_string()
     };
+
     let start = r#""startTime":"1970-01-01T00:00:00Z""#;
     let plain = |phase: &str| format!(r#"{{"phase":"{phase}",{start}}}"#);
     assert_eq!(shown(ConditionType::Created), plain("Pending"));
