@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -17,7 +17,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 rules:
   - apiGroups: [kubeflow.org]
     resources: [jaxjobs]
@@ -131,7 +131,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 rules:
   - apiGroups: [""]
     resources: [nodes]
@@ -147,7 +147,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.kubeflow.org/aggregate-to-kubeflow-edit: "true"
 rules:
@@ -183,7 +183,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     rbac.authorization.k8s.io/aggregate-to-view: "true"
     rbac.authorization.kubeflow.org/aggregate-to-kubeflow-view: "true"
 rules:
@@ -219,7 +219,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -236,7 +236,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -254,7 +254,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -272,7 +272,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -290,7 +290,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   replicas: 1
   selector:
@@ -302,7 +302,7 @@ spec:
       labels:
         app.kubernetes.io/name: muster-operator
         app.kubernetes.io/instance: muster-operator
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
       annotations:
         prometheus.io/port: "8080"
         prometheus.io/scrape: "true"
@@ -316,11 +316,11 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: "muster-operator:0.3.0"
+          image: "muster-operator:0.4.0"
           imagePullPolicy: IfNotPresent
           env:
             - name: SIDECAR_IMAGE
-              value: "muster-operator:0.3.0"
+              value: "muster-operator:0.4.0"
           args:
             - --metrics-bind-address=:8080
             - --health-probe-bind-address=:8081
@@ -361,7 +361,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -431,7 +431,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -504,7 +504,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -574,7 +574,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -644,7 +644,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -718,7 +718,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -788,7 +788,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -836,7 +836,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   # The operator validates every job, too.
   failurePolicy: Ignore
@@ -909,7 +909,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-jaxjob
   validationActions: [Deny]
@@ -921,7 +921,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-mpijob
   validationActions: [Deny]
@@ -933,7 +933,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-mxjob
   validationActions: [Deny]
@@ -945,7 +945,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-paddlejob
   validationActions: [Deny]
@@ -957,7 +957,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-pytorchjob
   validationActions: [Deny]
@@ -969,7 +969,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-tfjob
   validationActions: [Deny]
@@ -981,7 +981,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-trainjob
   validationActions: [Deny]
@@ -993,7 +993,7 @@ metadata:
   labels:
     app.kubernetes.io/name: muster-operator
     app.kubernetes.io/instance: muster-operator
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
 spec:
   policyName: muster-operator-xgboostjob
   validationActions: [Deny]

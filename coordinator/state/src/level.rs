@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub struct Level(u32);
 
 /// The major and minor version that introduced each level, indexed by level.
-const VERSIONS: [(u32, u32); 3] = [(0, 1), (0, 2), (0, 3)];
+const VERSIONS: [(u32, u32); 4] = [(0, 1), (0, 2), (0, 3), (0, 4)];
 
 impl Level {
     /// The records of version 0.1.
@@ -29,6 +29,8 @@ impl Level {
     pub const V0_2: Self = Self(1);
     /// The records of version 0.3.
     pub const V0_3: Self = Self(2);
+    /// The records of version 0.4.
+    pub const V0_4: Self = Self(3);
 
     /// The level that a member of this version reads. An unknown newer version reads at least the
     /// newest known level.
@@ -289,7 +291,8 @@ mod tests {
             ("0.2.0", Level::V0_2),
             ("0.2.0-rc1", Level::V0_2),
             ("0.3.1", Level::V0_3),
-            ("1.0.0", Level::V0_3),
+            ("0.4.0", Level::V0_4),
+            ("1.0.0", Level::V0_4),
         ] {
             assert_eq!(Level::of_version(version), level, "{version}");
         }

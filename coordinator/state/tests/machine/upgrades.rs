@@ -91,6 +91,22 @@ fn the_level_follows_the_oldest_member_and_then_keeps_older_ones_out() {
 }
 
 #[test]
+fn the_level_of_0_4_waits_for_the_last_member_of_0_3() {
+    let mut world = World::new();
+    let add = |version: &str| {
+        Body::AddMember(AddMember { address: version.into(), version: version.into() })
+    };
+    announce(&mut world, "0.3.0").unwrap();
+    world.command(add("0.4.0")).into_result().unwrap();
+    assert_eq!(world.state.meta().level, Level::V0_3);
+
+    announce(&mut world, "0.4.0").unwrap();
+    assert_eq!(world.state.meta().level, Level::V0_4);
+    let refusal = world.command(add("0.3.0")).into_result().unwrap_err().to_string();
+    assert!(refusal.contains("needs version 0.4 or newer"), "{refusal}");
+}
+
+#[test]
 fn typed_causes_are_stored_only_when_every_member_reads_them() {
     for (version, is_stored) in [("0.2.0", false), ("0.3.0", true)] {
         let mut world = World::with_nodes(&[4]);
