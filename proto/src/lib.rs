@@ -1,5 +1,7 @@
 //! L0: wire types of the native API and the agent sessions, generated without protoc.
 //!
+//! After a change to a `.proto` file, `cargo xtask proto` writes the code in `generated` again.
+//!
 //! Fields are only ever added; numbers are never reused. The state machine does not depend on this
 //! crate: the coordinator and the agent convert between wire types and the model.
 
@@ -11,19 +13,19 @@ pub use log_cursor::LogCursor;
 /// Version 1 of the protocol.
 #[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 pub mod v1 {
-    tonic::include_proto!("muster.v1");
+    include!("../generated/muster.v1.rs");
 }
 
 /// Katib's protocols, which its clients and services speak.
 #[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 pub mod katib {
-    tonic::include_proto!("api.v1.beta1");
+    include!("../generated/api.v1.beta1.rs");
 }
 
 /// The protocol of torchft's lighthouse.
 #[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 pub mod torchft {
-    tonic::include_proto!("torchft");
+    include!("../generated/torchft.rs");
 }
 
 /// The version of the session protocol that this build speaks. An agent with a different version is

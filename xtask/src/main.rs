@@ -4,6 +4,7 @@
 mod dist;
 mod features;
 mod layers;
+mod proto;
 mod sim;
 mod skips;
 mod tree;
@@ -19,6 +20,7 @@ const USAGE: &str = "usage: cargo xtask <task>
   lint     check layers, features, copies of clippy.toml, file sizes, names and leftover debug code
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
   operator-image [--debug]   build only the image of the Kubernetes operator
+  proto    generate the wire types from the .proto files
   fix      format and apply clippy's suggestions
   sim      run the simulator: --seed N [--until MS] [--aloud], or --seeds A..B
   sim-mutations [NAME]   check that the simulator catches each deliberately seeded bug";
@@ -35,6 +37,7 @@ fn main() -> ExitCode {
         "lint" => lint(),
         "dist" => dist::dist(&root(), &arguments),
         "operator-image" => dist::operator_image(&root(), &arguments),
+        "proto" => proto::generate(&root()),
         "fix" => verify::fix(&root()),
         "sim" => sim::sim(&root(), &arguments),
         "sim-mutations" => sim::mutations(&root(), &arguments),

@@ -8,6 +8,7 @@ use std::process::Command;
 use crate::Findings;
 
 const MAX_FILE_LINES: usize = 800;
+const GENERATED: &str = "proto/generated";
 /// File and folder names that say nothing about their purpose.
 const VAGUE_NAMES: [&str; 5] = ["common", "util", "utils", "helpers", "misc"];
 /// Placeholders and debug code that must not be committed.
@@ -40,7 +41,7 @@ fn check_file(root: &Path, path: &Path) -> Findings {
         }
     }
 
-    if path.extension().is_none_or(|extension| extension != "rs") {
+    if path.extension().is_none_or(|extension| extension != "rs") || path.starts_with(GENERATED) {
         return findings;
     }
 

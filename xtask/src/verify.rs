@@ -56,9 +56,10 @@ const fn part(name: &'static str, runs: Runs, action: Action) -> Part {
 /// Every build selects the whole workspace, as the tests do when they build a binary. A smaller
 /// selection would enable fewer features of shared dependencies, and compile everything again.
 /// The excluded package has only development dependencies, which add no features.
-const PARTS: [Part; 13] = [
+const PARTS: [Part; 14] = [
     part("lint", Runs::Every, Action::Function(|_| super::lint())),
     part("formatting", Runs::Every, Action::Cargo("fmt --all --check")),
+    part("generated-code", Runs::Every, Action::Function(crate::proto::check)),
     part("clippy", Runs::Every, Action::Cargo("clippy --workspace --all-targets -- -Dwarnings")),
     // In one build, the tests fill the cores that the binaries' chain of crates leaves idle.
     part(
@@ -266,7 +267,10 @@ mod tests {
 
     #[test]
     fn parts_are_selected_by_name_and_run_in_their_order() {
-        assert_eq!(names(&[]).unwrap(), ["lint", "formatting", "clippy", "build", "tests"]);
+        assert_eq!(
+            names(&[]).unwrap(),
+            ["lint", "formatting", "generated-code", "clippy", "build", "tests"]
+        );
         let all = names(&["--all"]).unwrap();
         assert!(all.contains(&"long-tests") && !all.contains(&"tests"));
         assert_eq!(names(&["seeds", "clippy"]).unwrap(), ["clippy", "seeds"]);
