@@ -1694,6 +1694,9 @@ pub struct StatusReply {
     pub pid: u32,
     #[prost(string, tag = "11")]
     pub cluster: ::prost::alloc::string::String,
+    /// The coordinator was built without optimization, as by `cargo run`.
+    #[prost(bool, tag = "12")]
+    pub unoptimized: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowPipelineRunRequest {

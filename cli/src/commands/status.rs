@@ -9,6 +9,9 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{line, print_value};
 
+const UNOPTIMIZED_NOTE: &str = "build        unoptimized and slower; for real work, run `cargo \
+                                install --locked --path cli` and restart Muster";
+
 pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
     let status = client.status().await?;
@@ -18,6 +21,7 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
         Format::Json | Format::Yaml => print_value(
             &json!({
                 "version": status.version,
+                "unoptimized": status.unoptimized,
                 "cluster": status.cluster,
                 "address": client.address(),
                 "pid": status.pid,
@@ -39,6 +43,9 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
                 status.version,
                 status.pid
             ));
+            if status.unoptimized {
+                line(UNOPTIMIZED_NOTE);
+            }
             line(format!("cluster      {}", status.cluster));
             line(format!(
                 "consensus    member {} of term {}, leader {}, index {}",

@@ -255,6 +255,7 @@ impl wire::muster_server::Muster for Api {
             (state.applied().0, state.digest(), tables.nodes.len(), state.job_count())
         });
         Ok(Response::new(wire::StatusReply {
+            unoptimized: cfg!(debug_assertions),
             version: env!("CARGO_PKG_VERSION").into(),
             member: role.member,
             leader: role.leader.unwrap_or(0),
