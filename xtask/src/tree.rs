@@ -12,7 +12,10 @@ const GENERATED: &str = "proto/generated";
 /// File and folder names that say nothing about their purpose.
 const VAGUE_NAMES: [&str; 5] = ["common", "util", "utils", "helpers", "misc"];
 /// Placeholders and debug code that must not be committed.
-const FORBIDDEN_SNIPPETS: [&str; 4] = ["todo!(", "unimplemented!(", "dbg!(", "#[ignore"];
+const FORBIDDEN_SNIPPETS: [&str; 3] = ["todo!(", "unimplemented!(", "dbg!("];
+/// The attributes that move a test to a slower tier. `verify` would never run a test that is
+/// ignored in any other way.
+const TIER_ATTRIBUTES: [&str; 2] = ["#[ignore = \"verify: ", "#[ignore = \"long: "];
 /// The start of a skip that is printed instead of recorded.
 const PRINTED_SKIP: &str = "println!(\"skipped";
 
@@ -67,9 +70,22 @@ fn check_file(root: &Path, path: &Path) -> Findings {
         if let Some(found) = FORBIDDEN_SNIPPETS.iter().find(|snippet| line.contains(**snippet)) {
             findings.push(format!("{}:{}: left-over {found}", path.display(), number + 1));
         }
+        if is_ignored_without_tier(line) {
+            findings.push(format!(
+                "{}:{}: write #[ignore = \"verify: REASON\"] or #[ignore = \"long: REASON\"]",
+                path.display(),
+                number + 1
+            ));
+        }
     }
 
     findings
+}
+
+fn is_ignored_without_tier(line: &str) -> bool {
+    let is_conditional = line.contains("#[cfg_attr(") && line.contains(", ignore");
+    let has_tier = TIER_ATTRIBUTES.iter().any(|attribute| line.contains(attribute));
+    is_conditional || (line.contains("#[ignore") && !has_tier)
 }
 
 /// Dependencies of the workspace that `docs/dependencies.md` does not give a reason for.
@@ -84,4 +100,18 @@ fn undocumented(root: &Path, documented: &str) -> Findings {
         .filter(|name| !documented.contains(&format!("`{name}`")))
         .map(|name| format!("docs/dependencies.md does not say why `{name}` is there"))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ignored_test_must_name_its_tier() {
+        assert!(!is_ignored_without_tier(r#"#[ignore = "verify: needs root"]"#));
+        assert!(!is_ignored_without_tier(r#"#[ignore = "long: takes minutes"]"#));
+        assert!(is_ignored_without_tier("#[ignore]"));
+        assert!(is_ignored_without_tier(r#"#[ignore = "flaky"]"#));
+        assert!(is_ignored_without_tier("#[cfg_attr(unix, ignore)]"));
+    }
 }
