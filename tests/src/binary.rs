@@ -6,14 +6,28 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
-/// Returns the path of this checkout's `muster` binary. Builds it on first use, in release mode if
-/// the caller is.
+use crate::cache::download_cache;
+
+/// Returns the path of the `muster` binary under test: `MUSTER_TEST_BINARY`, or this checkout's,
+/// which is built on first use, in release mode if the caller is.
 pub fn muster_binary() -> &'static PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
+        if let Some(named) = named_binary() {
+            return named;
+        }
         let [muster] = build(["muster"]);
         muster
     })
+}
+
+fn named_binary() -> Option<PathBuf> {
+    let path = PathBuf::from(std::env::var_os("MUSTER_TEST_BINARY")?);
+    assert!(
+        path.is_absolute() && path.is_file(),
+        "MUSTER_TEST_BINARY must be the absolute path of a muster binary, but is {path:?}"
+    );
+    Some(path)
 }
 
 /// Returns the binary of the last release, which `cargo xtask verify --all` builds, or records a
@@ -35,11 +49,16 @@ pub struct OperatorBinaries {
     pub sidecar: PathBuf,
 }
 
-/// Like [`muster_binary`], for the Kubernetes operator.
+/// Like [`muster_binary`], for the Kubernetes operator. If `MUSTER_TEST_BINARY` is set, its
+/// programs are expected in the same directory.
 pub fn operator_binaries() -> &'static OperatorBinaries {
     static BINARIES: OnceLock<OperatorBinaries> = OnceLock::new();
     BINARIES.get_or_init(|| {
-        let [operator, sidecar] = build(["muster-operator", "muster-sidecar"]);
+        let names = ["muster-operator", "muster-sidecar"];
+        let [operator, sidecar] = match named_binary() {
+            Some(muster) => names.map(|name| muster.with_file_name(name)),
+            None => build(names),
+        };
         OperatorBinaries { operator, sidecar }
     })
 }
@@ -133,7 +152,7 @@ pub(crate) fn command_of(binary: &Path) -> Command {
         command.env_remove(name);
     }
     // Tests must not access any network service except the package index.
-    command.env("UV_PYTHON_DOWNLOADS", "never");
+    command.env("UV_PYTHON_DOWNLOADS", "never").envs([download_cache()]);
     // Ignore any container engine that is installed on this machine.
     command.env("MUSTER_RUNTIME", "process").env_remove("MUSTER_ENGINE").stdin(Stdio::null());
     command

@@ -1,14 +1,10 @@
 //! Installs programs from conda-forge into the tests' cache.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-/// Returns the directory that caches the tests' environments and images.
-pub fn cache() -> PathBuf {
-    let configured = std::env::var_os("MUSTER_TEST_CACHE").map(PathBuf::from);
-    configured.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/test-envs"))
-}
+use crate::cache::{cache, download_cache};
 
 /// Installs `packages` under `name` unless they are cached, and returns their `bin` directory.
 ///
@@ -32,6 +28,9 @@ pub fn conda_programs(name: &str, packages: &[&str]) -> Result<PathBuf, String> 
     let _ = fs::remove_dir_all(&prefix);
     let mut create = Command::new("micromamba");
     create.args(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"]).arg(&prefix);
+    create.envs([download_cache()]).env("MAMBA_ROOT_PREFIX", cache.join("micromamba"));
+    // micromamba lists every environment in a file in the home directory.
+    create.env("CONDA_REGISTER_ENVS", "false").env("MAMBA_REGISTER_ENVS", "false");
     let created = create.args(packages).output();
     let created = created.map_err(|error| format!("micromamba, which installs {name}: {error}"))?;
     if !created.status.success() {

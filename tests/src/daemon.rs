@@ -9,6 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::binary::{Outcome, command_of, muster};
+use crate::cache::environments;
 use crate::orphans::replica_processes;
 use crate::port::free_port;
 use crate::wait::until;
@@ -59,17 +60,6 @@ pub struct Instance {
     pub token: Option<PathBuf>,
     keep: bool,
     scheme: &'static str,
-}
-
-/// Returns the directory of Python environments. They are large, so tests share them with each
-/// other and with any Muster installation on this machine.
-pub fn environments() -> PathBuf {
-    let configured = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|path| !path.is_empty());
-    let home = || {
-        let home = std::env::var_os("HOME").expect("a home directory");
-        Path::new(&home).join(".local/share/muster/environments")
-    };
-    configured.map_or_else(home, PathBuf::from)
 }
 
 impl Daemon {

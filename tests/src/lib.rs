@@ -6,6 +6,7 @@
 mod binary;
 mod browser;
 mod busybox;
+mod cache;
 mod conda;
 mod daemon;
 mod gpus;
@@ -28,8 +29,9 @@ pub use binary::{
 };
 pub use browser::{Browser, Tab};
 pub use busybox::image_archive;
-pub use conda::{cache, conda_programs};
-pub use daemon::{Daemon, Instance, Role, environments, own_account_flags};
+pub use cache::{cache, download_cache, environments};
+pub use conda::conda_programs;
+pub use daemon::{Daemon, Instance, Role, own_account_flags};
 pub use gpus::Gpus;
 pub use kube_apiserver::KubeApiserver;
 pub use kubernetes::{

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::binary::{Outcome, command_of, muster_binary};
-use crate::daemon::environments;
+use crate::cache::environments;
 use crate::net::Net;
 use crate::orphans::replica_processes;
 use crate::wait::until;

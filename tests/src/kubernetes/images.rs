@@ -12,7 +12,7 @@ use super::Kubernetes;
 use super::containerd::MACHINE_USR;
 use crate::binary::{Outcome, muster};
 use crate::busybox::{file_system, named_image_archive, pack};
-use crate::daemon::environments;
+use crate::cache::environments;
 use crate::wait::until;
 
 /// The working directory of an image, which holds its files.
