@@ -71,7 +71,7 @@ impl Kernel {
 
     fn squares<'a>(&'a self, a: &'a [f64], b: &'a [f64]) -> impl Iterator<Item = f64> + 'a {
         a.iter().zip(b).zip(&self.is_choice).map(|((a, b), is_choice)| {
-            if is_choice { f64::from(u8::from(a != b)) } else { (a - b) * (a - b) }
+            if *is_choice { f64::from(u8::from(a != b)) } else { (a - b) * (a - b) }
         })
     }
 

@@ -197,7 +197,7 @@ fn target(
             return Some(StepTarget::Url(http_url(&url, findings)?.to_owned()));
         }
         (None, None, Some(name)) if nodes.field(name).is_set() => {
-            return Some(StepTarget::JsonCursor(name.to_owned()));
+            return Some(StepTarget::Node(name.to_owned()));
         }
         (None, None, Some(name)) => {
             let known = nearest(name, nodes.entries().map(|(name, _)| name));
@@ -251,7 +251,7 @@ impl<'g> Walk<'g> {
             if self.steps > MAX_STEPS {
                 return Err(ShapeError::TooManySteps);
             }
-            if let StepTarget::JsonCursor(next) = &step.target {
+            if let StepTarget::Node(next) = &step.target {
                 self.enter(next)?;
             }
         }

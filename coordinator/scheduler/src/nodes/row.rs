@@ -6,7 +6,7 @@ use std::sync::Arc;
 use muster_model::annotations::SPARE;
 use muster_model::{NodeId, NodeView};
 
-use super::Step;
+use super::Occupancy;
 use super::room::{GPU, MILLIS_PER_GPU, Need, Room, SharedGpu};
 use super::shape::Interner;
 
@@ -63,7 +63,7 @@ impl Row {
             || self.used.get(resource).is_some_and(|amount| *amount > 0)
     }
 
-    pub(super) fn change(&mut self, need: &Need, shared_gpu: Option<u16>, step: Step) {
+    pub(super) fn change(&mut self, need: &Need, shared_gpu: Option<u16>, step: Occupancy) {
         self.room.replicas = step.apply(self.room.replicas, 1);
         for (resource, amount) in &need.amounts {
             self.change_used(*resource, *amount, step);
@@ -85,14 +85,14 @@ impl Row {
         }
     }
 
-    fn change_used(&mut self, resource: usize, amount: u64, step: Step) {
+    fn change_used(&mut self, resource: usize, amount: u64, step: Occupancy) {
         if self.used.len() <= resource {
             self.used.resize(resource + 1, 0);
         }
         let used = &mut self.used[resource];
         *used = match step {
-            Step::Take => *used + u128::from(amount),
-            Step::Release => used.saturating_sub(amount.into()),
+            Occupancy::Take => *used + u128::from(amount),
+            Occupancy::Release => used.saturating_sub(amount.into()),
         };
         self.update_free(resource);
     }

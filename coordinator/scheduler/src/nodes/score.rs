@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use muster_model::NodeId;
 
-use super::Step;
+use super::Occupancy;
 use super::room::{CPU, GPU, MEMORY, MILLIS_PER_GPU, Need, Room};
 
 /// Limit for the requests that count as typical.
@@ -63,7 +63,7 @@ struct Typical {
 }
 
 impl Workload {
-    pub(super) fn count(&mut self, need: &Need, step: Step) {
+    pub(super) fn count(&mut self, need: &Need, step: Occupancy) {
         if need.gpu_millis == 0 {
             return;
         }

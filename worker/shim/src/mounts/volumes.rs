@@ -74,7 +74,7 @@ impl Volumes {
                             at.display()
                         ))
                     })?;
-                    if memory { Root::Memory { at, limit: *size_limit } } else { Root::Disk(at) }
+                    if *memory { Root::Memory { at, limit: *size_limit } } else { Root::Disk(at) }
                 }
                 VolumeSource::HostPath { path, kind } => {
                     check_host(&volume.name, Path::new(path), *kind)?;
