@@ -137,75 +137,12 @@ impl Trainings {
             .entry((id.job, fence))
             .or_insert_with(|| (0..size).map(done).min().flatten());
 
-        // Scale the rates so that a large gang has as many faults as a small one.
-        let rarely = |chance: u64| chance * 4 / u64::from(size.max(4));
         let program = self.programs.entry(key).or_insert_with(|| Program::new(key));
         let Some(order) = &shim.training else { return Ok(program) };
         program.trainers.apply_order((**order).clone());
 
         let rank = ProcessRank(id.rank.0);
-        let call = match program.next {
-            _ if self.rng.hits(3000) => None,
-            // A survivor makes its process group first.
-            Next::Hello if fence != key.1 && self.rng.hits(7000) => None,
-            Next::Hello => {
-                let settings = TrainingSettings {
-                    interval: Some(Millis(1000)),
-                    timeout: Millis(3000),
-                    hang_after: id.job.0.is_multiple_of(2).then_some(Millis(4000)),
-                    pause_within: (id.job.0 % 3 != 2).then_some(Millis(1500)),
-                    ..TrainingSettings::default()
-                };
-                program
-                    .trainers
-                    .hello(Hello { version: 1, rank, local_size: 1, settings }, now)
-                    .expect("it is alone");
-                program.next = Next::Wait;
-                None
-            }
-            Next::Verify { checkpoint, shards } => {
-                let mut own = (id.rank.0..shards).step_by(size as usize).map(Rank);
-                let sum = own.try_fold(Shards::default(), |sum, rank| {
-                    self.files
-                        .is_whole(ReplicaId { rank, ..id }, checkpoint)
-                        .then(|| sum.plus(SHARD))
-                });
-                Some(sum.map_or_else(|| Call::Failed("torn".into()), Call::Done))
-            }
-            // Failures during a recovery are the rare ones that matter.
-            Next::Wait if order.recovery == Some(Recovery::Wait) && self.rng.hits(rarely(200)) => {
-                Some(Call::Broken {})
-            }
-            Next::Pause => Some(Call::Paused {}),
-            // The collective is aborted, which may take too long, or the program fails on its own.
-            Next::Step
-                if self.rng.hits(if program.trainers.pause_deadline().is_some() {
-                    600
-                } else {
-                    rarely(5)
-                }) =>
-            {
-                Some(Call::Broken {})
-            }
-            Next::Step if slowest >= Some(program.step) => {
-                program.step += 1;
-                Some(Call::Step { step: TrainingStep(program.step), values: BTreeMap::new() })
-            }
-            Next::Begin => Some(Call::Begin(TrainingStep(program.step))),
-            Next::Write(_) if self.rng.hits(rarely(300)) => {
-                Some(Call::Failed("the disk is full".into()))
-            }
-            Next::Write(checkpoint) => {
-                self.files.write(
-                    &shim.spec,
-                    checkpoint,
-                    self.files.committed.is_empty() || !self.rng.hits(rarely(1500)),
-                );
-                Some(Call::Done(SHARD))
-            }
-            Next::Step | Next::Wait => None,
-        };
-
+        let call = program.next_call(shim, slowest, &mut self.files, &mut self.rng, now);
         let at_once = call.and_then(|call| {
             (program.next, program.called) = (Next::Wait, now);
             program.trainers.call(rank, call, now)
@@ -297,6 +234,83 @@ impl Program {
         shim.under = Some(Fence { attempt, generation: self.trainers.adopt()?.generation });
         self.next = Next::Hello;
         shim.under
+    }
+
+    /// Advances the program, and returns its call to the shim. `slowest` is the last step that all
+    /// ranks have finished.
+    fn next_call(
+        &mut self,
+        shim: &Shim,
+        slowest: Option<u64>,
+        files: &mut Files,
+        rng: &mut Rng,
+        now: Millis,
+    ) -> Option<Call> {
+        let id = shim.spec.id;
+        let rank = ProcessRank(id.rank.0);
+        let size = shim.spec.gang_size;
+        let fence = shim.under.unwrap_or_default();
+        let is_recovering =
+            shim.training.as_ref().is_some_and(|order| order.recovery == Some(Recovery::Wait));
+        // Scale the rates so that a large gang has as many faults as a small one.
+        let rarely = |chance: u64| chance * 4 / u64::from(size.max(4));
+
+        match self.next {
+            _ if rng.hits(3000) => None,
+            // A survivor makes its process group first.
+            Next::Hello if fence != shim.spec.fence && rng.hits(7000) => None,
+            Next::Hello => {
+                let settings = TrainingSettings {
+                    interval: Some(Millis(1000)),
+                    timeout: Millis(3000),
+                    hang_after: id.job.0.is_multiple_of(2).then_some(Millis(4000)),
+                    pause_within: (id.job.0 % 3 != 2).then_some(Millis(1500)),
+                    ..TrainingSettings::default()
+                };
+                self.trainers
+                    .hello(Hello { version: 1, rank, local_size: 1, settings }, now)
+                    .expect("it is alone");
+                self.next = Next::Wait;
+                None
+            }
+            Next::Verify { checkpoint, shards } => {
+                let mut own = (id.rank.0..shards).step_by(size as usize).map(Rank);
+                let sum = own.try_fold(Shards::default(), |sum, rank| {
+                    files.is_whole(ReplicaId { rank, ..id }, checkpoint).then(|| sum.plus(SHARD))
+                });
+                Some(sum.map_or_else(|| Call::Failed("torn".into()), Call::Done))
+            }
+            // Failures during a recovery are the rare ones that matter.
+            Next::Wait if is_recovering && rng.hits(rarely(200)) => Some(Call::Broken {}),
+            Next::Pause => Some(Call::Paused {}),
+            // The collective is aborted, which may take too long, or the program fails on its own.
+            Next::Step
+                if rng.hits(if self.trainers.pause_deadline().is_some() {
+                    600
+                } else {
+                    rarely(5)
+                }) =>
+            {
+                Some(Call::Broken {})
+            }
+            Next::Step if slowest >= Some(self.step) => {
+                self.step += 1;
+                Some(Call::Step { step: TrainingStep(self.step), values: BTreeMap::new() })
+            }
+            Next::Begin => Some(Call::Begin(TrainingStep(self.step))),
+            Next::Write(_) if rng.hits(rarely(300)) => {
+                Some(Call::Failed("the disk is full".into()))
+            }
+            Next::Write(checkpoint) => {
+                files.write(
+                    &shim.spec,
+                    checkpoint,
+                    files.committed.is_empty() || !rng.hits(rarely(1500)),
+                );
+                Some(Call::Done(SHARD))
+            }
+            Next::Step | Next::Wait => None,
+        }
     }
 
     fn handle_reply(&mut self, reply: &Reply) {

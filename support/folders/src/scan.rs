@@ -235,23 +235,7 @@ impl Walked {
             }
 
             if kind.is_symlink() {
-                let to = fs::read_link(entry.path()).map_err(Error::io(entry.path()))?;
-                let parent = path.parent().unwrap_or(Path::new(""));
-                let to = match resolve_link(&to, parent, &[root, &real]) {
-                    Some(_) if to.is_relative() => to,
-                    // Make the link relative, because the folder has a different path on
-                    // other machines.
-                    Some(resolved) => {
-                        let up = parent.components().map(|_| "..");
-                        up.collect::<PathBuf>().join(resolved)
-                    }
-                    None => {
-                        walked.links_out.push(path.display().to_string());
-                        to
-                    }
-                };
-
-                walked.entries.push(Entry { path, kind: EntryKind::Link(to.into_os_string()) });
+                walked.add_link(path, entry.path(), &[root, &real])?;
             } else if kind.is_dir() {
                 walked.entries.push(Entry { path, kind: EntryKind::Directory });
             } else if kind.is_file() {
@@ -296,6 +280,28 @@ impl Walked {
             return Err(Error::TooLarge(too_large(root, walked.bytes, limits.bytes, sizes)));
         }
         Ok(walked)
+    }
+
+    /// Adds the link `source` as `path`. `roots` are the folder's absolute paths.
+    fn add_link(&mut self, path: PathBuf, source: &Path, roots: &[&Path]) -> Result<(), Error> {
+        let to = fs::read_link(source).map_err(Error::io(source))?;
+        let parent = path.parent().unwrap_or(Path::new(""));
+        let to = match resolve_link(&to, parent, roots) {
+            Some(_) if to.is_relative() => to,
+            // Make the link relative, because the folder has a different path on
+            // other machines.
+            Some(resolved) => {
+                let up = parent.components().map(|_| "..");
+                up.collect::<PathBuf>().join(resolved)
+            }
+            None => {
+                self.links_out.push(path.display().to_string());
+                to
+            }
+        };
+
+        self.entries.push(Entry { path, kind: EntryKind::Link(to.into_os_string()) });
+        Ok(())
     }
 }
 

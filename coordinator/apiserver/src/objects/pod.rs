@@ -311,58 +311,18 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     spec["priority"] = gang.admission.as_ref().map_or(0, |admission| admission.priority).into();
     spec["nodeName"] = node.map(|node| node.name.as_str()).into();
 
-    let is_running = matches!(replica.phase, ReplicaPhase::Running { .. });
     let is_ready = is_ready(role, replica) == Some(true);
     let running_since = match &replica.phase {
         ReplicaPhase::Running { since } => Some(*since),
         _ => None,
     };
 
-    let container_status = |container: &ContainerSpec, ready: bool, state: Value| {
-        json!({
-            "name": container.name,
-            "image": container.image,
-            "imageID": container.image,
-            "ready": ready,
-            "started": is_running,
-            "restartCount": replica.fence.generation.0.saturating_sub(1),
-            "state": state,
-        })
-    };
-
-    let main = role.pod.main_container();
-    let sidecars = role.pod.containers.iter().filter(|container| container.name != main.name);
-    // Sidecars have no state of their own: they start and stop with the main container.
-    let sidecars = sidecars.map(|sidecar| {
-        container_status(sidecar, is_running, sidecar_state(&replica.phase, placed.or(gang.opened)))
-    });
-    let mut statuses: Vec<Value> = std::iter::once(container_status(
-        main,
-        is_ready,
-        container_state(&replica.phase, placed.or(gang.opened)),
-    ))
-    .chain(sidecars)
-    .collect();
-
+    let mut statuses = container_statuses(role, replica, placed.or(gang.opened));
     if job.gang.is_service() && matches!(gang.phase, GangPhase::Backoff { .. }) {
         let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
         statuses[0]["lastState"] = std::mem::replace(&mut statuses[0]["state"], waiting);
     }
 
-    let mut is_reached = replica.phase != ReplicaPhase::Assigned;
-    let init_statuses = role.pod.init_containers.iter().map(|init| {
-        let state = match replica.phase.exit().map(|exit| &exit.status) {
-            Some(ExitStatus::InitFailed { container, status }) if *container == init.name => {
-                is_reached = false;
-                json!({"terminated": {"exitCode": status.code(), "reason": status.reason()}})
-            }
-            _ if is_reached => json!({"terminated": {"exitCode": 0, "reason": "Completed"}}),
-            _ => json!({"waiting": {"reason": "PodInitializing"}}),
-        };
-        container_status(init, is_reached, state)
-    });
-
-    let init_statuses: Vec<Value> = init_statuses.collect();
     let condition = |kind: &str, is_true: bool| {
         json!({
             "type": kind,
@@ -397,9 +357,59 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
             "hostIP": node.map(|node| node.address.as_str()),
             "podIP": node.map(|node| node.address.as_str()),
             "containerStatuses": statuses,
-            "initContainerStatuses": init_statuses,
+            "initContainerStatuses": init_container_statuses(role, replica),
         },
     }))
+}
+
+/// Renders the statuses of the main container and, after it, of the sidecars.
+fn container_statuses(role: &RoleSpec, replica: &Replica, opened: Option<Timestamp>) -> Vec<Value> {
+    let is_running = matches!(replica.phase, ReplicaPhase::Running { .. });
+    let is_ready = is_ready(role, replica) == Some(true);
+    let main = role.pod.main_container();
+    let main_state = container_state(&replica.phase, opened);
+    let mut statuses = vec![container_status(replica, main, is_ready, main_state)];
+
+    // Sidecars have no state of their own: they start and stop with the main container.
+    for sidecar in role.pod.containers.iter().filter(|container| container.name != main.name) {
+        let state = sidecar_state(&replica.phase, opened);
+        statuses.push(container_status(replica, sidecar, is_running, state));
+    }
+    statuses
+}
+
+fn init_container_statuses(role: &RoleSpec, replica: &Replica) -> Vec<Value> {
+    let mut is_reached = replica.phase != ReplicaPhase::Assigned;
+    let mut statuses = Vec::new();
+    for init in &role.pod.init_containers {
+        let state = match replica.phase.exit().map(|exit| &exit.status) {
+            Some(ExitStatus::InitFailed { container, status }) if *container == init.name => {
+                is_reached = false;
+                json!({"terminated": {"exitCode": status.code(), "reason": status.reason()}})
+            }
+            _ if is_reached => json!({"terminated": {"exitCode": 0, "reason": "Completed"}}),
+            _ => json!({"waiting": {"reason": "PodInitializing"}}),
+        };
+        statuses.push(container_status(replica, init, is_reached, state));
+    }
+    statuses
+}
+
+fn container_status(
+    replica: &Replica,
+    container: &ContainerSpec,
+    ready: bool,
+    state: Value,
+) -> Value {
+    json!({
+        "name": container.name,
+        "image": container.image,
+        "imageID": container.image,
+        "ready": ready,
+        "started": matches!(replica.phase, ReplicaPhase::Running { .. }),
+        "restartCount": replica.fence.generation.0.saturating_sub(1),
+        "state": state,
+    })
 }
 
 fn container_state(phase: &ReplicaPhase, opened: Option<Timestamp>) -> Value {

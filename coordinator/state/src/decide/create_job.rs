@@ -1,6 +1,8 @@
 //! Creates a job. Its gang is queued unless the job is suspended.
 
-use muster_model::{Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, Reason, Severity};
+use muster_model::{
+    Attempt, Conditions, GangPhase, Generation, JobId, JobPhase, Reason, Severity, Timestamp,
+};
 
 use crate::accounts;
 use crate::command::CreateJob;
@@ -26,28 +28,7 @@ impl State {
 }
 
 pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId, Reason> {
-    if let Some(old) = draft.job_id(&create.key) {
-        let job = create.key.clone();
-        return Err(if draft.expect_job(old).deleting.is_some() {
-            Reason::BeingDeleted { job }
-        } else {
-            Reason::AlreadyExists { job }
-        });
-    }
-
-    draft.check_namespace_active(create.key.namespace.as_str())?;
-    let mut new = Usage { jobs: [(create.key.kind.clone(), 1)].into(), ..Usage::default() };
-    if !create.external && !create.gang.run_policy.suspend {
-        new.add(&create.gang);
-    }
-
-    draft.check_quotas(&create.key.namespace, &new)?;
-    if create.held {
-        draft.require(Feature::JobFinalizers)?;
-    }
-    if create.gang.is_service() {
-        draft.require(Feature::Services)?;
-    }
+    check_allowed(draft, create)?;
 
     let mut gang = create.gang.clone();
     let unsupported = draft.restrict(&mut gang);
@@ -84,46 +65,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
         }),
     );
 
-    draft.set_status(
-        id,
-        Some(JobStatus {
-            phase: job_phase,
-            conditions: Conditions::default(),
-            started: None,
-            completed: None,
-            restarts: 0,
-            streak: 0,
-            program_streak: 0,
-            failures: Vec::new(),
-            progress: None,
-            constant_nodes: Vec::new(),
-            run_time: None,
-            dependencies: Vec::new(),
-            failed_indexes: 0,
-        }),
-    );
+    draft.set_status(id, Some(initial_status(job_phase)));
 
     quota::check_class_quotas(draft, id)?;
-    draft.set_gang(
-        id,
-        Some(Gang {
-            attempt: Attempt::default(),
-            generation: Generation::default(),
-            phase: gang_phase,
-            since: now,
-            opened: None,
-            rendezvous: None,
-            tally: vec![RoleTally::default(); create.gang.roles.len()],
-            failure: None,
-            stop_grace: None,
-            awaits_preflight: false,
-            paused: 0,
-            admission: None,
-            placed_at: None,
-            nomination: None,
-            preemption: None,
-        }),
-    );
+    draft.set_gang(id, Some(initial_gang(gang_phase, create.gang.roles.len(), now)));
 
     dependencies::declare(draft, id, &[])?;
     dependencies::notify_dependents(draft, id);
@@ -146,4 +91,69 @@ pub(super) fn decide(draft: &mut Draft<'_>, create: &CreateJob) -> Result<JobId,
     }
 
     Ok(id)
+}
+
+/// Checks the job's name, its namespace and quotas, and the features that it needs.
+fn check_allowed(draft: &Draft<'_>, create: &CreateJob) -> Result<(), Reason> {
+    if let Some(old) = draft.job_id(&create.key) {
+        let job = create.key.clone();
+        return Err(if draft.expect_job(old).deleting.is_some() {
+            Reason::BeingDeleted { job }
+        } else {
+            Reason::AlreadyExists { job }
+        });
+    }
+
+    draft.check_namespace_active(create.key.namespace.as_str())?;
+    let mut new = Usage { jobs: [(create.key.kind.clone(), 1)].into(), ..Usage::default() };
+    if !create.external && !create.gang.run_policy.suspend {
+        new.add(&create.gang);
+    }
+    draft.check_quotas(&create.key.namespace, &new)?;
+
+    if create.held {
+        draft.require(Feature::JobFinalizers)?;
+    }
+    if create.gang.is_service() {
+        draft.require(Feature::Services)?;
+    }
+    Ok(())
+}
+
+fn initial_status(phase: JobPhase) -> JobStatus {
+    JobStatus {
+        phase,
+        conditions: Conditions::default(),
+        started: None,
+        completed: None,
+        restarts: 0,
+        streak: 0,
+        program_streak: 0,
+        failures: Vec::new(),
+        progress: None,
+        constant_nodes: Vec::new(),
+        run_time: None,
+        dependencies: Vec::new(),
+        failed_indexes: 0,
+    }
+}
+
+fn initial_gang(phase: GangPhase, role_count: usize, now: Timestamp) -> Gang {
+    Gang {
+        attempt: Attempt::default(),
+        generation: Generation::default(),
+        phase,
+        since: now,
+        opened: None,
+        rendezvous: None,
+        tally: vec![RoleTally::default(); role_count],
+        failure: None,
+        stop_grace: None,
+        awaits_preflight: false,
+        paused: 0,
+        admission: None,
+        placed_at: None,
+        nomination: None,
+        preemption: None,
+    }
 }

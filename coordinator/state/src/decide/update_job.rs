@@ -11,32 +11,14 @@ use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
 use crate::quota::{self, Usage};
-use crate::record::Gang;
+use crate::record::{Gang, Job};
 use crate::training;
 
 pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId, Reason> {
     let id =
         draft.job_id(&update.key).ok_or_else(|| Reason::JobNotFound { job: update.key.clone() })?;
     let mut job = draft.expect_job(id).clone();
-
-    // Removing a finalizer is a metadata update, so it is allowed during deletion.
-    if job.deleting.is_some() && (update.spec_changed || !job.held) {
-        return Err(Reason::BeingDeleted { job: job.key });
-    }
-    if update.held && !job.held {
-        draft.require(Feature::JobFinalizers)?;
-    }
-
-    let version = draft.base.tables_of(id).jobs.version(&id).unwrap_or_default();
-    if version != update.based_on {
-        return Err(Reason::StalePlan {
-            reason: format!(
-                "{} was changed concurrently (version {version}, expected {}); \
-                 read it again and repeat the change",
-                job.key, update.based_on
-            ),
-        });
-    }
+    check_allowed(draft, &job, update)?;
 
     let mut old = job.gang.run_policy.clone();
     let new = update.gang.run_policy.clone();
@@ -60,43 +42,16 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
         return Err(Reason::Finished { job: job.key });
     }
 
-    let scaled = GangSpec { elastic: update.gang.elastic.clone(), ..job.gang.clone() };
-    let is_scaled = job.gang != scaled && scaled == requested;
-    if job.gang.elastic != update.gang.elastic {
-        draft.require(Feature::ElasticScaling)?;
-    }
-
-    if is_scaled {
-        if !old.suspend && !new.suspend && !job.external {
-            draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
-        }
-        job.gang = scaled;
-    } else if job.gang != requested {
-        job.gang = replacement_gang(draft, id, &job.gang, &update.gang).ok_or_else(|| {
-            let reason =
-                format!("replicas of {} are still being stopped; repeat the change", job.key);
-            Reason::StalePlan { reason }
-        })?;
-    }
-
+    let is_active = !old.suspend && !new.suspend && !job.external;
+    let is_scaled = update_gang(draft, &mut job, &update.gang, &requested, is_active)?;
     if old.suspend && !new.suspend && !job.external {
         let mut resumed = Usage::default();
         resumed.add(&job.gang);
         draft.check_quotas(&job.key.namespace, &resumed)?;
     }
 
-    job.manifest.clone_from(&update.manifest);
-    if let Some(managed) = &update.managed {
-        job.managed.clone_from(managed);
-    }
-
+    update_metadata(draft, &mut job, update);
     job.spec_generation += u64::from(update.spec_changed || reopens);
-    job.held = update.held;
-    let owner = draft.storable_owner(update.owner.as_ref());
-    if owner.is_some() && owner != job.owner {
-        job.runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
-        job.owner = owner;
-    }
 
     // The job's size or priority may have changed.
     let is_rescheduled = job.gang != draft.expect_job(id).gang;
@@ -136,6 +91,73 @@ pub(super) fn decide(draft: &mut Draft<'_>, update: &UpdateJob) -> Result<JobId,
     }
 
     Ok(id)
+}
+
+/// Checks that the job can still be changed, and that the update is based on its latest version.
+fn check_allowed(draft: &Draft<'_>, job: &Job, update: &UpdateJob) -> Result<(), Reason> {
+    // Removing a finalizer is a metadata update, so it is allowed during deletion.
+    if job.deleting.is_some() && (update.spec_changed || !job.held) {
+        return Err(Reason::BeingDeleted { job: job.key.clone() });
+    }
+    if update.held && !job.held {
+        draft.require(Feature::JobFinalizers)?;
+    }
+
+    let version = draft.base.tables_of(job.id).jobs.version(&job.id).unwrap_or_default();
+    if version != update.based_on {
+        return Err(Reason::StalePlan {
+            reason: format!(
+                "{} was changed concurrently (version {version}, expected {}); \
+                 read it again and repeat the change",
+                job.key, update.based_on
+            ),
+        });
+    }
+    Ok(())
+}
+
+/// Scales or replaces the job's gang, and returns whether it was scaled. `requested` is `new` with
+/// the scheduling policy that can be stored. Only an active job counts against quotas.
+fn update_gang(
+    draft: &mut Draft<'_>,
+    job: &mut Job,
+    new: &GangSpec,
+    requested: &GangSpec,
+    is_active: bool,
+) -> Result<bool, Reason> {
+    let scaled = GangSpec { elastic: new.elastic.clone(), ..job.gang.clone() };
+    let is_scaled = job.gang != scaled && scaled == *requested;
+    if job.gang.elastic != new.elastic {
+        draft.require(Feature::ElasticScaling)?;
+    }
+
+    if is_scaled {
+        if is_active {
+            draft.check_quotas(&job.key.namespace, &Usage::growth(&job.gang, &scaled))?;
+        }
+        job.gang = scaled;
+    } else if job.gang != *requested {
+        job.gang = replacement_gang(draft, job.id, &job.gang, new).ok_or_else(|| {
+            let reason =
+                format!("replicas of {} are still being stopped; repeat the change", job.key);
+            Reason::StalePlan { reason }
+        })?;
+    }
+    Ok(is_scaled)
+}
+
+fn update_metadata(draft: &Draft<'_>, job: &mut Job, update: &UpdateJob) {
+    job.manifest.clone_from(&update.manifest);
+    if let Some(managed) = &update.managed {
+        job.managed.clone_from(managed);
+    }
+    job.held = update.held;
+
+    let owner = draft.storable_owner(update.owner.as_ref());
+    if owner.is_some() && owner != job.owner {
+        job.runs_as_owner = accounts::is_mapped(draft, owner.as_ref());
+        job.owner = owner;
+    }
 }
 
 /// Returns what every member can read of a gang's scheduling policy, and warns about the rest.

@@ -1,4 +1,6 @@
-//! The agent's startup and main loop.
+//! The agent's main loop.
+
+mod startup;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -7,12 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_agent_core::launch::value_of;
 use muster_agent_core::{
     Action, Deadline, FencingPromise, Heartbeat, LeaseTracker, PULSE_INTERVAL, Replicas, Update,
 };
-use muster_blobs::BlobService;
-use muster_model::{Fence, ISOLATION_LABEL, Millis, ReplicaId, Topology, Uid};
+use muster_model::{Fence, Millis, ReplicaId, Topology, Uid};
 use muster_proto::legacy;
 use muster_proto::v1 as wire;
 use muster_proto::v1::agent_message::Body as ToCoordinator;
@@ -23,39 +23,27 @@ use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::all_reduce::AllReduces;
-use super::blobs::local_images;
-use super::caches::NodeCaches;
 use super::calls::{Calls, Rpc};
-use super::config::{Config, CutOff, Error as ConfigError};
-use super::containers::{Containers, NO_CONTAINERS};
+use super::config::Error as ConfigError;
 use super::convert;
 use super::enrol;
 use super::environments::{Error as ImagesError, MappedImages, gpu_target};
-use super::exec;
-use super::gpus::{GpuSettings, GpuWatch};
+use super::gpus::GpuWatch;
 use super::identity::Identity;
-use super::image_puller::{ImagePuller, images_folder};
 use super::leader_probe::{self, ProbeReply};
-use super::lighthouse;
 use super::link::{InvalidAddress, Link, LinkEvent};
-use super::sent_folders::SentFolders;
 use super::tunnels::Tunnels;
 use super::usage::NodeInspector;
 use super::watcher::Watcher;
-use super::witness::{PeerListener, SharedStanding};
-use crate::machine::{self, FatalXids, GpuOffer, Machine};
+use super::witness::SharedStanding;
+use crate::machine::{self, GpuOffer};
 use crate::runtime::{
-    Config as RuntimeConfig, Error as RuntimeError, EventKind, Events, LeaseDeadline,
-    OpenedRuntime, ProcessRuntime, Runtime, RuntimeEvent,
+    Error as RuntimeError, EventKind, Events, LeaseDeadline, Runtime, RuntimeEvent,
 };
 
-const RENEW_CERTIFICATE: TaskKind =
-    TaskKind { name: "renew", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-const CACHE_CLEANUP: TaskKind =
-    TaskKind { name: "leftovers", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const LINK: TaskKind = TaskKind { name: "link", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 
 /// Capacity of the channels for link events and probe replies.
@@ -149,245 +137,6 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Detects the machine's resources, opens the runtime and adopts running replicas.
-    pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
-        let address = config.announced_address()?;
-        let xid_changes = value_of(&config.variables, "MUSTER_FATAL_XIDS").unwrap_or_default();
-        let fatal_xids = FatalXids::with_changes(xid_changes)?;
-        std::fs::create_dir_all(&config.data)
-            .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
-
-        // Authenticate before adopting replicas, so that a rejected agent changes nothing.
-        let mut identity = Identity::load(&config.data).map_err(Error::Identity)?;
-        let (credentials, certificate) = enrol::credentials(
-            &config.access,
-            &config.data,
-            &config.coordinator,
-            config.node_name.as_str(),
-            identity.agent(),
-        )
-        .await?;
-
-        let mut machine = machine::detect(&config.data, &config.overrides)?;
-        let containers = Containers::new(config.runtime, config.engine.clone(), &config.variables);
-        let image_folder = images_folder(&config.environments.root);
-        let puller = ImagePuller::new(image_folder.clone(), config.registries.clone())
-            .isolating_users(config.isolates_users);
-        let containers = containers.with_images(puller.sharing(&credentials));
-        if !containers.can_run() {
-            machine.labels.insert(NO_CONTAINERS.0.into(), NO_CONTAINERS.1.into());
-        }
-        if config.isolates_users {
-            machine.labels.insert(ISOLATION_LABEL.into(), "true".into());
-        }
-
-        if config.claims.as_deref().is_some_and(muster_shim::is_shared_file_system) {
-            machine.labels.insert(muster_model::annotations::SHARED_CLAIMS.into(), "true".into());
-        }
-
-        let link = Link::new(&config.coordinator, credentials)?;
-        let caches = NodeCaches {
-            data: config.data.clone(),
-            environments: config.environments.root.clone(),
-            budget: config.disk_budget,
-        };
-        caches.save();
-
-        let folders = SentFolders::new(caches.clone(), link.clone());
-        let mut images = MappedImages::open(&config.environments, gpu_target(&machine))?;
-        if config.isolates_users {
-            images.confine_installers();
-        }
-
-        let images =
-            Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
-        // This also removes partial builds and deletions left by a killed agent.
-        tasks.spawn(CACHE_CLEANUP, async move {
-            tokio::task::spawn_blocking(move || caches.enforce_budget(&[])).await
-        });
-
-        let sysfs = PathBuf::from(value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys"));
-        let topology = machine::topology(&machine.gpus, &sysfs);
-        let mut variables = config.variables.clone();
-        for (name, value) in machine::network_variables(&address, &topology) {
-            // A value set by the operator takes precedence.
-            if value_of(&variables, name).is_none() {
-                variables.push((name.into(), value));
-            }
-        }
-
-        let mut runtime_config = RuntimeConfig::new(
-            config.data.clone(),
-            config.node_name.as_str(),
-            &address,
-            &machine,
-            &variables,
-        );
-        if let Some(limit) = config.log_limit {
-            runtime_config.log_limit = limit / 2;
-        }
-        if let Some(claims) = &config.claims {
-            runtime_config.claims.clone_from(claims);
-        }
-
-        let claims = runtime_config.claims.clone();
-        runtime_config.node.agent = exec::variables(&config.data);
-        runtime_config.isolates_users = config.isolates_users;
-        let isolates_gpus = config.isolates_users
-            || matches!(value_of(&variables, "MUSTER_ISOLATE_GPUS"), Some("1" | "true"));
-        runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
-        runtime_config.cgroups = config.cgroups.clone();
-        runtime_config.shim = config.shim.clone();
-
-        let OpenedRuntime { runtime, adopted, events } = ProcessRuntime::open(
-            runtime_config,
-            Arc::<MappedImages>::clone(&images),
-            tasks.clone(),
-        )
-        .await?;
-
-        let mut replicas = Replicas::new();
-        for replica in adopted {
-            info!(replica = %replica.spec.name, fence = %replica.spec.fence, "took over a replica");
-            replicas.adopt(replica.spec, replica.state, replica.updates);
-        }
-
-        let promise = config.promise();
-        let (agreed, members) = identity.agreed();
-        let mut lease_tracker = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
-        lease_tracker.announce_promise(promise, since_boot());
-        identity.set_promise(lease_tracker.promise()).map_err(Error::Identity)?;
-
-        let lease_tracker: SharedStanding = Arc::new(Mutex::new(lease_tracker));
-        let mut peer_address = String::new();
-        if matches!(promise, FencingPromise::StopAfter(_)) {
-            let required_port = config.witness_port;
-            let previous_port = identity.witness_port();
-            let listener =
-                PeerListener::bind(&address, required_port, previous_port, certificate.as_ref())
-                    .await;
-            if let Some(listener) = listener? {
-                identity.set_witness_port(listener.port).map_err(Error::Identity)?;
-                peer_address.clone_from(&listener.address);
-                let images = local_images(&image_folder, &tasks);
-                let models =
-                    muster_models::Store::new(config.data.join(crate::runtime::MODELS_DIR));
-                let blobs = BlobService {
-                    folders: Some(folders.source()?),
-                    images: Some(images),
-                    models: Some(Arc::new(models)),
-                };
-                listener.open(&lease_tracker, blobs, &tasks);
-            }
-        }
-
-        // An explicit `--cut-off-after` is the only timeout of the node's replicas.
-        let mut watcher = None;
-        if config.cut_off == CutOff::ByAddress
-            && let Ok(peer) = peer_address.parse::<std::net::SocketAddr>()
-        {
-            let key = identity.watch_key().map_err(Error::Identity)?;
-            match Watcher::bind(peer.ip(), identity.watch_port(), key) {
-                Ok(bound) => {
-                    identity.set_watch_port(bound.address.port()).map_err(Error::Identity)?;
-                    watcher = Some(bound);
-                }
-                Err(error) => warn!(%error, "no listener for watching other nodes"),
-            }
-        }
-
-        let runtime: Arc<dyn Runtime> = Arc::new(runtime);
-        let isolated = config.isolates_users.then(|| Arc::clone(&runtime));
-        exec::listen_for_ranks(&config.data, &link, isolated.clone(), &tasks);
-        lighthouse::listen_for_shims(&config.data, &link, isolated, &tasks);
-
-        if let Some(certificate) = certificate {
-            let renewing = link.clone();
-            let data = config.data.clone();
-            tasks.spawn(RENEW_CERTIFICATE, async move {
-                let never: Result<(), Infallible> =
-                    Err(enrol::renew(certificate, renewing, data).await);
-                never
-            });
-        }
-
-        let hello = wire::Hello {
-            agent: identity.agent().to_owned(),
-            cut_off_ms: match promise {
-                FencingPromise::StopAfter(after) => Some(after.0),
-                FencingPromise::Nothing | FencingPromise::Unknown => None,
-            },
-            witness: peer_address,
-            watch_address: watcher.as_ref().map(Watcher::announcement),
-            ..hello(&config, address, &machine)
-        };
-
-        let data = config.data.clone();
-        let overrides = config.overrides.clone();
-        let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
-        let libraries = config.data.join("libraries");
-
-        // A killed agent leaves the links of its checks behind.
-        let _ = std::fs::remove_dir_all(&libraries);
-        let all_reduces = Arc::new(AllReduces {
-            address: hello.address.clone(),
-            libraries,
-            environments: config.environments.root.clone(),
-            variables,
-            machine: gpus.machine.clone(),
-            lost_gpus: gpus.lost.clone(),
-            runtime: Arc::clone(&runtime),
-            isolates_users: config.isolates_users,
-            active: Mutex::default(),
-        });
-
-        let node = config.node_name.to_string();
-        let credentials = link.credentials().clone();
-        let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
-        Ok(Self {
-            hello: Arc::new(Mutex::new(hello)),
-            calls: Calls::new(
-                Arc::clone(&runtime),
-                folders,
-                link.clone(),
-                tunnels.clone(),
-                tasks.clone(),
-            ),
-            tunnels,
-            inspector: NodeInspector::new(
-                Arc::clone(&gpus.monitor),
-                Arc::clone(&runtime),
-                config.isolates_users,
-                claims,
-            ),
-            gpus,
-            capacity_changed_at: Millis(0),
-            isolates_gpus,
-            sysfs,
-            images,
-            topology,
-            all_reduces,
-            identity,
-            replicas,
-            runtime,
-            events,
-            link,
-            tasks,
-            session: None,
-            lease: INITIAL_LEASE,
-            is_welcomed: false,
-            accepts_outputs: false,
-            pending_orders: wire::Orders::default(),
-            data: config.data,
-            disk_full: false,
-            promise,
-            lease_tracker,
-            watcher,
-            leases: BTreeMap::new(),
-            probe_replies: mpsc::channel(EVENT_CHANNEL_CAPACITY),
-        })
-    }
-
     /// Runs the main loop until the daemon stops.
     ///
     /// # Errors
@@ -750,31 +499,6 @@ impl Agent {
     }
 }
 
-/// Builds a session's first message from the configuration and the machine. Callers fill in the
-/// fields that are left empty.
-fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
-    let mut labels = machine.labels.clone();
-    labels.insert("kubernetes.io/hostname".into(), config.node_name.to_string());
-    labels.insert(muster_model::annotations::SERVICES.into(), "true".into());
-    wire::Hello {
-        node_name: config.node_name.to_string(),
-        address,
-        version: env!("CARGO_PKG_VERSION").into(),
-        protocol: muster_proto::SESSION_PROTOCOL,
-        capacity: convert::capacity(&machine.capacity),
-        labels: labels.into_iter().collect(),
-        instance: instance_id(),
-        log_jobs: Vec::new(),
-        cluster: String::new(),
-        agent: String::new(),
-        cut_off_ms: None,
-        witness: String::new(),
-        watch_address: None,
-        members: Vec::new(),
-        serves_calls: true,
-    }
-}
-
 /// The time reserved for killing replicas before the self-fencing deadline.
 const KILL_MARGIN: Millis = Millis(2000);
 
@@ -791,11 +515,4 @@ fn shim_deadlines(at: Millis, lease_tracker: &LeaseTracker, grace: Millis) -> Le
         kill: Millis(kill),
         leader_contact: lease_tracker.leader_contact(),
     }
-}
-
-/// Returns an id that is unique to this agent process: its pid and the current time.
-fn instance_id() -> Vec<u8> {
-    let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let nanos = started.map_or(0, |since| since.as_nanos());
-    [&std::process::id().to_le_bytes()[..], &nanos.to_le_bytes()].concat()
 }

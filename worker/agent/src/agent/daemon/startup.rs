@@ -1,0 +1,407 @@
+//! The agent's startup.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_agent_core::launch::value_of;
+use muster_agent_core::{FencingPromise, LeaseTracker, Replicas};
+use muster_blobs::BlobService;
+use muster_model::{ISOLATION_LABEL, Millis, Topology};
+use muster_proto::v1 as wire;
+use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_shim::machine::clock::since_boot;
+use muster_trust::{Credentials, Identity as Certificate};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tracing::{info, warn};
+
+use super::{Agent, EVENT_CHANNEL_CAPACITY, Error, INITIAL_LEASE};
+use crate::agent::all_reduce::AllReduces;
+use crate::agent::blobs::local_images;
+use crate::agent::caches::NodeCaches;
+use crate::agent::calls::Calls;
+use crate::agent::config::{Config, CutOff};
+use crate::agent::containers::{Containers, NO_CONTAINERS};
+use crate::agent::convert;
+use crate::agent::enrol;
+use crate::agent::environments::{MappedImages, gpu_target};
+use crate::agent::exec;
+use crate::agent::gpus::{GpuSettings, GpuWatch};
+use crate::agent::identity::Identity;
+use crate::agent::image_puller::{ImagePuller, images_folder};
+use crate::agent::lighthouse;
+use crate::agent::link::Link;
+use crate::agent::sent_folders::SentFolders;
+use crate::agent::tunnels::Tunnels;
+use crate::agent::usage::NodeInspector;
+use crate::agent::watcher::Watcher;
+use crate::agent::witness::{PeerListener, SharedStanding};
+use crate::machine::{self, FatalXids, GpuOffer, Machine};
+use crate::runtime::{
+    AdoptedReplica, Config as RuntimeConfig, OpenedRuntime, ProcessRuntime, Runtime,
+};
+
+const RENEW_CERTIFICATE: TaskKind =
+    TaskKind { name: "renew", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const CACHE_CLEANUP: TaskKind =
+    TaskKind { name: "leftovers", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+
+impl Agent {
+    /// Detects the machine's resources, opens the runtime and adopts running replicas.
+    pub async fn open(config: Config, tasks: Tasks) -> Result<Self, Error> {
+        let address = config.announced_address()?;
+        let xid_changes = value_of(&config.variables, "MUSTER_FATAL_XIDS").unwrap_or_default();
+        let fatal_xids = FatalXids::with_changes(xid_changes)?;
+        std::fs::create_dir_all(&config.data)
+            .map_err(|source| Error::DataDirectory { path: config.data.clone(), source })?;
+
+        // Authenticate before adopting replicas, so that a rejected agent changes nothing.
+        let mut identity = Identity::load(&config.data).map_err(Error::Identity)?;
+        let (credentials, certificate) = authenticate(&config, &identity).await?;
+
+        let mut machine = machine::detect(&config.data, &config.overrides)?;
+        let containers = containers(&config, &credentials);
+        add_labels(&mut machine, &config, &containers);
+
+        let link = Link::new(&config.coordinator, credentials)?;
+        let (folders, images) = open_caches(&config, &machine, &link, containers, &tasks)?;
+
+        let sysfs = PathBuf::from(value_of(&config.variables, "MUSTER_SYSFS").unwrap_or("/sys"));
+        let topology = machine::topology(&machine.gpus, &sysfs);
+        let variables = replica_variables(&config, &address, &topology);
+        let isolates_gpus = config.isolates_users
+            || matches!(value_of(&variables, "MUSTER_ISOLATE_GPUS"), Some("1" | "true"));
+
+        let mut runtime_config = runtime_config(&config, &address, &machine, &variables);
+        runtime_config.gpus = GpuOffer::new(&machine, topology.clone(), isolates_gpus);
+        let claims = runtime_config.claims.clone();
+        let OpenedRuntime { runtime, adopted, events } = ProcessRuntime::open(
+            runtime_config,
+            Arc::<MappedImages>::clone(&images),
+            tasks.clone(),
+        )
+        .await?;
+        let replicas = adopt(adopted);
+
+        let promise = config.promise();
+        let lease_tracker = restore_lease_tracker(&mut identity, promise)?;
+        let mut peer_address = String::new();
+        if let Some(listener) =
+            bind_peer_listener(&config, &address, &mut identity, certificate.as_ref()).await?
+        {
+            peer_address.clone_from(&listener.address);
+            listener.open(&lease_tracker, blob_service(&config, &folders, &tasks)?, &tasks);
+        }
+        let watcher = bind_watcher(&config, &peer_address, &mut identity)?;
+
+        let runtime: Arc<dyn Runtime> = Arc::new(runtime);
+        let isolated = config.isolates_users.then(|| Arc::clone(&runtime));
+        exec::listen_for_ranks(&config.data, &link, isolated.clone(), &tasks);
+        lighthouse::listen_for_shims(&config.data, &link, isolated, &tasks);
+        if let Some(certificate) = certificate {
+            keep_renewing(certificate, link.clone(), config.data.clone(), &tasks);
+        }
+
+        let hello = wire::Hello {
+            agent: identity.agent().to_owned(),
+            witness: peer_address,
+            watch_address: watcher.as_ref().map(Watcher::announcement),
+            ..hello(&config, address, &machine)
+        };
+
+        let data = config.data.clone();
+        let overrides = config.overrides.clone();
+        let gpus = GpuWatch::start(machine, GpuSettings { data, overrides, fatal_xids }, &tasks);
+        let all_reduces = all_reduces(&config, &hello.address, variables, &gpus, &runtime);
+
+        let node = config.node_name.to_string();
+        let credentials = link.credentials().clone();
+        let tunnels = Tunnels::new(node, credentials, Arc::clone(&runtime), tasks.clone());
+        let calls =
+            Calls::new(Arc::clone(&runtime), folders, link.clone(), tunnels.clone(), tasks.clone());
+        let monitor = Arc::clone(&gpus.monitor);
+        let inspector =
+            NodeInspector::new(monitor, Arc::clone(&runtime), config.isolates_users, claims);
+
+        Ok(Self {
+            hello: Arc::new(Mutex::new(hello)),
+            calls,
+            tunnels,
+            inspector,
+            gpus,
+            capacity_changed_at: Millis(0),
+            isolates_gpus,
+            sysfs,
+            images,
+            topology,
+            all_reduces,
+            identity,
+            replicas,
+            runtime,
+            events,
+            link,
+            tasks,
+            session: None,
+            lease: INITIAL_LEASE,
+            is_welcomed: false,
+            accepts_outputs: false,
+            pending_orders: wire::Orders::default(),
+            data: config.data,
+            disk_full: false,
+            promise,
+            lease_tracker,
+            watcher,
+            leases: BTreeMap::new(),
+            probe_replies: mpsc::channel(EVENT_CHANNEL_CAPACITY),
+        })
+    }
+}
+
+async fn authenticate(
+    config: &Config,
+    identity: &Identity,
+) -> Result<(Credentials, Option<Certificate>), enrol::Error> {
+    let node = config.node_name.as_str();
+    enrol::credentials(&config.access, &config.data, &config.coordinator, node, identity.agent())
+        .await
+}
+
+fn containers(config: &Config, credentials: &Credentials) -> Containers {
+    let containers = Containers::new(config.runtime, config.engine.clone(), &config.variables);
+    let image_folder = images_folder(&config.environments.root);
+    let puller = ImagePuller::new(image_folder, config.registries.clone())
+        .isolating_users(config.isolates_users);
+    containers.with_images(puller.sharing(credentials))
+}
+
+/// Adds the labels that tell the scheduler what this agent can do.
+fn add_labels(machine: &mut Machine, config: &Config, containers: &Containers) {
+    if !containers.can_run() {
+        machine.labels.insert(NO_CONTAINERS.0.into(), NO_CONTAINERS.1.into());
+    }
+    if config.isolates_users {
+        machine.labels.insert(ISOLATION_LABEL.into(), "true".into());
+    }
+    if config.claims.as_deref().is_some_and(muster_shim::is_shared_file_system) {
+        machine.labels.insert(muster_model::annotations::SHARED_CLAIMS.into(), "true".into());
+    }
+}
+
+/// Opens the node's folders and environments, and trims its caches in the background.
+fn open_caches(
+    config: &Config,
+    machine: &Machine,
+    link: &Link,
+    containers: Containers,
+    tasks: &Tasks,
+) -> Result<(SentFolders, Arc<MappedImages>), Error> {
+    let caches = NodeCaches {
+        data: config.data.clone(),
+        environments: config.environments.root.clone(),
+        budget: config.disk_budget,
+    };
+    caches.save();
+
+    let folders = SentFolders::new(caches.clone(), link.clone());
+    let mut images = MappedImages::open(&config.environments, gpu_target(machine))?;
+    if config.isolates_users {
+        images.confine_installers();
+    }
+
+    let images =
+        Arc::new(images.with_containers(containers).on_node(folders.clone(), caches.clone()));
+    // This also removes partial builds and deletions left by a killed agent.
+    tasks.spawn(CACHE_CLEANUP, async move {
+        tokio::task::spawn_blocking(move || caches.enforce_budget(&[])).await
+    });
+    Ok((folders, images))
+}
+
+/// Returns the agent's variables, and those that select the node's network.
+fn replica_variables(config: &Config, address: &str, topology: &Topology) -> Vec<(String, String)> {
+    let mut variables = config.variables.clone();
+    for (name, value) in machine::network_variables(address, topology) {
+        // A value set by the operator takes precedence.
+        if value_of(&variables, name).is_none() {
+            variables.push((name.into(), value));
+        }
+    }
+    variables
+}
+
+/// Returns the runtime's configuration, without GPUs.
+fn runtime_config(
+    config: &Config,
+    address: &str,
+    machine: &Machine,
+    variables: &[(String, String)],
+) -> RuntimeConfig {
+    let mut runtime_config = RuntimeConfig::new(
+        config.data.clone(),
+        config.node_name.as_str(),
+        address,
+        machine,
+        variables,
+    );
+    if let Some(limit) = config.log_limit {
+        runtime_config.log_limit = limit / 2;
+    }
+    if let Some(claims) = &config.claims {
+        runtime_config.claims.clone_from(claims);
+    }
+
+    runtime_config.node.agent = exec::variables(&config.data);
+    runtime_config.isolates_users = config.isolates_users;
+    runtime_config.cgroups = config.cgroups.clone();
+    runtime_config.shim = config.shim.clone();
+    runtime_config
+}
+
+fn adopt(adopted: Vec<AdoptedReplica>) -> Replicas {
+    let mut replicas = Replicas::new();
+    for replica in adopted {
+        info!(replica = %replica.spec.name, fence = %replica.spec.fence, "took over a replica");
+        replicas.adopt(replica.spec, replica.state, replica.updates);
+    }
+    replicas
+}
+
+/// Continues from the stored self-fencing promise, and stores the one that applies now.
+fn restore_lease_tracker(
+    identity: &mut Identity,
+    promise: FencingPromise,
+) -> Result<SharedStanding, Error> {
+    let (agreed, members) = identity.agreed();
+    let mut lease_tracker = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
+    lease_tracker.announce_promise(promise, since_boot());
+    identity.set_promise(lease_tracker.promise()).map_err(Error::Identity)?;
+    Ok(Arc::new(Mutex::new(lease_tracker)))
+}
+
+/// Binds the listener for other agents and stores its port. Only a self-fencing agent has one.
+async fn bind_peer_listener(
+    config: &Config,
+    address: &str,
+    identity: &mut Identity,
+    certificate: Option<&Certificate>,
+) -> Result<Option<PeerListener>, Error> {
+    if !matches!(config.promise(), FencingPromise::StopAfter(_)) {
+        return Ok(None);
+    }
+
+    let previous_port = identity.witness_port();
+    let listener =
+        PeerListener::bind(address, config.witness_port, previous_port, certificate).await?;
+    if let Some(listener) = &listener {
+        identity.set_witness_port(listener.port).map_err(Error::Identity)?;
+    }
+    Ok(listener)
+}
+
+/// Returns the service from which other agents fetch this node's folders, images and models.
+fn blob_service(
+    config: &Config,
+    folders: &SentFolders,
+    tasks: &Tasks,
+) -> Result<BlobService, Error> {
+    let images = local_images(&images_folder(&config.environments.root), tasks);
+    let models = muster_models::Store::new(config.data.join(crate::runtime::MODELS_DIR));
+    Ok(BlobService {
+        folders: Some(folders.source()?),
+        images: Some(images),
+        models: Some(Arc::new(models)),
+    })
+}
+
+/// Binds the socket through which this agent watches other nodes, and stores its port.
+fn bind_watcher(
+    config: &Config,
+    peer_address: &str,
+    identity: &mut Identity,
+) -> Result<Option<Watcher>, Error> {
+    // An explicit `--cut-off-after` is the only timeout of the node's replicas.
+    if config.cut_off != CutOff::ByAddress {
+        return Ok(None);
+    }
+    let Ok(peer) = peer_address.parse::<std::net::SocketAddr>() else { return Ok(None) };
+
+    let key = identity.watch_key().map_err(Error::Identity)?;
+    match Watcher::bind(peer.ip(), identity.watch_port(), key) {
+        Ok(watcher) => {
+            identity.set_watch_port(watcher.address.port()).map_err(Error::Identity)?;
+            Ok(Some(watcher))
+        }
+        Err(error) => {
+            warn!(%error, "no listener for watching other nodes");
+            Ok(None)
+        }
+    }
+}
+
+fn keep_renewing(certificate: Certificate, link: Link, data: PathBuf, tasks: &Tasks) {
+    tasks.spawn(RENEW_CERTIFICATE, async move {
+        let never: Result<(), Infallible> = Err(enrol::renew(certificate, link, data).await);
+        never
+    });
+}
+
+fn all_reduces(
+    config: &Config,
+    address: &str,
+    variables: Vec<(String, String)>,
+    gpus: &GpuWatch,
+    runtime: &Arc<dyn Runtime>,
+) -> Arc<AllReduces> {
+    let libraries = config.data.join("libraries");
+    // A killed agent leaves the links of its checks behind.
+    let _ = std::fs::remove_dir_all(&libraries);
+
+    Arc::new(AllReduces {
+        address: address.to_owned(),
+        libraries,
+        environments: config.environments.root.clone(),
+        variables,
+        machine: gpus.machine.clone(),
+        lost_gpus: gpus.lost.clone(),
+        runtime: Arc::clone(runtime),
+        isolates_users: config.isolates_users,
+        active: Mutex::default(),
+    })
+}
+
+/// Builds a session's first message from the configuration and the machine. Callers fill in the
+/// fields that are left empty.
+fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
+    let mut labels = machine.labels.clone();
+    labels.insert("kubernetes.io/hostname".into(), config.node_name.to_string());
+    labels.insert(muster_model::annotations::SERVICES.into(), "true".into());
+    wire::Hello {
+        node_name: config.node_name.to_string(),
+        address,
+        version: env!("CARGO_PKG_VERSION").into(),
+        protocol: muster_proto::SESSION_PROTOCOL,
+        capacity: convert::capacity(&machine.capacity),
+        labels: labels.into_iter().collect(),
+        instance: instance_id(),
+        log_jobs: Vec::new(),
+        cluster: String::new(),
+        agent: String::new(),
+        cut_off_ms: match config.promise() {
+            FencingPromise::StopAfter(after) => Some(after.0),
+            FencingPromise::Nothing | FencingPromise::Unknown => None,
+        },
+        witness: String::new(),
+        watch_address: None,
+        members: Vec::new(),
+        serves_calls: true,
+    }
+}
+
+/// Returns an id that is unique to this agent process: its pid and the current time.
+fn instance_id() -> Vec<u8> {
+    let started = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    let nanos = started.map_or(0, |since| since.as_nanos());
+    [&std::process::id().to_le_bytes()[..], &nanos.to_le_bytes()].concat()
+}
