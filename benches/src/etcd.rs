@@ -144,7 +144,7 @@ impl Etcd {
             let leader = statuses.iter().find(|(_, status)| {
                 status["leader"] == status["header"]["member_id"] && status["leader"] != 0
             });
-            leader.filter(|_| statuses.len() == 3).map(|(number, _)| *number)
+            if statuses.len() == 3 { leader.map(|(number, _)| *number) } else { None }
         })
     }
 

@@ -150,7 +150,15 @@ impl World {
         let halves = self.fault_rng.hits(3000);
         let here: Vec<Address> = match (halves, isolated) {
             (false, Some(isolated)) => vec![isolated],
-            _ => everyone.iter().copied().filter(|_| self.fault_rng.hits(5000)).collect(),
+            _ => {
+                let mut half = Vec::new();
+                for address in &everyone {
+                    if self.fault_rng.hits(5000) {
+                        half.push(*address);
+                    }
+                }
+                half
+            }
         };
         self.note(TraceEvent::Fault(format!(
             "{here:?} cut off from {pair:?} until {until}, one way: {one_way}"

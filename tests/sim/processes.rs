@@ -210,22 +210,20 @@ impl Processes {
             Step::Started if shim.stage == Stage::Starting => {
                 shim.stage = Stage::Running;
                 let after = self.rng.span(programs.shortest, programs.longest);
-                let ending = match self.rng.hits(programs.fails) {
+                let ending = if self.rng.hits(programs.fails) {
+                    let bad = [
+                        Ending::Code(1),
+                        Ending::Code(137),
+                        Ending::Signal(9),
+                        Ending::Signal(11),
+                        Ending::OutOfMemory,
+                    ];
+                    self.rng.pick(&bad).expect("there are five")
+                } else if shim.spec.role.pod.is_service() && !self.rng.hits(programs.fails) {
                     // A server ends only by mistake, though possibly with code 0.
-                    false if shim.spec.role.pod.is_service() && !self.rng.hits(programs.fails) => {
-                        return (shim.seen(), None);
-                    }
-                    false => Ending::Code(0),
-                    true => {
-                        let bad = [
-                            Ending::Code(1),
-                            Ending::Code(137),
-                            Ending::Signal(9),
-                            Ending::Signal(11),
-                            Ending::OutOfMemory,
-                        ];
-                        self.rng.pick(&bad).expect("there are five")
-                    }
+                    return (shim.seen(), None);
+                } else {
+                    Ending::Code(0)
                 };
 
                 let ends = Timer { after, step: Step::Ends(ending), ..timer.clone() };

@@ -67,8 +67,9 @@ pub(crate) fn compete(gang: &mut GangSpec, rng: &mut Rng) {
         role.pod.containers[0].requests.set(ResourceName::nvidia_gpu(), 1);
     }
     let policy = &mut gang.scheduling;
-    policy.queue = rng.pick(&QUEUES).filter(|_| rng.hits(8000)).map(String::from);
-    let class = rng.pick(&PRIORITY_CLASSES).filter(|_| rng.hits(7000));
-    policy.priority_class = class.map(|(name, _)| name.to_owned());
+    let queue = rng.pick(&QUEUES);
+    policy.queue = if rng.hits(8000) { queue.map(String::from) } else { None };
+    let class = rng.pick(&PRIORITY_CLASSES).map(|(name, _)| name.to_owned());
+    policy.priority_class = if rng.hits(7000) { class } else { None };
     policy.preemptible = rng.hits(2000);
 }

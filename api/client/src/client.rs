@@ -64,7 +64,8 @@ macro_rules! call {
     ($client:expr, $service:ident, $method:ident, $request:expr) => {{
         let request = $request;
         with_retries!($client, |address, service: $service| async {
-            let (mut service, mut message) = (service, Request::new(request.clone()));
+            let mut service = service;
+            let mut message = Request::new(request.clone());
             message.set_timeout(CALL_TIMEOUT);
             service.$method(message).await.map(Response::into_inner)
         })

@@ -161,15 +161,17 @@ fn main() {
     let parts = select(&PART_NAMES);
     let mut optuna = Optuna::start();
     let classic = functions::all();
-    for function in classic.iter().filter(|_| parts.contains(&"classic")) {
-        let budget = Budget { seeds: 50, trials: 100 };
-        for algorithm in &algorithms {
-            let peer = of_optuna(&mut optuna, algorithm, function, budget);
-            println!(
-                "| {algorithm}, {} | {} | {peer} |",
-                function.name,
-                of_muster(algorithm, function, budget)
-            );
+    if parts.contains(&"classic") {
+        for function in &classic {
+            let budget = Budget { seeds: 50, trials: 100 };
+            for algorithm in &algorithms {
+                let peer = of_optuna(&mut optuna, algorithm, function, budget);
+                println!(
+                    "| {algorithm}, {} | {} | {peer} |",
+                    function.name,
+                    of_muster(algorithm, function, budget)
+                );
+            }
         }
     }
 
@@ -193,9 +195,11 @@ fn main() {
         }
     }
 
-    for algorithm in algorithms.iter().filter(|_| parts.contains(&"time")) {
-        for known in if is_measurement() { [1000, 10_000] } else { [10, 100] } {
-            time(algorithm, &classic[1], known);
+    if parts.contains(&"time") {
+        for algorithm in &algorithms {
+            for known in if is_measurement() { [1000, 10_000] } else { [10, 100] } {
+                time(algorithm, &classic[1], known);
+            }
         }
     }
 }

@@ -121,12 +121,15 @@ impl Bench {
 
     fn config(&self) -> SchedulerConfig {
         let mut config = SchedulerConfig::default();
-        for value in (0..3).filter(|_| self.has_priorities) {
-            let class = PriorityClass { value, ..PriorityClass::default() };
-            config.priority_classes.insert(format!("class-{value}"), class);
+        if self.has_priorities {
+            for value in 0..3 {
+                let class = PriorityClass { value, ..PriorityClass::default() };
+                config.priority_classes.insert(format!("class-{value}"), class);
+            }
         }
 
-        for index in (0..QUEUE_COUNT).filter(|_| self.has_queues) {
+        let queue_count = if self.has_queues { QUEUE_COUNT } else { 0 };
+        for index in 0..queue_count {
             let name = format!("queue-{index}");
             let flavor = FlavorName("default".into());
             config.flavors.insert(flavor.clone(), Flavor::default());

@@ -261,13 +261,12 @@ impl<A> LeaderServices<A> {
 
     /// Returns when the next task is due, if no event arrives first.
     pub fn next_deadline(&self) -> Option<Millis> {
+        if !self.leads {
+            return None;
+        }
         let confirm = if self.confirming.is_none() { self.confirm_at } else { None };
         let plan = if self.planning { None } else { self.plan_at };
-        [self.check_at, confirm, plan, self.wake_at]
-            .into_iter()
-            .flatten()
-            .min()
-            .filter(|_| self.leads)
+        [self.check_at, confirm, plan, self.wake_at].into_iter().flatten().min()
     }
 
     /// Records whether a majority has confirmed this member's leadership. If so, acknowledges the

@@ -178,9 +178,11 @@ impl Lighthouse {
         }
         let has_calls = live.values().any(|group| group.call.is_some());
         self.waiting_since = has_calls.then(|| self.waiting_since.unwrap_or(now));
+        if !has_calls {
+            return Err(Wait::Idle);
+        }
         let settings = fresh().map(|(_, received)| received.report.settings);
-        let settings = settings.reduce(LighthouseSettings::greatest);
-        let settings = settings.filter(|_| has_calls).ok_or(Wait::Idle)?;
+        let settings = settings.reduce(LighthouseSettings::greatest).ok_or(Wait::Idle)?;
 
         let empty = BTreeMap::new();
         let last = committed.map_or(&empty, |quorum| &quorum.groups);

@@ -129,7 +129,10 @@ impl Autoscaler {
         let idle = now - self.last_load.unwrap_or(self.since);
         let is_unused = idle >= window.max(2.0 * REPORT_DELAY) + seconds(scaling.retention);
         let mut decision = if desired == 0 {
-            self.last_load.filter(|_| idle < REPORT_DELAY)?;
+            let has_recent_load = self.last_load.is_some() && idle < REPORT_DELAY;
+            if !has_recent_load {
+                return None;
+            }
             Decision { replicas: 1, reason: "a request is waiting".into() }
         } else if is_unused && (!is_usage || scaling.min == 0) {
             Decision { replicas: 0, reason: format!("no requests for {idle:.0}s") }
@@ -257,11 +260,13 @@ mod tests {
         fn run(&mut self, seconds: u32, load: f64) -> u32 {
             for _ in 0..seconds {
                 self.now += 1.0;
-                for member in [1, 2].into_iter().filter(|_| load > 0.0) {
-                    let busy = load / 2.0;
-                    let requests = load * 5.0;
-                    let sample = Sample { end: self.now, span: 1.0, busy, requests };
-                    self.autoscaler.record(MemberId(member), sample);
+                if load > 0.0 {
+                    for member in [1, 2] {
+                        let busy = load / 2.0;
+                        let requests = load * 5.0;
+                        let sample = Sample { end: self.now, span: 1.0, busy, requests };
+                        self.autoscaler.record(MemberId(member), sample);
+                    }
                 }
                 let situation = Situation {
                     scaling: &self.scaling,

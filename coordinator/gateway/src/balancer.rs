@@ -120,7 +120,7 @@ impl<R> Queue<R> {
     }
 
     fn refusal(&self) -> Option<Refusal> {
-        self.rules.without_replicas.clone().filter(|_| self.slots.is_empty())
+        if self.slots.is_empty() { self.rules.without_replicas.clone() } else { None }
     }
 }
 

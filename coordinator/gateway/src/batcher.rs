@@ -78,8 +78,10 @@ pub(crate) async fn join(
 ) -> Result<Option<Response<Body>>, Refusal> {
     let is_prediction =
         call.method == http::Method::POST && call.target.path().ends_with(":predict");
-    let Some(instances) = call.body.bytes().filter(|_| is_prediction).and_then(Instances::of)
-    else {
+    if !is_prediction {
+        return Ok(None);
+    }
+    let Some(instances) = call.body.bytes().and_then(Instances::of) else {
         return Ok(None);
     };
     let (reply, replied) = oneshot::channel();

@@ -184,6 +184,9 @@ mod tests {
         let deep = std::iter::successors(Some(Lineage::default()), |lineage| lineage.step().ok());
         assert_eq!(deep.count(), MAX_DEPTH as usize + 1);
         let root = Lineage::default().step().unwrap();
-        assert_eq!((0..1000).filter(|_| root.step().is_ok()).count(), MAX_STEPS as usize - 1);
+        assert_eq!(
+            (0..1000).map(|_| root.step()).filter(Result::is_ok).count(),
+            MAX_STEPS as usize - 1
+        );
     }
 }

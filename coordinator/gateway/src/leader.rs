@@ -107,7 +107,8 @@ impl Scaler {
                 Some(report) = reports.recv() => commands = term.record(report),
                 _ = ticks.tick(), if is_active => commands = term.decide_all(),
                 _ = usage_ticks.tick(), if is_active => {
-                    let (state, jobs) = (Arc::clone(&term.state), term.measured_jobs());
+                    let state = Arc::clone(&term.state);
+                    let jobs = term.measured_jobs();
                     readings.spawn(usage::read(Arc::clone(calls), state, jobs));
                 }
                 _ = silence_ticks.tick(), if has_choice_of_url => {

@@ -49,7 +49,7 @@ mod tests {
         };
         assert!(!observe(1500, 0), "one late write");
         assert!((0..40).all(|_| !observe(5, 0)));
-        let slow = (0..20).filter(|_| observe(300, 1)).count();
+        let slow = (0..20).map(|_| observe(300, 1)).filter(|is_slow| *is_slow).count();
         assert_eq!(slow, 1, "it is said once");
         assert!(!observe(300, 60));
         assert!(observe(300, 61));

@@ -226,11 +226,10 @@ impl Quotas {
             queue,
             root: queue.map(|id| self.forest.root(id)),
             // A running job keeps its priority when its class is deleted.
-            priority: class
-                .filter(|_| config.has_classes())
-                .map(|class| class.value)
-                .or(admitted_priority)
-                .unwrap_or(0),
+            priority: match class {
+                Some(class) if config.has_classes() => class.value,
+                _ => admitted_priority.unwrap_or(0),
+            },
             can_preempt: !class.is_some_and(|class| class.never_preempts)
                 && definition.is_none_or(|queue| queue.preemption != Default::default()),
             is_requeued: job.demand == Demand::Gang && job.attempt.0 > 0,
@@ -284,7 +283,9 @@ impl Quotas {
             for resource in quotas.quotas.keys() {
                 let pool = self.forest.pool(resource, &quotas.flavor);
                 let amount = request.amount(resource);
-                amounts.extend(pool.filter(|_| amount > 0).map(|pool| (pool, amount)));
+                if amount > 0 {
+                    amounts.extend(pool.map(|pool| (pool, amount)));
+                }
             }
         }
         let held = Held { milli_gpus: request.milli_gpus, jobs: request.replicas.min(1) };

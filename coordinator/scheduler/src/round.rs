@@ -244,11 +244,12 @@ impl<'c> Round<'c> {
             let class = group.class;
             let fits = || {
                 let job = &records.jobs[&job];
-                let flavored = job.waiter().filter(|_| depends_on_queue).into_iter();
-                let mut shapes = flavored.flat_map(|waiter| &waiter.shapes).chain([&job.shape]);
+                let waiter = if depends_on_queue { job.waiter() } else { None };
+                let mut shapes =
+                    waiter.into_iter().flat_map(|waiter| &waiter.shapes).chain([&job.shape]);
                 shapes.any(|shape| self.nodes.fit(shape, 0, Timestamp(0)).is_some())
             };
-            let key = (class.shape, class.queue.filter(|_| depends_on_queue));
+            let key = (class.shape, if depends_on_queue { class.queue } else { None });
             index % parts == part
                 || group.is_strict_fifo
                 || *has_room.entry(key).or_insert_with(fits)

@@ -123,7 +123,8 @@ impl Check {
             let _ = driver.submit(None, Body::NodesMeasured(measured)).await;
         }
 
-        Part { nodes, nccl_version: nccl.filter(|_| transport == Transport::Nccl), findings }
+        let nccl_version = if transport == Transport::Nccl { nccl } else { None };
+        Part { nodes, nccl_version, findings }
     }
 
     /// Returns whether no other job runs on `nodes`. If one does, bandwidth says little about

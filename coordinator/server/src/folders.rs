@@ -57,7 +57,8 @@ pub(crate) async fn replicate(
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
         ticks.tick().await;
-        let (own, members) = (driver.role().member, driver.members().borrow().clone());
+        let own = driver.role().member;
+        let members = driver.members().borrow().clone();
         let others = members.iter().filter(|(id, _)| **id != own).map(|(_, address)| address);
         let connections = others.filter_map(|address| dialer.connection(address).ok());
         let sources: Vec<_> = connections

@@ -154,7 +154,9 @@ impl State {
     /// Replicas that run independently have none, because they are healthy without the other nodes.
     fn watcher(&self, id: JobId, job: &Job, node: NodeId) -> Option<Watcher> {
         let address_of = |node| self.node(node)?.watch_address.clone();
-        address_of(node).filter(|_| job.gang.parallelism.is_none())?;
+        if job.gang.parallelism.is_some() || address_of(node).is_none() {
+            return None;
+        }
         let address = self.witnesses(id, node).into_iter().find_map(address_of)?;
         Some(Watcher { address, watched_node: node })
     }

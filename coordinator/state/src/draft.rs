@@ -377,7 +377,7 @@ impl<'a> Draft<'a> {
 
     /// Returns the owner to store, which is none until every member can read it.
     pub(crate) fn storable_owner(&self, owner: Option<&UserName>) -> Option<UserName> {
-        owner.filter(|_| self.supports(Feature::Usage) || !self.has_members()).cloned()
+        if self.supports(Feature::Usage) || !self.has_members() { owner.cloned() } else { None }
     }
 
     fn has_members(&self) -> bool {

@@ -230,7 +230,7 @@ pub(crate) fn blamed_fault<'d>(
 ) -> Option<&'d training::FirstFault> {
     let is_own = failure.status.cause() == Cause::Program
         && !matches!(failure.status, ExitStatus::Unhealthy { .. });
-    training::first_fault(draft, job).filter(|_| is_own)
+    if is_own { training::first_fault(draft, job) } else { None }
 }
 
 pub(crate) fn describe_failure(draft: &Draft<'_>, job: JobId, failure: &Failure) -> String {

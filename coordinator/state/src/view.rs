@@ -152,7 +152,7 @@ impl JobViews<'_> {
             },
             demand,
             placed,
-            admission: gang.admission.clone().filter(|_| gang.phase.is_placed()),
+            admission: if gang.phase.is_placed() { gang.admission.clone() } else { None },
             is_releasing: gang.is_releasing(),
             time_limit: state.time_limit(id),
             earlier_run_time: state.earlier_run_time(id),

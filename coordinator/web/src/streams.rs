@@ -167,7 +167,8 @@ async fn keep_rendered(
     while permissions() == initial_permissions {
         let render_guard = Arc::clone(rendering).lock_owned().await;
         rendering = later_rendering;
-        let (started, state) = (Instant::now(), Arc::clone(&states.borrow_and_update()));
+        let started = Instant::now();
+        let state = Arc::clone(&states.borrow_and_update());
         let pages = Arc::clone(streams);
 
         let ViewKey { caller, query } = key.clone();

@@ -49,7 +49,9 @@ pub(crate) fn client(
         let emulator = setting("STORAGE_EMULATOR_HOST");
         let google = emulator.as_deref().unwrap_or(GOOGLE_ENDPOINT);
         // Do not send the credentials for another server to Google.
-        keys = keys.filter(|_| endpoint.as_deref() == Some(google));
+        if endpoint.as_deref() != Some(google) {
+            keys = None;
+        }
         let token = setting("GOOGLE_OAUTH_ACCESS_TOKEN").map(|token| format!("Bearer {token}"));
         if let Some(header) = token.and_then(|token| HeaderValue::try_from(token).ok()) {
             let mut headers = HeaderMap::new();

@@ -95,9 +95,9 @@ pub(crate) fn minimize(
 
         let curvature = dot(&moved, &gradient_change);
         if curvature > 1e-12 {
-            let estimate = match inverse.take().filter(|_| has_curvature) {
-                Some(estimate) => estimate,
-                None => scaled_identity(curvature / dot(&gradient_change, &gradient_change)),
+            let estimate = match inverse.take() {
+                Some(estimate) if has_curvature => estimate,
+                _ => scaled_identity(curvature / dot(&gradient_change, &gradient_change)),
             };
             has_curvature = true;
             let product = estimate.times(&gradient_change);

@@ -99,7 +99,7 @@ impl Copier {
 
 /// Returns the checkpoint that contains a path. No other paths are served.
 fn checkpoint_of(name: &str) -> Result<CheckpointId> {
-    let folder = name.split('/').next().filter(|_| is_safe_path(name));
+    let folder = if is_safe_path(name) { name.split('/').next() } else { None };
     let id = folder.and_then(CheckpointId::of_folder);
     id.ok_or_else(|| Error::OutsideCheckpoint { name: name.to_owned() })
 }

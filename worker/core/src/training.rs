@@ -247,8 +247,10 @@ impl Trainers {
                     self.values = values
                         .map(|(name, value)| (sanitize_text(name), sanitize_text(value)))
                         .collect();
-                    for (name, value) in self.values.iter().filter(|_| self.replica == Rank(0)) {
-                        self.curves.push(name, step, value);
+                    if self.replica == Rank(0) {
+                        for (name, value) in &self.values {
+                            self.curves.push(name, step, value);
+                        }
                     }
                 }
                 None

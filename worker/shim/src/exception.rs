@@ -47,7 +47,9 @@ impl Tail {
                 let Some(name) = exception_class(line) else { continue };
                 let is_from_launcher =
                     LAUNCHER_EXCEPTIONS.iter().any(|launcher| name.ends_with(launcher));
-                found = found.filter(|_| is_from_launcher).or(Some(line));
+                if found.is_none() || !is_from_launcher {
+                    found = Some(line);
+                }
                 trailing_lines = 0;
                 // torchrun follows this with a report of arbitrary length.
                 if name.ends_with(LAUNCHER_EXCEPTIONS[0]) {
@@ -57,7 +59,10 @@ impl Tail {
                 trailing_lines += 1;
             }
         }
-        let line = found.filter(|_| trailing_lines <= MAX_TRAILING_LINES)?;
+        if trailing_lines > MAX_TRAILING_LINES {
+            return None;
+        }
+        let line = found?;
         Some(line.trim_end_matches([':', ' ']).chars().take(MAX_EXCEPTION_CHARS).collect())
     }
 }

@@ -301,7 +301,7 @@ impl Namespaces {
 
     /// Returns the PID namespace of a container, or `None` if it is the host's.
     pub(super) fn pid_namespace_of(&self, plan: &ContainerPlan) -> Option<&PidNamespace> {
-        self.pid_namespace.as_ref().filter(|_| plan.image.is_some())
+        if plan.image.is_some() { self.pid_namespace.as_ref() } else { None }
     }
 
     /// Runs `work` in the mount namespace of a container.

@@ -80,7 +80,10 @@ fn handle(ports: &Arc<Ports>, call: Call) {
             return call.finish(Err(rustix::io::Errno::ADDRINUSE.into()));
         }
         Operation::Bind => (port != 0 && ports.replaces_binds).then_some(port),
-        Operation::Connect => ports.find(port).filter(|_| is_local(call.address)),
+        Operation::Connect => match ports.find(port) {
+            Some(target) if is_local(call.address) => Some(target),
+            _ => None,
+        },
     };
 
     let Some(target) = target else { return call.proceed() };

@@ -37,7 +37,7 @@ impl<'w> AccessRequest<'w> {
     fn scope(self) -> Option<&'w Namespace> {
         let is_cluster_matter =
             self.resource.access() == Access::Limiting || !self.resource.info().namespaced;
-        self.namespace.filter(|_| self.is_read() || !is_cluster_matter)
+        if self.is_read() || !is_cluster_matter { self.namespace } else { None }
     }
 
     /// Returns the role that the operation needs. Viewers cannot read secrets, as with the `view`

@@ -109,9 +109,11 @@ pub fn objects_of(
     namespace: Option<&str>,
 ) -> Vec<Value> {
     let qualified = resource.info().qualified();
-    let stored: Vec<_> = match namespace.filter(|_| resource.info().namespaced) {
-        Some(namespace) => state.objects_in(&qualified, namespace).collect(),
-        None => state.objects_of(&qualified).collect(),
+    let stored: Vec<_> = match namespace {
+        Some(namespace) if resource.info().namespaced => {
+            state.objects_in(&qualified, namespace).collect()
+        }
+        _ => state.objects_of(&qualified).collect(),
     };
     let mut objects_by_name: BTreeMap<(String, String), Value> = BTreeMap::new();
     for object in shipped_objects(resource) {

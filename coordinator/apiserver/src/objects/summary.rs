@@ -62,11 +62,10 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
         started_ms: status.started.map_or(0, |at| at.0),
         completed_ms: status.completed.map_or(0, |at| at.0),
         deleting: job.deleting.is_some(),
-        exit_code: gang
-            .failure
-            .as_ref()
-            .filter(|_| status.phase == JobPhase::Failed)
-            .map_or(0, |failure| failure.status.code().into()),
+        exit_code: match &gang.failure {
+            Some(failure) if status.phase == JobPhase::Failed => failure.status.code().into(),
+            _ => 0,
+        },
     })
 }
 

@@ -51,10 +51,10 @@ impl Archive {
         let named = self.named_jobs(query);
         // A Job's labels may name any job, so only the job's own name replaces the scan.
         let is_complete = query.resource.source() != Source::Jobs || query.filter.name().is_some();
-        match named.filter(|_| is_complete) {
-            Some(jobs) => Box::new(jobs.into_iter().filter(move |id| *id >= first)),
-            None if !query.resource.is_job() => Box::new(std::iter::empty()),
-            None => {
+        match named {
+            Some(jobs) if is_complete => Box::new(jobs.into_iter().filter(move |id| *id >= first)),
+            _ if !query.resource.is_job() => Box::new(std::iter::empty()),
+            _ => {
                 let kind = query.resource.info().kind;
                 let jobs = self.0.tables().archive.range(first..).filter(move |(_, job)| {
                     job.key.kind.0 == kind

@@ -48,7 +48,7 @@ pub(super) fn leader(context: &RestContext) -> Option<String> {
 
 /// Returns the address to forward a request to, or `None` if this member must handle it.
 pub fn destination(context: &RestContext, received: &ReceivedRequest) -> Option<String> {
-    leader(context).filter(|_| !received.is_forwarded)
+    if received.is_forwarded { None } else { leader(context) }
 }
 
 /// Sends a request to the leader. The body of the response fails if the leader's stream breaks off.

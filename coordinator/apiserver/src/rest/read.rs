@@ -66,7 +66,8 @@ impl Filter {
         let involved = |field: &str| self.fields.get(&format!("involvedObject.{field}"));
         let is_pod_events = request.target.source() == Source::Events
             && involved("kind").is_none_or(|kind| kind == "Pod");
-        let pod = involved("name").filter(|_| is_pod_events).and_then(|name| {
+        let pod_name = if is_pod_events { involved("name") } else { None };
+        let pod = pod_name.and_then(|name| {
             let namespace = request.target.namespace_text().to_owned();
             history.find(&(render::pods(), namespace, name.to_owned()))
         });

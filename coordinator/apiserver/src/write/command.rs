@@ -65,7 +65,9 @@ impl Accepted {
                     },
                     owner: None,
                 };
-                update.owner = user.filter(|_| owner::changes_programs(&job.gang, &update.gang));
+                if user.is_some() && owner::changes_programs(&job.gang, &update.gang) {
+                    update.owner = user;
+                }
                 Apply::Update(Box::new(update))
             }
             (Admission::Object(AdmittedObject { mut manifest, .. }), None) => {
@@ -79,14 +81,10 @@ impl Accepted {
                 }
 
                 let based_on = old.and_then(|old| old.version);
-                let owner = if old
-                    .filter(|old| old.version.is_some())
-                    .is_none_or(|old| owner::changes_work(&old.manifest, &manifest))
-                {
-                    user
-                } else {
-                    None
-                };
+                let stored = old.filter(|old| old.version.is_some());
+                let changes_work =
+                    stored.is_none_or(|old| owner::changes_work(&old.manifest, &manifest));
+                let owner = if changes_work { user } else { None };
 
                 let json = manifest.to_string();
                 Apply::PutObject(Box::new(PutObject {

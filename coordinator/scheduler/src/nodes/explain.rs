@@ -255,7 +255,10 @@ impl Trial<'_> {
 
         let (resource, needs) = lacking.copied().unwrap_or((CPU, 0));
         let offered = row.map_or(0, |row| free(row, resource));
-        let node = row.filter(|_| offered > 0).and_then(|row| self.nodes.rows[row].view.as_ref());
+        let node = match row {
+            Some(row) if offered > 0 => self.nodes.rows[row].view.as_ref(),
+            _ => None,
+        };
         Shortage {
             resource: self.nodes.interner.name(resource).clone(),
             needs,

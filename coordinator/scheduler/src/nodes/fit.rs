@@ -94,13 +94,13 @@ impl Trial<'_> {
         }
         self.changed.clear();
         let size = self.shape.size();
-        match self.shape.outer_bound(0).filter(|_| !self.ignores_topology) {
-            Some(level) => {
+        match self.shape.outer_bound(0) {
+            Some(level) if !self.ignores_topology => {
                 group(&self.candidates(0, None, u32::MAX), self.nodes.domains.get(level))
                     .iter()
                     .any(|group| group.domain.is_some() && group.count >= size.into())
             }
-            None => total(&self.candidates(0, None, size)) >= size.into(),
+            _ => total(&self.candidates(0, None, size)) >= size.into(),
         }
     }
 
@@ -138,10 +138,11 @@ impl Trial<'_> {
 
         let layouts = roles.iter().map(|role| self.shape.role_layout(*role));
         let levels = layouts.chain([self.shape.layout()]).filter_map(|layout| layout.requested());
-        let levels: Vec<&Domains> = levels
-            .filter(|_| !self.ignores_topology)
-            .map(|level| self.nodes.domains.get(level))
-            .collect();
+        let levels: Vec<&Domains> = if self.ignores_topology {
+            Vec::new()
+        } else {
+            levels.map(|level| self.nodes.domains.get(level)).collect()
+        };
         let is_allowed = |row: &usize| {
             roles.iter().all(|role| self.access(*role, *row) == Access::Allowed)
                 && levels.iter().all(|domains| domains.of(*row).is_some())

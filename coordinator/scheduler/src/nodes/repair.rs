@@ -121,7 +121,10 @@ impl Trial<'_> {
             }
 
             let best = choices.pop_first().filter(|best| best.crowd == 0 || count < gap.minimum);
-            let Some(mut best) = best.filter(|_| count < gap.desired) else { break };
+            let Some(mut best) = best else { break };
+            if count >= gap.desired {
+                break;
+            }
             let mut slots = Vec::new();
             self.place(gap.role, best.row, 1, &mut slots);
             places[rank] = slots.pop();
@@ -157,7 +160,10 @@ impl Trial<'_> {
 
         let mut neighbours = Vec::new();
         for (layout, rows) in [(gang_layout, &gang_rows), (layout, &role_rows)] {
-            for depth in (1..=layout.levels.len()).filter(|_| layout.depth > 0) {
+            if layout.depth == 0 {
+                continue;
+            }
+            for depth in 1..=layout.levels.len() {
                 let domains = nodes.domains.get(&layout.levels[..depth]);
                 let used: BTreeSet<u32> = rows.iter().filter_map(|row| domains.of(*row)).collect();
                 neighbours.push((domains, used));

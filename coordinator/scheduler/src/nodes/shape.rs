@@ -66,7 +66,7 @@ impl Layout {
     }
 
     pub(super) fn required(&self) -> Option<&[String]> {
-        self.requested().filter(|_| self.is_required)
+        if self.is_required { self.requested() } else { None }
     }
 
     /// The levels at which to look for one domain that holds all replicas, the lowest first.
@@ -203,7 +203,10 @@ impl Spec {
         let mut labels = self.roles.iter().filter_map(|role| match role.topology.as_ref()? {
             TopologyRequest::Required(label) | TopologyRequest::Preferred(label) => Some(label),
         });
-        let first = labels.next().filter(|_| self.roles.len() > 1)?;
+        let first = labels.next()?;
+        if self.roles.len() <= 1 {
+            return None;
+        }
         labels.all(|label| label == first).then(|| TopologyRequest::Preferred(first.clone()))
     }
 }

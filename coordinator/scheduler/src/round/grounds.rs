@@ -42,8 +42,12 @@ impl<'c> Round<'c> {
         if !self.can_preempt(candidate) {
             return Targets::new();
         }
-        let roots = [Some(terms.root), terms.root.map(|_| None)];
-        let roots = roots.into_iter().flatten().filter(|_| terms.can_preempt);
+        let roots = if terms.can_preempt {
+            [Some(terms.root), terms.root.map(|_| None)]
+        } else {
+            [None, None]
+        };
+        let roots = roots.into_iter().flatten();
         let firm = roots.flat_map(|root| holdings.tiers_in(Grip::Firm, root));
         let yielding = holdings.tiers(Grip::Surplus).chain(holdings.tiers(Grip::Preemptible));
         let mut targets = Targets::new();

@@ -67,7 +67,10 @@ impl<'c> Round<'c> {
     /// Stops the jobs of queues that are being drained.
     pub(super) fn drain(&mut self) {
         let records = self.records;
-        for job in records.draining.iter().filter(|_| !records.forbids_preemption) {
+        if records.forbids_preemption {
+            return;
+        }
+        for job in &records.draining {
             let job = &records.jobs[job];
             self.victims.extend(job.holdings().map(|holding| holding.id));
             self.actions.push(Action::Evict { job: job.view.id, attempt: job.view.attempt });
@@ -233,7 +236,10 @@ impl<'c> Round<'c> {
         self.memory.next_sample = nodes.next()?;
         let (_, (_, cheapest)) =
             targets.iter().min_by_key(|(tier, _)| (tier.grip, tier.priority))?;
-        for (_, id) in cheapest.iter().rev().take(size / 4).filter(|_| targets.len() > 1) {
+        if targets.len() == 1 {
+            return Some(sample);
+        }
+        for (_, id) in cheapest.iter().rev().take(size / 4) {
             let replicas = self.records.jobs[&id.job].replicas(id.part);
             sample.extend(replicas.iter().map(|replica| replica.slot.node));
         }

@@ -207,10 +207,12 @@ impl<'c> Round<'c> {
             let (due, amounts) = self.earliest_room(candidate, &ranked, pricing)?;
             // Guesses change as jobs come and go. A job that followed them would never let a node
             // drain, so it keeps its nodes for as long as it has waited.
-            let interval = match due.is_guess {
-                true => candidate.waiter.waited(self.now).max(PATIENCE),
-                false if self.records.holdings.len() > FEW_HOLDINGS => RENEWAL_INTERVAL,
-                false => Millis(0),
+            let interval = if due.is_guess {
+                candidate.waiter.waited(self.now).max(PATIENCE)
+            } else if self.records.holdings.len() > FEW_HOLDINGS {
+                RENEWAL_INTERVAL
+            } else {
+                Millis(0)
             };
             Some(((due, amounts), self.now.plus(interval)))
         };

@@ -31,13 +31,13 @@ impl<'c> Round<'c> {
             let former_size = replaceable.max(kept.len() as u32).max(min_size).min(max_size);
             let repair = Repair { kept, min_size, max_size: former_size, replaceable };
             let slots = self.nodes.repair(&resize.shape, &repair, Timestamp(0));
-            match slots.filter(|_| !resize.claim.terms.is_draining) {
-                Some(slots) => {
+            match slots {
+                Some(slots) if !resize.claim.terms.is_draining => {
                     let kept = kept.iter().map(|replica| (replica.role, replica.slot));
                     self.grant_difference(job, resize, kept, &slots);
                     repaired.push(Resized { job, resize, slots, max_size });
                 }
-                None => self
+                _ => self
                     .actions
                     .push(Action::Requeue { job: job.view.id, attempt: job.view.attempt }),
             }

@@ -27,8 +27,8 @@ impl<'c> Round<'c> {
         for _ in 0..=MAX_SKIPPED_NODES {
             let Some(node) = tried.iter().flatten().next().map(|slot| slot.node) else { break };
             if !self.jobs_on(node).any(|job| job.view.service_set() == Some(set)) {
-                found =
-                    tried.filter(|_| gpu_millis(shape) == 0 || self.jobs_on(node).next().is_some());
+                let is_acceptable = gpu_millis(shape) == 0 || self.jobs_on(node).next().is_some();
+                found = if is_acceptable { tried } else { None };
                 break;
             }
             let free = self.nodes.free(node);

@@ -117,7 +117,8 @@ proptest! {
 
     #[test]
     fn equal_inputs_give_equal_schedules_with_or_without_outlooks(spec in world()) {
-        let (mut first, mut second) = (World::new(spec.clone()), World::new(spec));
+        let mut first = World::new(spec.clone());
+        let mut second = World::new(spec);
         second.explains = true;
         first.run_until(Timestamp(8 * HOUR));
         second.run_until(Timestamp(8 * HOUR));
@@ -145,7 +146,8 @@ proptest! {
             (job.duration, job.time_limit, job.indexes) = (Millis(u64::MAX), None, None);
             (job.is_preemptible, job.saves) = (true, true);
         }
-        let (jobs, mut world) = (spec.jobs.len(), World::new(spec));
+        let jobs = spec.jobs.len();
+        let mut world = World::new(spec);
         world.run_until(Timestamp(1000 * HOUR));
         let late = world.preemptions.iter().filter(|(time, _)| time.0 > 500 * HOUR).count();
         prop_assert!(late <= 4 * jobs, "{late} preemptions of {jobs} jobs");

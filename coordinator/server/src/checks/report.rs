@@ -53,7 +53,7 @@ impl Report {
         let passed = self.evidence.faulty.is_empty()
             && self.parts.iter().all(|part| bandwidth(part).is_some());
         let main = self.parts.get(1).filter(|part| part.nodes.len() > 1).or(self.parts.first());
-        main.filter(|_| passed).and_then(bandwidth)
+        if passed { main.and_then(bandwidth) } else { None }
     }
 
     /// Returns whether an all-reduce did not run, and the others have found nothing.

@@ -212,7 +212,7 @@ impl Logs {
                 follow: self.request.follow,
                 // `tail` applies only to the first attempt, because the last lines have
                 // changed since.
-                tail: self.request.tail.filter(|_| sent.is_at_start()),
+                tail: if sent.is_at_start() { self.request.tail } else { None },
                 container: None,
             },
         );

@@ -143,7 +143,11 @@ fn task_to_wire(
         Some(job) => {
             let is_new = matches!(state.gang(job), Some(gang) if gang.phase == GangPhase::Waiting)
                 && leader.waits.get(job).is_none();
-            job_summary(state, leader, job).filter(|_| !is_new).map(|summary| summary.detail)
+            if is_new {
+                None
+            } else {
+                job_summary(state, leader, job).map(|summary| summary.detail)
+            }
         }
     };
 

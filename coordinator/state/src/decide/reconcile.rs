@@ -65,9 +65,11 @@ fn put_owned(
     owner: Option<&UserName>,
 ) -> Result<(), Reason> {
     let PutOwned { object: put, status } = owned;
-    let owner = owner.filter(|_| put.based_on.is_none()).cloned();
+    let owner = if put.based_on.is_none() { owner.cloned() } else { None };
     object::put(draft, &PutObject { owner, ..put.clone() })?;
-    if let Some(object) = draft.object(&put.key).filter(|_| status.is_some()).cloned() {
+    if status.is_some()
+        && let Some(object) = draft.object(&put.key).cloned()
+    {
         draft.require(Feature::ResourceStatus)?;
         draft.set_object(put.key.clone(), Some(Object { status: status.clone(), ..object }));
     }

@@ -45,7 +45,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, register: &RegisterNode) -> Result<A
         agent: register.agent.clone(),
         cut_off: register.cut_off,
         peer_address: register.peer_address.clone(),
-        watch_address: register.watch_address.clone().filter(|_| draft.supports(Feature::Watchers)),
+        watch_address: if draft.supports(Feature::Watchers) {
+            register.watch_address.clone()
+        } else {
+            None
+        },
         members: sorted(&register.members),
         created: old.map_or(now, |node| node.created),
         phase,

@@ -182,7 +182,9 @@ fn replacement_gang(
         draft.warn_unsupported(id, feature);
     }
     if !draft.replica_ids(id).is_empty() {
-        old.parallelism.filter(|_| old.size() == new.size())?;
+        if old.parallelism.is_none() || old.size() != new.size() {
+            return None;
+        }
         gang.parallelism.get_or_insert(new.size());
         // The records of an array and those of a gang are not interchangeable.
         gang.scheduling.array =

@@ -288,10 +288,12 @@ fn on_failure(draft: &mut Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: boo
 fn describe_failure(draft: &Draft<'_>, id: ReplicaId, exit: &Exit, is_overdue: bool) -> String {
     let index = number(draft, id);
     let limit = index_time_limit(draft.expect_job(id.job), draft.expect_gang(id.job));
-    match (limit.filter(|_| is_overdue), failures::headline(exit, false)) {
-        (Some(limit), _) => format!("Index {index} reached its time limit ({limit})"),
-        (None, Some(headline)) => format!("Index {index} failed ({}): {headline}", exit.status),
-        (None, None) => format!("Index {index} failed ({})", exit.status),
+    if is_overdue && let Some(limit) = limit {
+        return format!("Index {index} reached its time limit ({limit})");
+    }
+    match failures::headline(exit, false) {
+        Some(headline) => format!("Index {index} failed ({}): {headline}", exit.status),
+        None => format!("Index {index} failed ({})", exit.status),
     }
 }
 

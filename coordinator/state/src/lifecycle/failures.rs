@@ -41,6 +41,7 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
         status.failures.remove(0);
     }
 
+    let has_steps = first.is_some_and(|first| first.fault.step.is_some());
     let mut failed = FailedGeneration {
         exit_code: None,
         generation: gang.generation,
@@ -48,10 +49,7 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
         cause: messages::describe_failure(draft, job, failure),
         // For a program that has reported steps, repeated failures are detected by step instead of
         // by message.
-        message: failure
-            .message
-            .clone()
-            .filter(|_| first.is_none_or(|first| first.fault.step.is_none())),
+        message: if has_steps { None } else { failure.message.clone() },
         at,
         lasted: gang.opened.map(|opened| at.since(opened)),
     };

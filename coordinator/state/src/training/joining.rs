@@ -24,9 +24,11 @@ impl Edit<'_, '_> {
         let spans = self.draft.timeline(self.job).into_iter().flat_map(|timeline| &timeline.spans);
         let slowest = spans.filter_map(|span| Some(span.first_step?.since(span.began))).max();
         let until = |slowest: Millis| self.draft.now.plus(slowest).plus(settings.timeout);
-        self.training.joining = slowest
-            .filter(|_| is_watched)
-            .map(|slowest| Joining { arrived: Ranks::default(), until: until(slowest) });
+        self.training.joining = if is_watched {
+            slowest.map(|slowest| Joining { arrived: Ranks::default(), until: until(slowest) })
+        } else {
+            None
+        };
     }
 
     pub(super) fn on_joined(&mut self, rank: Rank) {

@@ -131,7 +131,7 @@ impl Edit<'_, '_> {
         let periodic = interval.map(|every| now.plus(interval::effective(every, spans, now)));
         let signal = crate::lifecycle::early_signal(self.draft, self.job).map(|(_, due)| due);
         let next = periodic.into_iter().chain(signal.filter(|due| *due > now)).min();
-        self.training.scheduled = next.filter(|_| self.is_fully_running());
+        self.training.scheduled = if self.is_fully_running() { next } else { None };
     }
 
     pub(super) fn expire_request(&mut self) {

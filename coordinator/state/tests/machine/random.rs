@@ -348,7 +348,8 @@ proptest! {
         world.policy.usage.max_records = 2;
         let mut cpu_millis = 0;
         for step in steps {
-            let (before, millicores) = (world.now, reserved_millicores(&world.state));
+            let before = world.now;
+            let millicores = reserved_millicores(&world.state);
             take(&mut world, step);
             cpu_millis += millicores * world.now.since(before).0 / 1000;
         }

@@ -126,7 +126,8 @@ impl AllReduces {
         tasks: &Tasks,
     ) -> Result<Reply<Listening>, Error> {
         // A leader of 0.2 asks before the job's replicas are prepared.
-        let settings = job.filter(|_| extended).map(|job| JobSettings::read(&*self.runtime, job));
+        let settings =
+            if extended { job.map(|job| JobSettings::read(&*self.runtime, job)) } else { None };
         let mut selection = self.select_gpus(job, settings.as_ref());
         let settings = settings.unwrap_or_default();
         loop {
@@ -153,7 +154,8 @@ impl AllReduces {
     fn select_gpus(&self, job: Option<JobId>, settings: Option<&JobSettings>) -> Selection {
         let others = self.runtime.usage().into_iter().filter(|replica| Some(replica.id.job) != job);
         let taken: BTreeSet<u32> = others.flat_map(|replica| replica.gpus).collect();
-        let (lost, machine) = (self.lost_gpus.borrow().clone(), self.machine.borrow());
+        let lost = self.lost_gpus.borrow().clone();
+        let machine = self.machine.borrow();
         let mut uuids = BTreeMap::new();
         let mut left_out = BTreeMap::<_, Vec<_>>::new();
         for gpu in &machine.gpus {

@@ -93,7 +93,8 @@ async fn check_periodically(
 ) -> Result<(), JoinError> {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let (monitor, known) = (Arc::clone(&monitor), sender.borrow().clone());
+        let monitor = Arc::clone(&monitor);
+        let known = sender.borrow().clone();
         let check = move || {
             let mut broken = &xids.broken() - &known;
             for (gpu, fault) in monitor.get().into_iter().flat_map(|gpus| gpus.faults(&known)) {

@@ -84,7 +84,7 @@ impl Trainers {
         if order.recovery.is_some() && !seeded_bug("step_before_adoption") {
             let why = "not all ranks have joined this generation in time; every process has to \
                 call muster.init()";
-            return error(why.to_owned()).filter(|_| is_overdue);
+            return if is_overdue { error(why.to_owned()) } else { None };
         }
 
         if let Restore::Impossible(why) = &order.restore {

@@ -53,7 +53,8 @@ impl Trainers {
 
     /// While the replica is pausing, returns the time at which it must be stopped instead.
     pub fn pause_deadline(&self) -> Option<Millis> {
-        self.pause_by.filter(|_| !self.is_paused() && !self.is_stopping)
+        let deadline = self.pause_by?;
+        if self.is_paused() || self.is_stopping { None } else { Some(deadline) }
     }
 
     /// Whether all processes have paused, and that is yet to be reported.

@@ -185,9 +185,11 @@ impl Inits {
                 let full = self.rules.world_size.is_some_and(|world| newest.entered >= world);
                 // If processes can be told apart, ignore the world size: a program may start more
                 // processes than it declares.
-                match process.filter(|_| self.rules.distinct_pids) {
-                    Some(process) => newest.processes.contains(&process),
-                    None => full,
+                match process {
+                    Some(process) if self.rules.distinct_pids => {
+                        newest.processes.contains(&process)
+                    }
+                    _ => full,
                 }
             }
         };

@@ -55,7 +55,8 @@ impl Groups {
         if name.is_empty() {
             return Err(Status::invalid_argument("replica_id is empty; name the replica group"));
         }
-        let (mut groups, last_heartbeat) = (self.lock(), Instant::now());
+        let mut groups = self.lock();
+        let last_heartbeat = Instant::now();
         let is_new = !groups.contains_key(&name);
         if is_new && groups.len() >= MAX_GROUPS {
             return Err(Status::resource_exhausted(format!(

@@ -30,10 +30,10 @@ impl ReplayBuffer {
 
     /// Returns the descriptor to poll, or `None` while the buffer is full.
     pub(super) fn descriptor(&self) -> Option<BorrowedFd<'_>> {
-        self.source
-            .as_ref()
-            .filter(|_| self.unconfirmed.len() < WINDOW_BYTES)
-            .map(|source| source.as_fd())
+        if self.unconfirmed.len() >= WINDOW_BYTES {
+            return None;
+        }
+        self.source.as_ref().map(|source| source.as_fd())
     }
 
     /// Reads as much as fits. If `has_exited`, the stream ends once it is drained: later output

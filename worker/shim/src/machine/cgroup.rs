@@ -100,7 +100,7 @@ impl Cgroups {
             (!kill, "freezer", TreeKind::Freezer),
         ] {
             let v1 = mounts.iter().find(|mount| mount.controls(name));
-            if let Some(dir) = v1.filter(|_| missing).and_then(agent_dir) {
+            if missing && let Some(dir) = v1.and_then(agent_dir) {
                 trees.push(Tree { kind, dir });
             }
         }

@@ -122,8 +122,10 @@ impl Supervisor {
         let mounts = &self.launch.spec.role.pod.main_container().mounts;
         let volumes = self.namespaces.volumes();
         let find = |path: &str| {
-            let mut mounts = mounts.iter().filter(|_| has_engine);
-            mounts.find_map(|mount| volumes.host_path(mount, path)).unwrap_or(path.into())
+            if !has_engine {
+                return path.into();
+            }
+            mounts.iter().find_map(|mount| volumes.host_path(mount, path)).unwrap_or(path.into())
         };
         match self.namespaces.within(main, || collector.read_outputs(succeeded, find)) {
             Ok(outputs) => {

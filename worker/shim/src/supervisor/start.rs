@@ -315,11 +315,13 @@ impl Supervisor {
         for index in 0..count {
             let collector = self.launch.spec.role.pod.options().metrics_collector();
             let is_collector = collector == Some(self.container(first + index).spec.name.as_str());
-            let (role, processes) = match index == main {
-                true => (Role::Main, self.launch.spec.role.processes.max(1)),
+            let (role, processes) = if index == main {
+                (Role::Main, self.launch.spec.role.processes.max(1))
+            } else if is_collector {
                 // The other replicas of the role have nobody to report to.
-                false if is_collector => (Role::Collector, u32::from(self.metrics.is_some())),
-                false => (Role::Sidecar, 1),
+                (Role::Collector, u32::from(self.metrics.is_some()))
+            } else {
+                (Role::Sidecar, 1)
             };
             for local_rank in 0..processes {
                 let process = ProcessContext { opened: Some(context), local_rank };

@@ -225,11 +225,15 @@ impl Supervisor {
         // Only a main process that hangs in the kernel has no status.
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
         let has_failed = !status.is_success() && !self.stop_requested;
+        let exception = self.output.exception.take();
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)
             .or_else(|| {
-                self.output.last_output.as_mut().filter(|_| !self.stop_requested)?.last_lines()
+                if self.stop_requested {
+                    return None;
+                }
+                self.output.last_output.as_mut()?.last_lines()
             })
-            .or(self.output.exception.take().filter(|_| has_failed))
+            .or(if has_failed { exception } else { None })
             .or_else(|| self.metrics.as_ref()?.metrics.telling_line(has_failed));
 
         let exit = Exit { status, after_stop: self.stop_requested, message };

@@ -101,13 +101,13 @@ fn everything_else_is_immutable() {
             "spec.pytorchReplicaSpecs.Worker.template.spec.containers[0].env",
         ),
     ] {
-        let why = match place.starts_with("spec.pytorchReplicaSpecs") {
-            true if place.ends_with(".replicas") => {
-                "can change only while the job is suspended, or within the range of an \
+        let why = if !place.starts_with("spec.pytorchReplicaSpecs") {
+            "is immutable"
+        } else if place.ends_with(".replicas") {
+            "can change only while the job is suspended, or within the range of an \
                  elasticPolicy"
-            }
-            true => "can change only while the job is suspended",
-            false => "is immutable",
+        } else {
+            "can change only while the job is suspended"
         };
         let expected = format!("{place}: forbidden: {why}");
         assert_eq!(update(&[(path, value)]), Err(vec![expected]), "{path}");

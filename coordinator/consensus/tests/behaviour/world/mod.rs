@@ -236,10 +236,12 @@ impl World {
 
     /// Processes a member's pending work and sends its messages.
     pub(crate) fn drain(&mut self, id: MemberId) -> Result<(), Violation> {
-        let cut = match self.fault_rng.hits(self.plan.faults.cut) {
-            false => Cut::Never,
-            true if self.fault_rng.hits(500) => Cut::BeforeWrite,
-            true => Cut::AfterWrite,
+        let cut = if !self.fault_rng.hits(self.plan.faults.cut) {
+            Cut::Never
+        } else if self.fault_rng.hits(500) {
+            Cut::BeforeWrite
+        } else {
+            Cut::AfterWrite
         };
         let Some(member) = self.members.get_mut(&id).filter(|member| member.node.is_some()) else {
             return Ok(());

@@ -55,8 +55,9 @@ impl JobSettings {
         .ok()?;
         let is_confined = plan.toolbox.in_container || plan.toolbox.is_root;
         variables.retain(|(name, value)| is_passed_on(name, value, is_confined));
-        let programs = plan.toolbox.path_prefix.iter().filter(|_| !is_confined);
-        let environments = programs.filter_map(|bin| Some(Path::new(bin).parent()?.to_owned()));
+        let programs = if is_confined { &[] } else { plan.toolbox.path_prefix.as_slice() };
+        let environments =
+            programs.iter().filter_map(|bin| Some(Path::new(bin).parent()?.to_owned()));
         let environments = environments.collect();
         let confinement = launch.isolation.as_ref().map(|isolation| isolation.confinement.clone());
         Some(Self { gpus: BTreeSet::new(), variables, environments, confinement })

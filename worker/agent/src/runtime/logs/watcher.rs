@@ -82,7 +82,7 @@ impl Watcher {
         let changes = self.inner.as_ref().and_then(|inner| inner.subscribe(path));
         Subscription {
             path: path.to_owned(),
-            inner: self.inner.clone().filter(|_| changes.is_some()),
+            inner: if changes.is_some() { self.inner.clone() } else { None },
             changes,
         }
     }

@@ -269,7 +269,8 @@ impl Replica {
         loop {
             let reported_exit = self.run_connection(&mut shim, &mut link).await;
             // A confined job can write the record itself, so that counts only after a sweep.
-            let recorded_exit = || self.recorded_exit().filter(|_| shim.launch.isolation.is_none());
+            let recorded_exit =
+                || if shim.launch.isolation.is_none() { self.recorded_exit() } else { None };
             if let Some(exit) = reported_exit.or_else(recorded_exit) {
                 // The report need not wait while the kernel takes the shim's namespaces apart. But
                 // only the end of a keeper proves that a confined job's processes are gone.

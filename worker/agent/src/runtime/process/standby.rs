@@ -236,7 +236,7 @@ fn start(
     Ok(Standby {
         _users: users.collect::<Result<_, _>>().map_err(io::Error::other)?,
         name: name.to_string_lossy().into_owned(),
-        prefix: process.python.ancestors().nth(2).filter(|_| !is_layer).map(Path::to_owned),
+        prefix: if is_layer { None } else { process.python.ancestors().nth(2).map(Path::to_owned) },
         program: Program::of(launch, &shared.data),
         last_used: Instant::now(),
         cards: confinement.map(|confinement| confinement.cards).unwrap_or_default(),
