@@ -79,7 +79,7 @@ pub(crate) struct Agent {
     clock: (u64, u64),
     /// The promise and member addresses that it has persisted.
     agreed: (FencingPromise, Vec<String>),
-    standing: LeaseTracker,
+    lease_tracker: LeaseTracker,
     watches: bool,
     sessions: u64,
     rng: Rng,
@@ -120,7 +120,7 @@ impl Agent {
             promise,
             clock,
             agreed: (FencingPromise::Unknown, Vec::new()),
-            standing: LeaseTracker::new(
+            lease_tracker: LeaseTracker::new(
                 Millis(plan.lease.0 / 1000),
                 FencingPromise::Unknown,
                 Vec::new(),
@@ -147,7 +147,7 @@ impl Agent {
         }
         self.replicas = Some(replicas);
         let (promise, members) = self.agreed.clone();
-        self.standing = LeaseTracker::new(Millis(self.lease.0 / 1000), promise, members);
+        self.lease_tracker = LeaseTracker::new(Millis(self.lease.0 / 1000), promise, members);
         self.incarnation += 1;
         self.link = Link::Down { retry_at: now };
         self.backoff = RECONNECT_BACKOFF.0;
@@ -175,7 +175,7 @@ impl Agent {
         match (self.destroyed, self.is_up()) {
             (true, _) => None,
             (_, false) => Some(LeaderStatus::NoLeader),
-            _ => (self.paused_until <= now).then(|| self.standing.witness(self.clock(now))),
+            _ => (self.paused_until <= now).then(|| self.lease_tracker.witness(self.clock(now))),
         }
     }
 
@@ -190,7 +190,7 @@ impl Agent {
         if self.replicas.is_none() || self.paused_until > now {
             return Vec::new();
         }
-        self.standing.record_answer(round, address, answer);
+        self.lease_tracker.record_answer(round, address, answer);
         self.update_deadlines(now)
     }
 
@@ -206,12 +206,13 @@ impl Agent {
             })
             .collect();
 
-        let questions = self.standing.poll(local_now, jobs);
-        let due: Vec<_> = live.map(|(key, _)| (*key, self.standing.deadline(key.0.job))).collect();
+        let questions = self.lease_tracker.poll(local_now, jobs);
+        let due: Vec<_> =
+            live.map(|(key, _)| (*key, self.lease_tracker.deadline(key.0.job))).collect();
         let mut effects = Vec::new();
         for (key, deadline) in due {
             if let Some(shim) = self.processes.shims.get_mut(&key) {
-                shim.leader_contact = shim.leader_contact.max(self.standing.leader_contact());
+                shim.leader_contact = shim.leader_contact.max(self.lease_tracker.leader_contact());
             }
             let deadline = match deadline {
                 Deadline::Unchanged => continue,
@@ -243,7 +244,7 @@ impl Agent {
         let mut effects = self.catch_up(now);
         match self.link {
             Link::Up { session, to, heard } if heard + self.lease >= now => {
-                let beat = self.standing.next_heartbeat(self.clock(now));
+                let beat = self.lease_tracker.next_heartbeat(self.clock(now));
                 effects.push(AgentEffect::Tell(to, session, ToMember::Beat(beat, Vec::new())));
             }
             Link::Opening { since, .. } if since + CONNECT_TIMEOUT >= now => {}
@@ -352,18 +353,18 @@ impl Agent {
                 if let Some(sent) = opened {
                     self.agreed.0 = self.promise;
                     let lease = Millis(self.lease.0 / 1000);
-                    self.standing.open_session(lease, self.promise, sent, local_now);
+                    self.lease_tracker.open_session(lease, self.promise, sent, local_now);
                 }
                 replicas.reports()
             }
             ToAgent::Members(members) => {
                 self.agreed.1.clone_from(&members);
-                self.standing.set_members(members.clone());
+                self.lease_tracker.set_members(members.clone());
                 self.link = Link::Up { session, to, heard: now };
                 return vec![AgentEffect::Tell(to, session, ToMember::Knows(members))];
             }
             ToAgent::Heard(number) => {
-                self.standing.record_heartbeat_reply(number, local_now);
+                self.lease_tracker.record_heartbeat_reply(number, local_now);
                 Vec::new()
             }
             ToAgent::Orders { full, orders } => {

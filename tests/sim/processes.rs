@@ -27,7 +27,7 @@ pub(crate) enum Stage {
 
 /// A replica's next transition, unless another one comes first.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Step {
+pub(crate) enum Transition {
     Prepared,
     NotPrepared {
         permanent: bool,
@@ -55,7 +55,7 @@ pub(crate) struct Timer {
     pub(crate) key: Key,
     /// Distinguishes successive shims with the same key.
     pub(crate) instance: u64,
-    pub(crate) step: Step,
+    pub(crate) step: Transition,
 }
 
 #[derive(Debug, Clone)]
@@ -147,9 +147,9 @@ impl Processes {
         self.shims.insert(key, shim);
         let after = self.rng.span(Span::millis(5), self.programs.preparation);
         let step = if self.rng.hits(self.programs.unprepared) {
-            Step::NotPrepared { permanent: self.rng.hits(2000) }
+            Transition::NotPrepared { permanent: self.rng.hits(2000) }
         } else {
-            Step::Prepared
+            Transition::Prepared
         };
         Timer { after, key, instance, step }
     }
@@ -166,7 +166,7 @@ impl Processes {
         } else {
             self.rng.span(Span::millis(1), Span::millis(100))
         };
-        Some(Timer { after, key, instance: shim.instance, step: Step::Started })
+        Some(Timer { after, key, instance: shim.instance, step: Transition::Started })
     }
 
     pub(crate) fn stop(&mut self, key: Key, grace: Millis) -> Option<Timer> {
@@ -187,7 +187,7 @@ impl Processes {
             _ => (soon, Ending::NeverStarted),
         };
         // The program may still exit by itself before this.
-        Some(Timer { after, key, instance: shim.instance, step: Step::Stopped(ending) })
+        Some(Timer { after, key, instance: shim.instance, step: Transition::Stopped(ending) })
     }
 
     pub(crate) fn remove(&mut self, key: Key) {
@@ -203,11 +203,11 @@ impl Processes {
         }
 
         let status = match &timer.step {
-            Step::Prepared if shim.stage == Stage::Preparing => {
+            Transition::Prepared if shim.stage == Stage::Preparing => {
                 shim.stage = Stage::Ready;
                 return (shim.seen(), None);
             }
-            Step::Started if shim.stage == Stage::Starting => {
+            Transition::Started if shim.stage == Stage::Starting => {
                 shim.stage = Stage::Running;
                 let after = self.rng.span(programs.shortest, programs.longest);
                 let ending = if self.rng.hits(programs.fails) {
@@ -226,16 +226,16 @@ impl Processes {
                     Ending::Code(0)
                 };
 
-                let ends = Timer { after, step: Step::Ends(ending), ..timer.clone() };
+                let ends = Timer { after, step: Transition::Ends(ending), ..timer.clone() };
                 return (shim.seen(), Some(ends));
             }
-            Step::Prepared | Step::Started => return (None, None),
-            Step::NotPrepared { permanent } => ExitStatus::StartFailed {
+            Transition::Prepared | Transition::Started => return (None, None),
+            Transition::NotPrepared { permanent } => ExitStatus::StartFailed {
                 reason: "no such thing".into(),
                 permanent: *permanent,
                 cause: None,
             },
-            Step::Ends(ending) | Step::Stopped(ending) => ending.status(),
+            Transition::Ends(ending) | Transition::Stopped(ending) => ending.status(),
         };
         shim.stage = Stage::Exited(Exit { status, after_stop: shim.stopping, message: None });
         (shim.seen(), None)

@@ -125,7 +125,7 @@ impl Overview {
         let job = state.job_view(id)?;
         let node = job.placed.last().and_then(|replica| state.node(replica.slot.node));
         let claim = self.quotas.held(&job, node.map(|node| node.all_labels()).as_ref());
-        let queue = claim.terms.queue.map(|queue| self.quotas.queue_name(queue));
+        let queue = claim.assignment.queue.map(|queue| self.quotas.queue_name(queue));
         let local = self.quotas.config().local_queue(&job.policy, &job.namespace).ok().flatten();
         let local = local.filter(|(_, local)| queue.is_none_or(|queue| *queue == local.queue));
         let local = local.map(|(name, _)| ObjectKey {

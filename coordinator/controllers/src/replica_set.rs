@@ -89,7 +89,7 @@ pub struct ReplicaFailure {
 
 /// What [`plan`] needs to know about a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Member {
+struct ReplicaFacts {
     job: JobId,
     health: ServiceHealth,
     is_updated: bool,
@@ -133,12 +133,12 @@ fn reconcile_set(
     }
     let digest = set.digest();
     replicas.sort_by_key(|replica| replica.job.id);
-    let member = |replica: &ServiceReplica<'_>| Member {
+    let member = |replica: &ServiceReplica<'_>| ReplicaFacts {
         job: replica.job.id,
         health: replica.health,
         is_updated: replica.spec.template == digest,
     };
-    let members: Vec<Member> = replicas.iter().map(member).collect();
+    let members: Vec<ReplicaFacts> = replicas.iter().map(member).collect();
     let plan = plan(&members, set.replicas as usize, set.replacement);
     outcome.step.delete.extend(plan.delete.iter().copied().map(Owned::Job));
 
@@ -198,10 +198,10 @@ fn waits_for_node(name: &JobName) -> String {
     format!("Replica {name} waits for a node; `muster explain {name}` says why.")
 }
 
-fn plan(members: &[Member], wanted: usize, replacement: Replacement) -> Plan {
+fn plan(members: &[ReplicaFacts], wanted: usize, replacement: Replacement) -> Plan {
     use ServiceHealth::{Ended, Lost, Ready, Stopping};
 
-    let mut live: Vec<Member> = members.to_vec();
+    let mut live: Vec<ReplicaFacts> = members.to_vec();
     live.retain(|member| member.health > Stopping);
     // The least useful replicas come first, and among equals the newest.
     live.sort_by_key(|member| {
@@ -209,7 +209,8 @@ fn plan(members: &[Member], wanted: usize, replacement: Replacement) -> Plan {
     });
     let mut ready = live.iter().filter(|member| member.health == Ready).count();
     let is_settled = ready == members.len();
-    let counts = |member: &Member| member.health != Lost || replacement == Replacement::StopFirst;
+    let counts =
+        |member: &ReplicaFacts| member.health != Lost || replacement == Replacement::StopFirst;
     let mut updated = live.iter().filter(|member| member.is_updated && counts(member)).count();
 
     let ended = members.iter().filter(|member| member.health == Ended);
@@ -339,9 +340,11 @@ mod tests {
     const OUTDATED: bool = false;
     const UPDATED: bool = true;
 
-    fn members(replicas: &[(ServiceHealth, bool)]) -> Vec<Member> {
+    fn members(replicas: &[(ServiceHealth, bool)]) -> Vec<ReplicaFacts> {
         let numbered = (0..).map(JobId).zip(replicas);
-        numbered.map(|(job, &(health, is_updated))| Member { job, health, is_updated }).collect()
+        numbered
+            .map(|(job, &(health, is_updated))| ReplicaFacts { job, health, is_updated })
+            .collect()
     }
 
     fn planned(

@@ -25,12 +25,12 @@ const MAX_BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The handle of the thread that writes the applied records.
 pub(crate) struct Recorder {
-    jobs: SyncSender<Job>,
+    jobs: SyncSender<RecorderTask>,
     /// Returns the record store when it ends.
     thread: JoinHandle<RecordStore>,
 }
 
-enum Job {
+enum RecorderTask {
     Write(Vec<RecordWrite>, Applied),
     Flush,
 }
@@ -48,13 +48,13 @@ impl Recorder {
 
     /// Queues the writes of an entry. Returns whether the thread is still running.
     pub(crate) fn record(&self, writes: Vec<RecordWrite>, applied: Applied) -> bool {
-        self.jobs.send(Job::Write(writes, applied)).is_ok()
+        self.jobs.send(RecorderTask::Write(writes, applied)).is_ok()
     }
 
     /// Queues a flush to disk.
     pub(crate) fn flush(&self) {
         // If the thread has ended, it has already logged the reason.
-        let _ = self.jobs.send(Job::Flush);
+        let _ = self.jobs.send(RecorderTask::Flush);
     }
 
     /// Writes everything that is queued and returns the store, or `None` if the thread panicked.
@@ -64,7 +64,7 @@ impl Recorder {
     }
 }
 
-fn write(store: &RecordStore, mut batches: RequestBatches, queue: &Receiver<Job>) {
+fn write(store: &RecordStore, mut batches: RequestBatches, queue: &Receiver<RecorderTask>) {
     let mut buffer = WriteBuffer::default();
     let mut write_out = |buffer: &mut WriteBuffer| buffer.write_out(store, &mut batches);
     loop {
@@ -74,11 +74,11 @@ fn write(store: &RecordStore, mut batches: RequestBatches, queue: &Receiver<Job>
         };
         let is_closed = matches!(job, Err(RecvTimeoutError::Disconnected));
         let result = match job {
-            Ok(Job::Write(writes, applied)) => {
+            Ok(RecorderTask::Write(writes, applied)) => {
                 buffer.add(writes, applied);
                 if buffer.is_full() { write_out(&mut buffer) } else { Ok(()) }
             }
-            Ok(Job::Flush) => write_out(&mut buffer).and_then(|()| store.flush()),
+            Ok(RecorderTask::Flush) => write_out(&mut buffer).and_then(|()| store.flush()),
             Err(_) => write_out(&mut buffer),
         };
         if let Err(error) = result {

@@ -154,7 +154,7 @@ impl Cluster {
             let is_stopping = job.view.is_releasing
                 || job.view.placed.iter().all(|replica| replica.is_releasing)
                 || matches!(job.view.demand, Demand::Repair { .. });
-            if held.terms.is_draining && !is_stopping {
+            if held.assignment.is_draining && !is_stopping {
                 records.draining.insert(id);
             }
         }

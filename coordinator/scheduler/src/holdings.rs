@@ -167,7 +167,7 @@ impl Grip {
 
 impl Job {
     fn root(&self) -> Option<QueueId> {
-        self.held.as_ref()?.terms.root
+        self.held.as_ref()?.assignment.root
     }
 
     fn span(&self, part: Part) -> Range<usize> {
@@ -192,7 +192,7 @@ impl Job {
         let view = &self.view;
         let replicas = self.replicas(part);
         let first = replicas.first()?;
-        let terms = &self.held.as_ref()?.terms;
+        let assignment = &self.held.as_ref()?.assignment;
 
         let grip = if matches!(view.demand, Demand::Repair { .. }) {
             Grip::Changing
@@ -209,9 +209,9 @@ impl Job {
         let since = first.since;
         Some(Holding {
             id: HoldingId { job: view.id, part },
-            tier: Tier { grip, queue: terms.queue, priority: terms.priority },
+            tier: Tier { grip, queue: assignment.queue, priority: assignment.priority },
             since,
-            end: self.end(terms, since),
+            end: self.end(assignment, since),
             is_service: view.service_set().is_some(),
             saved: match view.saving {
                 Saving::Unknown => since,

@@ -73,7 +73,7 @@ impl Job {
                     claims.shrink_to_fit();
                     let flavored = |claim| flavored_shape(&shape, claim, nodes, quotas);
                     let shapes = claims.iter().map(flavored).collect();
-                    let position = position(&view, user, &shape, &claims[0].terms, quotas);
+                    let position = position(&view, user, &shape, &claims[0].assignment, quotas);
                     Need::Room(Box::new(Waiter { claims, shapes, position }))
                 }
                 Err(wait) => Need::Blocked(Box::new(wait.into())),
@@ -110,9 +110,9 @@ impl Job {
     }
 
     /// When the job reaches its time limit if it is placed at `start`.
-    pub(crate) fn end(&self, terms: &QueueAssignment, start: Timestamp) -> Timestamp {
+    pub(crate) fn end(&self, assignment: &QueueAssignment, start: Timestamp) -> Timestamp {
         let used = if self.is_array { Millis(0) } else { self.view.earlier_run_time };
-        remaining_time(self.view.time_limit, used, terms)
+        remaining_time(self.view.time_limit, used, assignment)
             .map_or(FOREVER, |remaining| start.plus(remaining))
     }
 
@@ -143,8 +143,8 @@ impl Job {
 }
 
 impl Waiter {
-    pub(crate) fn terms(&self) -> &QueueAssignment {
-        &self.claims[0].terms
+    pub(crate) fn assignment(&self) -> &QueueAssignment {
+        &self.claims[0].assignment
     }
 
     pub(crate) fn class(&self) -> &Class {
@@ -185,9 +185,9 @@ fn core_size(view: &JobView, shape: &Shape) -> usize {
 fn remaining_time(
     own_limit: Option<Millis>,
     used: Millis,
-    terms: &QueueAssignment,
+    assignment: &QueueAssignment,
 ) -> Option<Millis> {
-    let limit = own_limit.into_iter().chain(terms.time_limit).min()?;
+    let limit = own_limit.into_iter().chain(assignment.time_limit).min()?;
     Some(Millis(limit.0.saturating_sub(used.0)))
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn flavored_shape(
     nodes: &mut Nodes,
     quotas: &Quotas,
 ) -> Shape {
-    if claim.terms.queue.is_none() {
+    if claim.assignment.queue.is_none() {
         return shape.clone();
     }
     let flavored = nodes.shape(&quotas.roles(claim, shape.roles()), shape.topology());
@@ -219,7 +219,7 @@ fn position(
     view: &JobView,
     user: UserId,
     shape: &Shape,
-    terms: &QueueAssignment,
+    assignment: &QueueAssignment,
     quotas: &Quotas,
 ) -> Position {
     let is_array = is_array(view);
@@ -240,11 +240,11 @@ fn position(
     let priority = quotas.config().priority(&view.policy, &view.namespace, &view.user);
     let used = if is_array { Millis(0) } else { view.earlier_run_time };
 
-    let had_turn = seniority == Seniority::HadTurn && !terms.is_strict_fifo;
+    let had_turn = seniority == Seniority::HadTurn && !assignment.is_strict_fifo;
     Position {
         class: Class {
-            queue: terms.queue,
-            priority: terms.priority,
+            queue: assignment.queue,
+            priority: assignment.priority,
             shape: shape.id(),
             seniority,
             is_preemptible,
@@ -252,11 +252,11 @@ fn position(
             // An array that runs is bound to its flavors.
             array: (is_array && !view.placed.is_empty()).then_some(view.id),
         },
-        is_strict_fifo: terms.is_strict_fifo,
+        is_strict_fifo: assignment.is_strict_fifo,
         user,
-        time_limit: remaining_time(view.time_limit, used, terms).unwrap_or(Millis(u64::MAX)),
+        time_limit: remaining_time(view.time_limit, used, assignment).unwrap_or(Millis(u64::MAX)),
         entry: Entry {
-            priority: Reverse(terms.priority),
+            priority: Reverse(assignment.priority),
             place: if had_turn { waiting_since } else { view.submitted },
             job: view.id,
             waiting_since,

@@ -34,15 +34,15 @@ pub(crate) struct Turns {
     pub(crate) pinned: BTreeSet<JobId>,
 }
 
-/// Jobs of a better standing always go first, however long the others have waited.
+/// Jobs of a better turn priority always go first, however long the others have waited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Standing {
+pub(crate) struct TurnPriority {
     precedence: Precedence,
     priority: Reverse<i32>,
     deference: Deference,
 }
 
-impl Standing {
+impl TurnPriority {
     pub(crate) fn outranked_by(self, other: Self) -> bool {
         other.priority < self.priority
     }
@@ -62,8 +62,8 @@ enum Deference {
 pub(crate) struct Turn {
     pub(crate) job: JobId,
     pub(crate) lane: Lane,
-    pub(crate) standing: Standing,
-    /// Whether an overdue job of the same standing would otherwise be next.
+    pub(crate) turn_priority: TurnPriority,
+    /// Whether an overdue job of the same turn priority would otherwise be next.
     overtakes: bool,
     group: usize,
     row: usize,
@@ -154,14 +154,14 @@ impl<'l> Order<'l> {
     /// Returns the same turn until the job is passed or skipped, or the order changes.
     pub(crate) fn next(&mut self, precedence: &dyn Fn(JobId) -> Precedence) -> Option<Turn> {
         match LANES.map(|lane| self.first(lane, precedence)) {
-            [Some(fair), Some(overdue)] if fair.standing == overdue.standing => {
+            [Some(fair), Some(overdue)] if fair.turn_priority == overdue.turn_priority => {
                 let is_pinned = |turn: &Turn| self.scale.turns.pinned.contains(&turn.job);
                 if self.scale.turns.owed > 0 || is_pinned(&overdue) {
                     return Some(overdue);
                 }
                 Some(Turn { overtakes: fair.job != overdue.job, ..fair })
             }
-            turns => turns.into_iter().flatten().min_by_key(|turn| turn.standing),
+            turns => turns.into_iter().flatten().min_by_key(|turn| turn.turn_priority),
         }
     }
 
@@ -175,8 +175,8 @@ impl<'l> Order<'l> {
         let Reverse((_, group)) = *groups_of[queue][lane as usize].peek()?;
         let Reverse((_, row)) = *groups[group].lanes[lane as usize].heap.peek()?;
         let Key { priority, deference, job, .. } = key;
-        let standing = Standing { precedence, priority, deference };
-        Some(Turn { job, lane, standing, overtakes: false, group, row })
+        let turn_priority = TurnPriority { precedence, priority, deference };
+        Some(Turn { job, lane, turn_priority, overtakes: false, group, row })
     }
 
     /// Counts the start of a job, or of one index of an array.

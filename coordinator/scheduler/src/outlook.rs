@@ -47,7 +47,7 @@ pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, 
                 ahead: ahead.map(|other| other.view.id).collect(),
                 estimated_start: starts.get(&id).copied(),
                 queue: queue.map(|queue| examiner.round.quotas.queue_name(queue).clone()),
-                priority: waiter.terms().priority,
+                priority: waiter.assignment().priority,
             };
             outlook.insert(id, pending);
         }
@@ -60,10 +60,10 @@ pub(crate) fn outlook(cluster: &mut Cluster, now: Timestamp) -> BTreeMap<JobId, 
             Need::Resize(_) if job.view.demand != Demand::Growth => Wait::NotTriedYet,
             _ => continue,
         };
-        let terms = round.quotas.terms(&job.full_view());
-        let queue = terms.queue.map(|queue| round.quotas.queue_name(queue).clone());
+        let assignment = round.quotas.assignment(&job.full_view());
+        let queue = assignment.queue.map(|queue| round.quotas.queue_name(queue).clone());
         let ahead = Vec::new();
-        let priority = terms.priority;
+        let priority = assignment.priority;
         let pending =
             Pending { cause, position: None, ahead, estimated_start: None, queue, priority };
         outlook.insert(job.view.id, pending);
@@ -85,7 +85,10 @@ fn lines<'c>(round: &Round<'c>) -> BTreeMap<Option<QueueId>, Vec<&'c Job>> {
         let weight = job.min_weight().saturating_mul(count.min(MAX_COUNTED_INDEXES).into());
         order.count_start(&turn, job.user, weight);
         order.pass(&turn);
-        lines.entry(job.waiter().and_then(|waiter| waiter.terms().queue)).or_default().push(job);
+        lines
+            .entry(job.waiter().and_then(|waiter| waiter.assignment().queue))
+            .or_default()
+            .push(job);
     }
     for line in lines.values_mut() {
         line.sort_by_key(|job| !records.nominees.contains(&job.view.id));

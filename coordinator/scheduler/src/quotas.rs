@@ -80,7 +80,7 @@ pub struct Request {
 /// What a job would take, or takes, from its queue and from its user's limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaClaim {
-    pub terms: QueueAssignment,
+    pub assignment: QueueAssignment,
     /// For each resource group of the queue, the index of the flavor.
     flavors: Vec<usize>,
     amounts: Vec<(Pool, Amount)>,
@@ -187,12 +187,12 @@ impl Quotas {
         let name = self.config.open_queue(&job.policy, &job.namespace)?;
         self.config.priority(&job.policy, &job.namespace, &job.user)?;
         self.config.time_limit(name, job.time_limit)?;
-        let terms = self.terms(job);
+        let assignment = self.assignment(job);
         let request = Request::of_roles(&job.roles);
         let mut claims = Vec::new();
         let mut first_excess = None;
-        for flavors in self.flavor_choices(terms.queue, job, &request)? {
-            let claim = self.claim(terms.clone(), flavors, &request);
+        for flavors in self.flavor_choices(assignment.queue, job, &request)? {
+            let claim = self.claim(assignment.clone(), flavors, &request);
             match self.excess(&claim) {
                 Some(excess) => first_excess = first_excess.or(Some(excess)),
                 None => claims.push(claim),
@@ -204,8 +204,8 @@ impl Quotas {
         }
     }
 
-    /// The terms of any job. Names that do not resolve give the defaults.
-    pub fn terms(&self, job: &JobView) -> QueueAssignment {
+    /// The assignment of any job. Names that do not resolve give the defaults.
+    pub fn assignment(&self, job: &JobView) -> QueueAssignment {
         let config = &self.config;
         let admission = if job.placed.is_empty() { None } else { job.admission.as_ref() };
         let local = config.local_queue(&job.policy, &job.namespace).ok().flatten();
@@ -253,21 +253,21 @@ impl Quotas {
         job: &JobView,
         node_labels: Option<&BTreeMap<String, String>>,
     ) -> QuotaClaim {
-        let terms = self.terms(job);
-        let flavors = self.held_flavors(terms.queue, job.admission.as_ref(), node_labels);
-        self.claim(terms, flavors, &Request::of_placed(job))
+        let assignment = self.assignment(job);
+        let flavors = self.held_flavors(assignment.queue, job.admission.as_ref(), node_labels);
+        self.claim(assignment, flavors, &Request::of_placed(job))
     }
 
     /// The claim of the room that is held for a job under this admission.
     pub fn nominated(&self, job: &JobView, admission: &Admission, request: &Request) -> QuotaClaim {
-        let terms = self.terms(job);
-        let flavors = self.held_flavors(terms.queue, Some(admission), None);
-        self.claim(terms, flavors, request)
+        let assignment = self.assignment(job);
+        let flavors = self.held_flavors(assignment.queue, Some(admission), None);
+        self.claim(assignment, flavors, request)
     }
 
     /// The claim of the same job and flavors at another size.
     pub fn resized(&self, claim: &QuotaClaim, request: &Request) -> QuotaClaim {
-        self.claim(claim.terms.clone(), claim.flavors.clone(), request)
+        self.claim(claim.assignment.clone(), claim.flavors.clone(), request)
     }
 
     /// The claim of replicas that a running job gains or loses. It does not count as a job.
@@ -277,9 +277,14 @@ impl Quotas {
         part
     }
 
-    fn claim(&self, terms: QueueAssignment, flavors: Vec<usize>, request: &Request) -> QuotaClaim {
+    fn claim(
+        &self,
+        assignment: QueueAssignment,
+        flavors: Vec<usize>,
+        request: &Request,
+    ) -> QuotaClaim {
         let mut amounts = Vec::new();
-        for quotas in self.chosen(terms.queue, &flavors) {
+        for quotas in self.chosen(assignment.queue, &flavors) {
             for resource in quotas.quotas.keys() {
                 let pool = self.forest.pool(resource, &quotas.flavor);
                 let amount = request.amount(resource);
@@ -289,7 +294,7 @@ impl Quotas {
             }
         }
         let held = Held { milli_gpus: request.milli_gpus, jobs: request.replicas.min(1) };
-        QuotaClaim { terms, flavors, amounts, held }
+        QuotaClaim { assignment, flavors, amounts, held }
     }
 
     /// What the state records of a claim.
@@ -297,16 +302,16 @@ impl Quotas {
         let names = |&(pool, _): &(Pool, Amount)| {
             (self.forest.resources[pool.resource].clone(), self.forest.flavors[pool.flavor].clone())
         };
-        let chosen = self.chosen(claim.terms.queue, &claim.flavors);
+        let chosen = self.chosen(claim.assignment.queue, &claim.flavors);
         let used = chosen.filter(|quotas| {
             claim.amounts.iter().any(|(pool, _)| self.forest.flavors[pool.flavor] == quotas.flavor)
         });
         let flavors = used.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
         Admission {
-            queue: claim.terms.queue.map(|id| self.queue_name(id).clone()),
+            queue: claim.assignment.queue.map(|id| self.queue_name(id).clone()),
             flavors: claim.amounts.iter().map(names).collect(),
-            priority: claim.terms.priority,
-            time_limit: claim.terms.time_limit,
+            priority: claim.assignment.priority,
+            time_limit: claim.assignment.time_limit,
             tolerations: flavors.flat_map(|flavor| flavor.tolerations.clone()).collect(),
         }
     }
@@ -327,18 +332,18 @@ impl Quotas {
         apply_to_queue: fn(Amount, Amount) -> Amount,
         apply_to_user: fn(u64, u64) -> u64,
     ) {
-        if let Some(queue) = claim.terms.queue {
+        if let Some(queue) = claim.assignment.queue {
             for &(pool, amount) in &claim.amounts {
                 self.forest.change(queue, pool, amount, apply_to_queue);
             }
         }
-        for (scope, _) in self.user_limits(claim.terms.queue) {
+        for (scope, _) in self.user_limits(claim.assignment.queue) {
             let users = self.users.entry(scope).or_default();
-            let held = users.entry(claim.terms.user.clone()).or_default();
+            let held = users.entry(claim.assignment.user.clone()).or_default();
             held.milli_gpus = apply_to_user(held.milli_gpus, claim.held.milli_gpus);
             held.jobs = apply_to_user(held.jobs, claim.held.jobs);
             if *held == Held::default() {
-                users.remove(&claim.terms.user);
+                users.remove(&claim.assignment.user);
             }
         }
     }
@@ -372,7 +377,7 @@ impl Quotas {
         let quota_in_use = || {
             let (pool, needs, available) = self.shortage(claim, Forest::available)?;
             Some(QueueWait::QuotaInUse {
-                queue: self.queue_name(claim.terms.queue?).clone(),
+                queue: self.queue_name(claim.assignment.queue?).clone(),
                 flavor: self.forest.flavors[pool.flavor].clone(),
                 resource: self.forest.resources[pool.resource].clone(),
                 needs,
@@ -387,7 +392,7 @@ impl Quotas {
         self.user_excess(claim, false).or_else(|| {
             let (pool, needs, max) = self.shortage(claim, Forest::capacity)?;
             Some(QueueWait::ExceedsQuota {
-                queue: self.queue_name(claim.terms.queue?).clone(),
+                queue: self.queue_name(claim.assignment.queue?).clone(),
                 flavor: self.forest.flavors[pool.flavor].clone(),
                 resource: self.forest.resources[pool.resource].clone(),
                 needs,
@@ -402,7 +407,7 @@ impl Quotas {
         claim: &QuotaClaim,
         room: fn(&Forest, QueueId, Pool) -> Amount,
     ) -> Option<(Pool, Amount, Amount)> {
-        let queue = claim.terms.queue?;
+        let queue = claim.assignment.queue?;
         let rooms = claim
             .amounts
             .iter()
@@ -411,9 +416,9 @@ impl Quotas {
     }
 
     fn user_excess(&self, claim: &QuotaClaim, counts_usage: bool) -> Option<QueueWait> {
-        self.user_limits(claim.terms.queue).find_map(|(scope, limits)| {
+        self.user_limits(claim.assignment.queue).find_map(|(scope, limits)| {
             let users = if counts_usage { self.users.get(&scope) } else { None };
-            let held = users.and_then(|users| users.get(&claim.terms.user));
+            let held = users.and_then(|users| users.get(&claim.assignment.user));
             let Held { milli_gpus: used, jobs } = held.copied().unwrap_or_default();
             let queue = || scope.map(|id| self.queue_name(id).clone());
             let needs = claim.held.milli_gpus;
@@ -430,13 +435,13 @@ impl Quotas {
 
     /// Whether a claim that is not charged would take its queue above the nominal quota.
     pub fn would_borrow(&self, claim: &QuotaClaim) -> bool {
-        claim.terms.queue.is_some_and(|id| self.forest.would_borrow(id, id, &claim.amounts))
+        claim.assignment.queue.is_some_and(|id| self.forest.would_borrow(id, id, &claim.amounts))
     }
 
     /// Whether the queue of a charged claim is above its nominal quota in a pool that the claim
     /// uses.
     pub fn is_borrowing(&self, claim: &QuotaClaim) -> bool {
-        claim.terms.queue.is_some_and(|id| {
+        claim.assignment.queue.is_some_and(|id| {
             claim.amounts.iter().any(|&(pool, _)| self.forest.would_borrow(id, id, &[(pool, 0)]))
         })
     }
@@ -445,7 +450,7 @@ impl Quotas {
     /// not borrow go first. With fair sharing, those that end up with the lowest share go next.
     pub fn precedence(&self, claim: &QuotaClaim) -> Precedence {
         let mut levels = [0; PRECEDENCE_LEVELS];
-        let Some(queue) = claim.terms.queue else {
+        let Some(queue) = claim.assignment.queue else {
             return Precedence(levels);
         };
         if !self.would_borrow(claim) {

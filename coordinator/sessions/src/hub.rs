@@ -82,7 +82,7 @@ pub struct HttpWatchGuard(Arc<Hub>);
 
 /// A watcher's subscription, which ends when it is dropped.
 #[derive(Debug)]
-pub struct Watcher {
+pub struct WatchSubscription {
     id: u64,
     hub: Arc<Hub>,
     inbox: Arc<Inbox<WatchChanges>>,
@@ -256,14 +256,14 @@ impl Hub {
     }
 
     /// Starts a watch.
-    pub fn watch(self: &Arc<Self>) -> Watcher {
+    pub fn watch(self: &Arc<Self>) -> WatchSubscription {
         let mut subscribers = self.subscribers.lock();
         let id = subscribers.next_watcher;
         subscribers.next_watcher += 1;
         let inbox = Arc::new(Inbox::default());
         subscribers.watchers.insert(id, Arc::clone(&inbox));
         drop(subscribers);
-        Watcher { id, hub: Arc::clone(self), inbox }
+        WatchSubscription { id, hub: Arc::clone(self), inbox }
     }
 }
 
@@ -281,14 +281,14 @@ impl Drop for HttpWatchGuard {
     }
 }
 
-impl Watcher {
+impl WatchSubscription {
     /// Waits until something has changed, and takes the changes.
     pub async fn take(&self) -> WatchChanges {
         self.inbox.take().await
     }
 }
 
-impl Drop for Watcher {
+impl Drop for WatchSubscription {
     fn drop(&mut self) {
         self.hub.subscribers.lock().watchers.remove(&self.id);
     }

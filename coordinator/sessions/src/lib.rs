@@ -19,7 +19,9 @@ pub use calls::{
     ExecOutputs, LogReader, first_input, port_from_member, port_to_member,
 };
 pub use dial::{Connection as PeerConnection, PeerClient, PeerDialer};
-pub use hub::{HttpWatchGuard, Hub, Inbox, Replaced, SessionChanges, WatchChanges, Watcher};
+pub use hub::{
+    HttpWatchGuard, Hub, Inbox, Replaced, SessionChanges, WatchChanges, WatchSubscription,
+};
 pub use location::{NotRunning, ReplicaLocation, locate_running};
 pub use preparation::PreparationProgress;
 pub use tunnels::{Tunnel, TunnelError, Tunnels, UpstreamConnection};

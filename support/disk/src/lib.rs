@@ -12,7 +12,7 @@ mod trash;
 
 pub use atomic::{Durability, write_atomic, write_atomic_private};
 pub use cache::{Cache, Entry, assign_shared_sizes};
-pub use pool::{Member, Pool, shrink};
+pub use pool::{Pool, PooledCache, shrink};
 pub use report::{BudgetUsage, CacheUsage};
 pub use space::{FileSystem, human_size, sync_file_system, usage};
 pub use trash::{Discarded, Trash};

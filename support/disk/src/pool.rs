@@ -11,7 +11,7 @@ use crate::cache::Cache;
 
 /// A cache in a pool.
 #[derive(Clone, Copy)]
-pub struct Member<'a> {
+pub struct PooledCache<'a> {
     pub cache: &'a dyn Cache,
     /// The bytes of the pool's limit that are reserved for this cache while other caches have
     /// entries to evict.
@@ -22,7 +22,7 @@ pub struct Member<'a> {
 pub struct Pool<'a> {
     /// The limit for all members together, in bytes.
     pub limit: u64,
-    pub members: Vec<Member<'a>>,
+    pub members: Vec<PooledCache<'a>>,
 }
 
 impl Pool<'_> {
@@ -40,13 +40,13 @@ impl Pool<'_> {
 
     /// Evicts from the members whose usage is above their `floor`, and returns the expected usage
     /// of the pool.
-    fn evict_down_to(&self, floor: impl Fn(&Member<'_>) -> u64) -> io::Result<u64> {
+    fn evict_down_to(&self, floor: impl Fn(&PooledCache<'_>) -> u64) -> io::Result<u64> {
         let mut usage: Vec<u64> = self.members.iter().map(|member| member.cache.usage()).collect();
         let is_over = |usage: &[u64], index: usize| {
             usage.iter().sum::<u64>() > self.limit && usage[index] > floor(&self.members[index])
         };
         let mut candidates = Vec::new();
-        for (index, Member { cache, .. }) in self.members.iter().enumerate() {
+        for (index, PooledCache { cache, .. }) in self.members.iter().enumerate() {
             if is_over(&usage, index) {
                 // First delete the data that belongs to no entry.
                 cache.evict(&[])?;
@@ -75,7 +75,7 @@ impl Pool<'_> {
 /// # Errors
 /// When the cache cannot be read or changed.
 pub fn shrink(cache: &dyn Cache, limit: u64) -> io::Result<()> {
-    Pool { limit, members: vec![Member { cache, share: limit }] }.enforce()
+    Pool { limit, members: vec![PooledCache { cache, share: limit }] }.enforce()
 }
 
 #[cfg(test)]
@@ -136,7 +136,7 @@ mod tests {
             (["1! 2! 3! 4! 5!", "6"], ["1! 2! 3! 4! 5!", ""]),
         ] {
             let caches = before.map(Memory::new);
-            let members = caches.iter().map(|cache| Member { cache, share: 20 }).collect();
+            let members = caches.iter().map(|cache| PooledCache { cache, share: 20 }).collect();
             Pool { limit: 40, members }.enforce().unwrap();
             assert_eq!(caches.map(|cache| cache.ids()), after, "{before:?}");
         }

@@ -29,12 +29,12 @@ struct Args {
 }
 
 /// A small network and its batch on one device.
-struct Step {
+struct Workload {
     batch: Tensor,
     weights: Vec<Tensor>,
 }
 
-impl Step {
+impl Workload {
     fn new(device: Device, size: i64) -> Self {
         // Generate the values on the CPU, so that all devices start with the same bits.
         tch::manual_seed(0);
@@ -82,7 +82,8 @@ fn main() -> ExitCode {
     } else {
         (0..Cuda::device_count() as usize).map(Device::Cuda).collect()
     };
-    let steps: Vec<Step> = devices.iter().map(|device| Step::new(*device, args.size)).collect();
+    let steps: Vec<Workload> =
+        devices.iter().map(|device| Workload::new(*device, args.size)).collect();
     let Some(first) = steps.first() else {
         eprintln!(
             "error: libtorch sees no GPU; set LD_PRELOAD=libtorch_cuda.so, or test the processor \
@@ -94,7 +95,7 @@ fn main() -> ExitCode {
     eprintln!("testing {devices:?} for {} s against {expected:016x}", args.seconds);
     let duration = Duration::from_secs(args.seconds);
     let passed = std::thread::scope(|scope| {
-        let start = |step: Step| scope.spawn(move || step.repeat(expected, duration));
+        let start = |step: Workload| scope.spawn(move || step.repeat(expected, duration));
         let threads: Vec<_> = steps.into_iter().map(start).collect();
         threads.into_iter().filter_map(|thread| thread.join().ok()).filter(|passed| *passed).count()
     });

@@ -25,7 +25,7 @@ use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::watch;
 
 use crate::error::{Error, Result};
-use crate::peers::{Member, receive, send};
+use crate::peers::{Registration, receive, send};
 use crate::store::Store;
 
 pub(crate) const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,14 +57,14 @@ pub(crate) struct Storage {
 pub(crate) struct Copier {
     pub(crate) setup: Setup,
     /// The address, node and ranks with which this copier registers with the first copier.
-    pub(crate) identity: Member,
+    pub(crate) identity: Registration,
     pub(crate) local: Store,
     pub(crate) storage: Option<Storage>,
     pub(crate) order: watch::Sender<CopierOrder>,
     pub(crate) report: watch::Sender<CopierReport>,
     /// The copiers that have registered, by their first rank. This is empty except in the first
     /// copier, which belongs to rank 0.
-    pub(crate) members: RefCell<BTreeMap<u32, Member>>,
+    pub(crate) members: RefCell<BTreeMap<u32, Registration>>,
 }
 
 /// Runs `muster copier SETUP` until its standard input or the shim's socket is closed.
@@ -113,7 +113,7 @@ async fn serve_shim(setup: Setup) -> Result<()> {
     }
 
     let copier = Copier {
-        identity: Member { address, node: setup.node.clone(), ranks: setup.ranks.clone() },
+        identity: Registration { address, node: setup.node.clone(), ranks: setup.ranks.clone() },
         local: Store::Folder(setup.folder.clone()),
         storage: match setup.upload.clone() {
             Some(location) => Some(Storage { store: Store::open(&location)?, location }),

@@ -31,7 +31,7 @@ const MAX_LINE_BYTES: u64 = 16 << 20;
 
 /// The registration of a copier with the first copier, which belongs to rank 0.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct Registration {
     pub(crate) address: String,
     pub(crate) node: String,
     pub(crate) ranks: Range<u32>,
@@ -40,13 +40,13 @@ pub(crate) struct Member {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Registers a copier with the first one.
-    Join(Member),
+    Join(Registration),
     /// Asks the first copier for the addresses of all others, in ring order after this member.
     /// Fails until all have joined.
-    Others(Member),
+    Others(Registration),
     /// Like `Others`, but returns only the next copier on another node.
     #[serde(rename = "Neighbour")]
-    Neighbor(Member),
+    Neighbor(Registration),
     /// Lists a folder within a checkpoint.
     List(String),
     /// Reads a file within a checkpoint.
@@ -98,7 +98,10 @@ impl Source for Peer {
 impl Copier {
     /// Asks the first copier for other copiers. Retries for a short time, because they do not all
     /// start at once.
-    pub(crate) async fn find_peers(&self, request: fn(Member) -> Request) -> Result<Vec<Peer>> {
+    pub(crate) async fn find_peers(
+        &self,
+        request: fn(Registration) -> Request,
+    ) -> Result<Vec<Peer>> {
         let attempt = async || {
             let first = self.order.borrow().copies.first.clone().ok_or(Error::NoFirstCopier)?;
             let first = Peer { group: Group::of(&first.key)?, address: first.address };

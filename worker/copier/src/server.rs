@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::copier::{Copier, retry};
 use crate::error::{Error, Result};
 use crate::peers::{
-    CONNECT_TIMEOUT, IDLE_TIMEOUT, Member, Peer, Request, receive, send_response, timeout,
+    CONNECT_TIMEOUT, IDLE_TIMEOUT, Peer, Registration, Request, receive, send_response, timeout,
 };
 use crate::shard::{IfExists, copy_missing, is_safe_path};
 use crate::store::Source as _;
@@ -82,9 +82,9 @@ impl Copier {
     /// Returns the addresses of the copiers that follow a member in the ring of ranks.
     fn successors(
         &self,
-        member: &Member,
+        member: &Registration,
         limit: usize,
-        filter: impl Fn(&Member) -> bool,
+        filter: impl Fn(&Registration) -> bool,
     ) -> Result<Vec<String>> {
         let members = self.members.borrow();
         let joined: usize = members.values().map(|member| member.ranks.len()).sum();

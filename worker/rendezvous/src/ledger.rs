@@ -13,7 +13,7 @@ use crate::protocol::{Limit, Violation};
 
 /// The bytes in use and their limit. Clones share the count.
 #[derive(Clone, Debug)]
-pub(crate) struct Ledger(Rc<Account>);
+pub(crate) struct MemoryBudget(Rc<Account>);
 
 #[derive(Debug)]
 struct Account {
@@ -24,7 +24,7 @@ struct Account {
 /// Bytes that are counted until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Charge {
-    ledger: Ledger,
+    ledger: MemoryBudget,
     bytes: usize,
 }
 
@@ -43,7 +43,7 @@ struct BlobData {
 /// The memory that a blob costs in addition to its bytes: two allocations and its table entries.
 pub(crate) const BLOB_OVERHEAD_BYTES: usize = 128;
 
-impl Ledger {
+impl MemoryBudget {
     pub(crate) fn new(limit: usize) -> Self {
         Self(Rc::new(Account { used: Cell::new(0), limit }))
     }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn what_is_dropped_is_given_back() {
-        let ledger = Ledger::new(1_000_000);
+        let ledger = MemoryBudget::new(1_000_000);
         let first = ledger.blob(b"hello");
         let used = ledger.used();
         let again = first.clone();
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_growing_value_is_counted_as_it_grows() {
-        let ledger = Ledger::new(1_000_000);
+        let ledger = MemoryBudget::new(1_000_000);
         let mut value = ledger.blob(b"");
         value.append(&[7; 5_000]);
         assert!(ledger.used() >= 5_000);
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_replaced_value_is_new_for_later_readers_only() {
-        let ledger = Ledger::new(1_000_000);
+        let ledger = MemoryBudget::new(1_000_000);
         let mut value = ledger.blob_from(b"headvalue".to_vec(), 4);
         assert_eq!(value.as_slice(), b"value");
         let reader = value.clone();
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn no_more_than_the_limit_is_admitted() {
-        let ledger = Ledger::new(1_000);
+        let ledger = MemoryBudget::new(1_000);
         let charge = ledger.charge(900);
         assert!(ledger.admit(100).is_ok());
         assert!(ledger.admit(101).is_err());

@@ -23,7 +23,7 @@ use connections::Connections;
 pub(crate) use epoll::Epoll;
 
 use crate::event::Reporter;
-use crate::ledger::Ledger;
+use crate::ledger::MemoryBudget;
 use crate::server::Shared;
 use crate::stats::Stats;
 use crate::store::{Rules, Store};
@@ -58,7 +58,7 @@ const WAKEUP_TOKEN: u64 = u64::MAX - 1;
 impl<'a> Reactor<'a> {
     pub(crate) fn new(setup: Setup, reporter: &'a mut Reporter) -> Result<Self, Errno> {
         let Setup { epoll, listener, shared, rules, memory_limit } = setup;
-        let ledger = Ledger::new(memory_limit);
+        let ledger = MemoryBudget::new(memory_limit);
         epoll.add(shared.wakeup_fd(), WAKEUP_TOKEN, EventFlags::IN)?;
         let listener = Listener::new(listener, &epoll)?;
         Ok(Self {

@@ -169,7 +169,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
-    use crate::ledger::Ledger;
+    use crate::ledger::MemoryBudget;
 
     /// Returns the bytes that a reader receives if it reads only when the socket is full.
     fn sent(mut replies: Replies) -> Vec<u8> {
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn parts_leave_in_their_order_however_little_the_socket_takes() {
-        let ledger = Ledger::new(usize::MAX);
+        let ledger = MemoryBudget::new(usize::MAX);
         let mut replies = Replies::default();
         let mut expected = Vec::new();
         for i in 0..400usize {
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn many_small_values_are_shared_rather_than_copied() {
-        let ledger = Ledger::new(usize::MAX);
+        let ledger = MemoryBudget::new(usize::MAX);
         let value = ledger.blob(&[1; MAX_COPIED_VALUE_BYTES]);
         let mut replies = Replies::default();
         for _ in 0..10_000 {

@@ -19,7 +19,7 @@ use keyspace::Keyspace;
 pub use waits::Wait;
 use waits::{Waits, Wake};
 
-use crate::ledger::{BLOB_OVERHEAD_BYTES, Blob, Ledger};
+use crate::ledger::{BLOB_OVERHEAD_BYTES, Blob, MemoryBudget};
 use crate::protocol::{Fields, Opcode, Violation};
 use crate::reactor::ConnectionId;
 use crate::replies::Replies;
@@ -31,7 +31,7 @@ pub(crate) const STOP_WAITING: u8 = 0;
 /// keyspace.
 #[derive(Debug)]
 pub(crate) struct Store {
-    ledger: Ledger,
+    ledger: MemoryBudget,
     inits: Inits,
     shared: Keyspace,
     /// The keyspaces of the live rounds, oldest first. There are usually at most two.
@@ -78,7 +78,7 @@ impl Session {
 }
 
 impl Store {
-    pub(crate) fn new(rules: Rules, ledger: Ledger) -> Self {
+    pub(crate) fn new(rules: Rules, ledger: MemoryBudget) -> Self {
         Self {
             ledger,
             inits: Inits::new(rules),

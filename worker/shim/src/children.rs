@@ -18,7 +18,7 @@ use crate::terminations::Terminations;
 
 /// The purpose of a child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum ChildKind {
     /// An init container.
     Init,
     /// One of the main container's processes.
@@ -40,7 +40,7 @@ pub(super) enum Role {
 pub(super) struct ExitedChild {
     /// Its pid, which is also the id of its process group.
     pub(super) pid: Pid,
-    pub(super) role: Role,
+    pub(super) role: ChildKind,
     /// The index of its container.
     pub(super) container: usize,
     pub(super) status: ExitStatus,
@@ -60,7 +60,7 @@ pub(super) struct Reaped {
 #[derive(Debug, Default)]
 pub(super) struct Children {
     /// The role and container index of each started process, by pid.
-    started: BTreeMap<i32, (Role, usize)>,
+    started: BTreeMap<i32, (ChildKind, usize)>,
     terminations: Terminations,
     /// The stop signal of each container whose image overrides SIGTERM.
     pub(super) stop_signals: BTreeMap<usize, Signal>,
@@ -75,7 +75,7 @@ pub(super) struct Children {
 const ORPHAN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Children {
-    pub(super) fn add(&mut self, pid: Pid, role: Role, container: usize) {
+    pub(super) fn add(&mut self, pid: Pid, role: ChildKind, container: usize) {
         self.started.insert(pid.as_raw_pid(), (role, container));
     }
 
@@ -85,7 +85,7 @@ impl Children {
     }
 
     /// Whether a started process of this role still runs.
-    pub(super) fn any(&self, role: Role) -> bool {
+    pub(super) fn any(&self, role: ChildKind) -> bool {
         self.started.values().any(|(started, _)| *started == role)
     }
 
@@ -120,7 +120,7 @@ impl Children {
 
     /// Sends the container's stop signal (SIGTERM by default) to the process groups of started
     /// processes whose role matches `wanted`.
-    pub(super) fn terminate(&mut self, wanted: impl Fn(Role) -> bool) {
+    pub(super) fn terminate(&mut self, wanted: impl Fn(ChildKind) -> bool) {
         let started = &self.started;
         let signals = &self.stop_signals;
         self.terminations.send(|process| {
@@ -134,7 +134,7 @@ impl Children {
     /// not delay termination.
     pub(super) fn terminate_orphans(&mut self) {
         for (pid, (role, _)) in &self.started {
-            if let (Role::Exec, Some(group)) = (role, Pid::from_raw(*pid)) {
+            if let (ChildKind::Exec, Some(group)) = (role, Pid::from_raw(*pid)) {
                 let _ = kill_process_group(group, Signal::KILL);
             }
         }

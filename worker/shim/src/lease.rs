@@ -27,14 +27,14 @@ pub(super) enum LeaseAction {
 }
 
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct LeaseTimer {
     timer: OwnedFd,
     until: Option<LeaseDeadline>,
     /// Whether SIGTERM was sent. Extending the lease does not undo that.
     terminated: bool,
 }
 
-impl Lease {
+impl LeaseTimer {
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Boottime, flags)?;
@@ -91,14 +91,14 @@ mod tests {
 
     use super::*;
 
-    fn wait_for(lease: &Lease) -> bool {
+    fn wait_for(lease: &LeaseTimer) -> bool {
         let mut watched = [PollFd::from_borrowed_fd(lease.descriptor(), PollFlags::IN)];
         poll(&mut watched, None).is_ok_and(|ready| ready == 1)
     }
 
     #[test]
     fn processes_get_sigterm_and_then_sigkill() {
-        let mut lease = Lease::new().unwrap();
+        let mut lease = LeaseTimer::new().unwrap();
         assert_eq!(lease.due().unwrap(), LeaseAction::Nothing);
         let now = since_boot().0;
         let stop = Millis(now + 30);
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_lease_is_extended_and_removed() {
-        let mut lease = Lease::new().unwrap();
+        let mut lease = LeaseTimer::new().unwrap();
         let now = since_boot().0;
         lease
             .set(Some(LeaseDeadline {

@@ -17,7 +17,7 @@ use crate::events::Events;
 use crate::exec::Execs;
 use crate::failure::Failure;
 use crate::keeper::{self, Side};
-use crate::lease::Lease;
+use crate::lease::LeaseTimer;
 use crate::log_file::LogFile;
 use crate::machine::{processes, socket};
 use crate::network::Network;
@@ -96,7 +96,7 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
         launch,
         control: Control::new(UnixListener::from(listener))?,
         signals,
-        lease: Lease::new()?,
+        lease: LeaseTimer::new()?,
         output: Output::new(log),
         events: Events::new()?,
         execs,

@@ -44,7 +44,7 @@ use crate::control::Control;
 use crate::events::Events;
 use crate::exec::Execs;
 use crate::keeper::KeeperLink;
-use crate::lease::{Lease, LeaseAction};
+use crate::lease::{LeaseAction, LeaseTimer};
 use crate::leases::CacheLeases;
 use crate::log_error;
 use crate::machine::processes;
@@ -92,7 +92,7 @@ pub(super) struct Supervisor {
     launch: Launch,
     control: Control,
     signals: Signals,
-    lease: Lease,
+    lease: LeaseTimer,
     watch: Option<Watch>,
     output: Output,
     events: Events,
@@ -146,7 +146,7 @@ pub(super) struct SupervisorParts {
     pub(super) launch: Launch,
     pub(super) control: Control,
     pub(super) signals: Signals,
-    pub(super) lease: Lease,
+    pub(super) lease: LeaseTimer,
     pub(super) output: Output,
     pub(super) events: Events,
     pub(super) execs: Execs,

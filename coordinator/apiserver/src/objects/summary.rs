@@ -37,8 +37,8 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
     let (queue, priority) = match pending {
         Some(pending) => (pending.queue.as_ref(), Some(pending.priority)),
         None => (
-            admission.and_then(|terms| terms.queue.as_ref()),
-            admission.map(|terms| terms.priority),
+            admission.and_then(|admission| admission.queue.as_ref()),
+            admission.map(|admission| admission.priority),
         ),
     };
 

@@ -100,7 +100,7 @@ impl<'c> Simulation<'_, 'c> {
                     self.round.nodes.take_gang(shape, &slots);
                     self.round.quotas.charge(claim);
                     self.running
-                        .push(Reverse((job.end(&claim.terms, self.now), self.started.len())));
+                        .push(Reverse((job.end(&claim.assignment, self.now), self.started.len())));
                     self.started.push(Started { shape, claim, slots });
                     return Some(self.now);
                 }

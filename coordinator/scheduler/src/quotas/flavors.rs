@@ -111,7 +111,7 @@ impl Quotas {
                 flavor.node_labels.get(&label.key).is_none_or(|value| label.rule.holds(Some(value)))
             })
         };
-        if rules.affinity.as_ref().is_some_and(|terms| !terms.iter().any(could_hold)) {
+        if rules.affinity.as_ref().is_some_and(|assignment| !assignment.iter().any(could_hold)) {
             return Some(format!("{name} does not match the required node affinity"));
         }
 
@@ -156,7 +156,7 @@ impl Quotas {
     /// A job's roles with the node labels and tolerations of a claim's flavors. A flavor applies to
     /// the roles that request one of its resources.
     pub fn roles<'a>(&self, claim: &QuotaClaim, roles: &'a [RoleView]) -> Cow<'a, [RoleView]> {
-        self.roles_with(claim.terms.queue, &claim.flavors, roles)
+        self.roles_with(claim.assignment.queue, &claim.flavors, roles)
     }
 
     fn roles_with<'a>(
@@ -184,7 +184,7 @@ impl Quotas {
 
     /// The levels of the Topology of a claim's flavors, from the widest to the narrowest, or none.
     pub fn topology_levels(&self, claim: &QuotaClaim) -> &[String] {
-        let chosen = self.chosen(claim.terms.queue, &claim.flavors);
+        let chosen = self.chosen(claim.assignment.queue, &claim.flavors);
         let mut flavors = chosen.filter_map(|quotas| self.config.flavors.get(&quotas.flavor));
         flavors.find_map(|flavor| self.levels_of(flavor)).map_or(&[], Vec::as_slice)
     }
@@ -193,13 +193,15 @@ impl Quotas {
     /// claim that needs preemption precedes one that fits only if the queue asks for that.
     pub fn ranked(&self, claims: &[QuotaClaim]) -> Vec<(usize, Fit)> {
         let mut ranked: Vec<_> = claims.iter().map(|claim| self.fit(claim)).enumerate().collect();
-        let Some(queue) = claims.first().and_then(|claim| claim.terms.queue) else { return ranked };
+        let Some(queue) = claims.first().and_then(|claim| claim.assignment.queue) else {
+            return ranked;
+        };
         let policy = self.queue(queue).fungibility;
         ranked.sort_by_key(|&(index, fit)| {
             let preempts = !fit.fits();
             let borrows = self.would_borrow(&claims[index]);
             let ends_search = (!preempts
-                || policy.preempts_early && claims[index].terms.can_preempt)
+                || policy.preempts_early && claims[index].assignment.can_preempt)
                 && !(borrows && policy.avoids_borrowing);
             match (ends_search, policy.prefers_preemption) {
                 (true, _) => (false, false, false),

@@ -13,26 +13,26 @@ impl Quotas {
         preemptor: &QuotaClaim,
         victim: &QuotaClaim,
     ) -> Option<PreemptionCause> {
-        let terms = &preemptor.terms;
-        let other = &victim.terms;
-        if !terms.can_preempt {
+        let assignment = &preemptor.assignment;
+        let other = &victim.assignment;
+        if !assignment.can_preempt {
             return None;
         }
-        let outranks = terms.priority > other.priority;
-        let Some(queue) = terms.queue else {
+        let outranks = assignment.priority > other.priority;
+        let Some(queue) = assignment.queue else {
             // Quota is a promise, which a job outside the queues cannot break.
             return (outranks && other.queue.is_none()).then_some(PreemptionCause::Priority);
         };
         let policy = self.queue(queue).preemption;
         match other.queue {
             Some(same) if same == queue => {
-                allows(policy.within_queue, terms, other).then_some(PreemptionCause::Priority)
+                allows(policy.within_queue, assignment, other).then_some(PreemptionCause::Priority)
             }
-            _ if !allows(policy.reclaim, terms, other) => None,
+            _ if !allows(policy.reclaim, assignment, other) => None,
             // A job outside the queues borrows all that it holds.
             None if !self.would_borrow(preemptor) => Some(PreemptionCause::Reclaim),
             None => outranks.then_some(PreemptionCause::Priority),
-            Some(_) if other.root != terms.root => None,
+            Some(_) if other.root != assignment.root => None,
             Some(other_queue) => self.within_tree(preemptor, queue, victim, other_queue),
         }
     }
@@ -42,7 +42,7 @@ impl Quotas {
     /// one of its queue could displace it and borrow, and two queues could do that to each other
     /// for ever.
     pub fn may_have_victims(&self, preemptor: &QuotaClaim) -> bool {
-        !(preemptor.terms.is_requeued && self.would_borrow(preemptor))
+        !(preemptor.assignment.is_requeued && self.would_borrow(preemptor))
     }
 
     fn within_tree(
@@ -83,8 +83,8 @@ impl Quotas {
         }
 
         let threshold = self.queue(queue).preemption.while_borrowing_up_to?;
-        let priority = victim.terms.priority;
-        (priority < preemptor.terms.priority && priority <= threshold)
+        let priority = victim.assignment.priority;
+        (priority < preemptor.assignment.priority && priority <= threshold)
             .then_some(PreemptionCause::Priority)
     }
 }

@@ -109,7 +109,7 @@ fn placed(mut job: JobView, admission: Option<Admission>) -> JobView {
 
 fn claim(quotas: &Quotas, queue: &str, gpus: u32, priority: i32) -> QuotaClaim {
     let mut claim = quotas.claims(&job(queue, gpus)).expect("the job can start").remove(0);
-    claim.terms.priority = priority;
+    claim.assignment.priority = priority;
     claim
 }
 
@@ -132,8 +132,8 @@ fn refusal(config: &SchedulerConfig, job: &JobView) -> String {
 fn unknown_names_are_ignored_until_the_owner_defines_some() {
     let mut unknown = job("nowhere", 1);
     unknown.policy.priority_class = Some("hihg".into());
-    let terms = Quotas::default().claims(&unknown).unwrap().remove(0).terms;
-    assert_eq!((terms.queue, terms.priority, terms.can_preempt), (None, 0, true));
+    let assignment = Quotas::default().claims(&unknown).unwrap().remove(0).assignment;
+    assert_eq!((assignment.queue, assignment.priority, assignment.can_preempt), (None, 0, true));
 
     let mut config = teams(&[nominal(1), nominal(1)]);
     assert_eq!(
@@ -161,20 +161,20 @@ fn the_workload_class_precedes_the_pod_class_and_the_default() {
         ("reserved".into(), PriorityClass { users: vec!["admin".into()], ..class(9) }),
     ]);
     config.workload_priority_classes.insert("lowest".into(), class(i32::MIN));
-    let terms = |pod: Option<&str>, workload: Option<&str>, user: &str| {
+    let assignment = |pod: Option<&str>, workload: Option<&str>, user: &str| {
         let mut job = JobView { user: UserName(user.into()), ..job("", 1) };
         job.policy.priority_class = pod.map(Into::into);
         job.policy.workload_priority_class = workload.map(Into::into);
         let claims = Quotas::new(config.clone()).claims(&job).map_err(|wait| wait.name())?;
-        Ok::<_, &str>((claims[0].terms.priority, claims[0].terms.can_preempt))
+        Ok::<_, &str>((claims[0].assignment.priority, claims[0].assignment.can_preempt))
     };
-    assert_eq!(terms(None, None, "user"), Ok((5, true)));
-    assert_eq!(terms(Some("polite"), None, "user"), Ok((7, false)));
-    assert_eq!(terms(Some("usual"), Some("lowest"), "user"), Ok((i32::MIN, true)));
-    assert_eq!(terms(Some("usual"), Some("none"), "user"), Err("UnknownPriorityClass"));
-    assert_eq!(terms(Some("reserved"), None, "user"), Err("ForbiddenPriorityClass"));
-    assert_eq!(terms(None, Some("reserved"), "user"), Err("ForbiddenPriorityClass"));
-    assert_eq!(terms(Some("reserved"), None, "admin"), Ok((9, true)));
+    assert_eq!(assignment(None, None, "user"), Ok((5, true)));
+    assert_eq!(assignment(Some("polite"), None, "user"), Ok((7, false)));
+    assert_eq!(assignment(Some("usual"), Some("lowest"), "user"), Ok((i32::MIN, true)));
+    assert_eq!(assignment(Some("usual"), Some("none"), "user"), Err("UnknownPriorityClass"));
+    assert_eq!(assignment(Some("reserved"), None, "user"), Err("ForbiddenPriorityClass"));
+    assert_eq!(assignment(None, Some("reserved"), "user"), Err("ForbiddenPriorityClass"));
+    assert_eq!(assignment(Some("reserved"), None, "admin"), Ok((9, true)));
 }
 
 #[test]
@@ -313,7 +313,7 @@ fn a_broken_queue_says_why_and_affects_no_other() {
     assert!(refusal(&config, &job("c", 1)).contains("does not select namespace default"));
     queue(&mut config, "c").stop = StopPolicy::HoldAndDrain;
     assert!(refusal(&config, &job("c", 1)).contains("it is stopped"));
-    assert!(Quotas::new(config).terms(&placed(job("c", 1), None)).is_draining);
+    assert!(Quotas::new(config).assignment(&placed(job("c", 1), None)).is_draining);
 }
 
 #[test]
@@ -332,8 +332,8 @@ fn running_jobs_count_without_an_admission_and_outlive_their_queue() {
 
     let running = placed(job("", 6), Some(Admission { priority: 3, ..admission.clone() }));
     assert_eq!(quotas.admission(&quotas.held(&running, None)).flavors, admission.flavors);
-    let terms = Quotas::default().held(&running, None).terms;
-    assert_eq!((terms.queue, terms.priority, terms.is_draining), (None, 3, false));
+    let assignment = Quotas::default().held(&running, None).assignment;
+    assert_eq!((assignment.queue, assignment.priority, assignment.is_draining), (None, 3, false));
 }
 
 #[test]
@@ -376,8 +376,9 @@ fn a_queue_has_a_default_and_a_maximum_run_time() {
         ..job(queue, 1)
     };
     let quotas = Quotas::new(config.clone());
-    let limit =
-        |job: JobView| quotas.claims(&job).unwrap()[0].terms.time_limit.map(|limit| limit.0 / 1000);
+    let limit = |job: JobView| {
+        quotas.claims(&job).unwrap()[0].assignment.time_limit.map(|limit| limit.0 / 1000)
+    };
     assert_eq!(limit(timed("a", None)), Some(10));
     assert_eq!(limit(timed("a", Some(50))), Some(100));
     assert_eq!(limit(timed("b", None)), Some(100));

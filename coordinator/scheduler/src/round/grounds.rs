@@ -38,12 +38,12 @@ impl<'c> Round<'c> {
     /// The tiers in which a job can look for victims.
     pub(super) fn targets(&mut self, candidate: Candidate<'c>) -> Targets<'c> {
         let holdings = &self.records.holdings;
-        let terms = candidate.waiter.terms();
+        let assignment = candidate.waiter.assignment();
         if !self.can_preempt(candidate) {
             return Targets::new();
         }
-        let roots = if terms.can_preempt {
-            [Some(terms.root), terms.root.map(|_| None)]
+        let roots = if assignment.can_preempt {
+            [Some(assignment.root), assignment.root.map(|_| None)]
         } else {
             [None, None]
         };
@@ -62,7 +62,7 @@ impl<'c> Round<'c> {
     /// The tiers whose holdings a job can move to other nodes.
     pub(super) fn movable(&self, candidate: Candidate<'c>) -> Targets<'c> {
         let tiers = self.records.holdings.tiers(Grip::Preemptible).filter(|(tier, _)| {
-            self.can_preempt(candidate) && tier.priority <= candidate.waiter.terms().priority
+            self.can_preempt(candidate) && tier.priority <= candidate.waiter.assignment().priority
         });
         tiers.map(|(tier, members)| (*tier, (Grounds::Move, members))).collect()
     }
@@ -89,37 +89,38 @@ impl<'c> Round<'c> {
 
     /// Whether `Quotas::may_preempt` can allow any holding of the tier.
     fn policy_may_allow(&self, candidate: Candidate<'_>, tier: &Tier) -> bool {
-        let terms = candidate.waiter.terms();
+        let assignment = candidate.waiter.assignment();
         let class = candidate.waiter.class();
-        let outranks = terms.priority > tier.priority;
-        let Some(queue) = terms.queue else {
-            return terms.can_preempt && outranks && tier.queue.is_none();
+        let outranks = assignment.priority > tier.priority;
+        let Some(queue) = assignment.queue else {
+            return assignment.can_preempt && outranks && tier.queue.is_none();
         };
         let policies = self.quotas.preemption(queue);
-        let is_own = tier.queue == terms.queue;
+        let is_own = tier.queue == assignment.queue;
         let is_allowed = match if is_own { policies.within_queue } else { policies.reclaim } {
             PreemptionPolicy::Never => false,
             PreemptionPolicy::LowerPriority => outranks,
             // An equal that does not give way in general would take its resources back.
             PreemptionPolicy::LowerOrNewerEqualPriority => {
                 outranks
-                    || terms.priority == tier.priority
+                    || assignment.priority == tier.priority
                         && !(is_own && class.is_preemptible && tier.grip == Grip::Firm)
             }
             PreemptionPolicy::Any => true,
         };
         let may_borrow = |other| self.quotas.share(other) > 0;
-        terms.can_preempt && is_allowed && (is_own || tier.queue.is_none_or(may_borrow))
+        assignment.can_preempt && is_allowed && (is_own || tier.queue.is_none_or(may_borrow))
     }
 
     /// Whether every holding of the tier gives way to a job, once it has run for the minimum time.
     pub(super) fn surely_gives_way(&self, candidate: Candidate<'_>, tier: &Tier) -> bool {
-        let terms = candidate.waiter.terms();
-        let is_own = tier.queue == terms.queue;
-        let is_entitled = || terms.queue.is_some() && !self.quotas.would_borrow(candidate.claim());
+        let assignment = candidate.waiter.assignment();
+        let is_own = tier.queue == assignment.queue;
+        let is_entitled =
+            || assignment.queue.is_some() && !self.quotas.would_borrow(candidate.claim());
         let is_outranked = || {
             tier.grip <= Grip::Firm
-                && terms.priority > tier.priority
+                && assignment.priority > tier.priority
                 && self.policy_may_allow(candidate, tier)
         };
         self.can_preempt(candidate)
@@ -160,13 +161,13 @@ impl<'c> Round<'c> {
             Grounds::Turn => Some(PreemptionCause::FairShare),
             Grounds::Move => Some(PreemptionCause::Consolidation),
             Grounds::Yield => by_policy().or_else(|| {
-                if victim.terms.queue == claim.terms.queue {
+                if victim.assignment.queue == claim.assignment.queue {
                     return Some(PreemptionCause::Opportunistic);
                 }
 
                 // A borrower takes nothing from a queue that is within its quota.
                 if self.quotas.would_borrow(claim)
-                    && victim.terms.queue.is_some()
+                    && victim.assignment.queue.is_some()
                     && !self.quotas.is_borrowing(&victim)
                 {
                     return None;

@@ -139,7 +139,7 @@ impl<'c> Round<'c> {
         if targets.is_empty() && movable.is_empty() {
             return None;
         }
-        self.reserve_for_blocked(Some(turn.standing));
+        self.reserve_for_blocked(Some(turn.turn_priority));
         let until = self.until(candidate);
         if self.quota_holder(candidate, until).is_some() {
             return None;
@@ -269,7 +269,7 @@ impl<'c> Round<'c> {
     ) -> Price {
         let tier = holding.tier;
         let is_own_and_firm =
-            tier.grip == Grip::Firm && tier.queue == candidate.waiter.terms().queue;
+            tier.grip == Grip::Firm && tier.queue == candidate.waiter.assignment().queue;
         let kind = tier.grip as u64 + u64::from(is_own_and_firm);
         let priority = u64::from(tier.priority.abs_diff(i32::MIN));
         let unsaved = self.now.since(holding.saved).0.saturating_mul(holding.weight);
@@ -307,7 +307,7 @@ impl<'c> Round<'c> {
         offers: &mut Vec<Offer>,
     ) -> bool {
         let records = self.records;
-        let root = search.candidate.waiter.terms().root;
+        let root = search.candidate.waiter.assignment().root;
         let seen: BTreeSet<HoldingId> = offers.iter().map(|offer| offer.holding.id).collect();
         let start = offers.len();
         let mut has_more = false;
@@ -406,7 +406,7 @@ impl<'c> Round<'c> {
         search: Search<'_, 'c>,
         victims: &[&Offer],
     ) -> Option<Vec<(HoldingId, PreemptionCause)>> {
-        let queue = search.candidate.waiter.terms().queue;
+        let queue = search.candidate.waiter.assignment().queue;
         let mut holdings: Vec<&Holding> =
             victims.iter().rev().map(|offer| &offer.holding).collect();
         holdings.sort_by_key(|holding| holding.tier.queue != queue);

@@ -16,7 +16,7 @@ use super::{Candidate, Round};
 use crate::holdings::{Grip, Holding, Tier};
 use crate::job::Job;
 use crate::nodes::{FOREVER, Nodes, Shape};
-use crate::order::{Lane, Standing, Turn};
+use crate::order::{Lane, Turn, TurnPriority};
 use crate::policy::{MIN_GUESSED_RUN_TIME, OVERDUE_AFTER, PATIENCE};
 use crate::quotas::Fit;
 
@@ -60,7 +60,7 @@ pub(super) struct Reservation<'c> {
     holder: Option<Blocked<'c>>,
     due: Due,
     amounts: BTreeMap<NodeId, Resources>,
-    /// Whether the amounts are withheld. Until then, jobs of the same standing may overtake.
+    /// Whether the amounts are withheld. Until then, jobs of equal turn priority may overtake.
     is_binding: bool,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct QuotaHold<'c> {
 
 impl<'c> Round<'c> {
     pub(super) fn note_blocked(&mut self, candidate: Candidate<'c>, turn: &Turn, has_quota: bool) {
-        if let Some(queue) = candidate.waiter.terms().queue
+        if let Some(queue) = candidate.waiter.assignment().queue
             && let Entry::Vacant(first) = self.quota_holds.entry(queue)
         {
             first.insert(QuotaHold { candidate, has_quota });
@@ -92,7 +92,7 @@ impl<'c> Round<'c> {
         turn: &Turn,
         slots: Vec<Slot>,
     ) -> Option<Vec<Slot>> {
-        self.reserve_for_blocked(Some(turn.standing));
+        self.reserve_for_blocked(Some(turn.turn_priority));
         let until = self.until(candidate);
         if self.quota_holder(candidate, until).is_some() {
             return None;
@@ -136,12 +136,16 @@ impl<'c> Round<'c> {
 
     /// Until when a job that starts now can be in the way of the jobs ahead of it.
     pub(super) fn until(&self, candidate: Candidate<'_>) -> Timestamp {
-        let terms = candidate.waiter.terms();
-        let end = candidate.job.end(terms, self.now);
-        let tier = Tier { grip: Grip::Preemptible, queue: terms.queue, priority: terms.priority };
+        let assignment = candidate.waiter.assignment();
+        let end = candidate.job.end(assignment, self.now);
+        let tier = Tier {
+            grip: Grip::Preemptible,
+            queue: assignment.queue,
+            priority: assignment.priority,
+        };
         let reservers = self.reservations.iter().filter(|reservation| reservation.is_binding);
         let reservers = reservers.filter_map(|reservation| reservation.holder);
-        let of_queue = terms.queue.and_then(|queue| self.quota_holds.get(&queue));
+        let of_queue = assignment.queue.and_then(|queue| self.quota_holds.get(&queue));
         let mut holders =
             reservers.map(|held| held.candidate).chain(of_queue.map(|hold| hold.candidate));
         if candidate.waiter.class().is_preemptible
@@ -153,8 +157,8 @@ impl<'c> Round<'c> {
     }
 
     /// Gives reservations to the jobs that have not started so far, because another job is about to
-    /// overtake them. Optional replicas have no standing.
-    pub(super) fn reserve_for_blocked(&mut self, overtaker: Option<Standing>) {
+    /// overtake them. Optional replicas have no turn priority.
+    pub(super) fn reserve_for_blocked(&mut self, overtaker: Option<TurnPriority>) {
         for blocked in std::mem::take(&mut self.blocked) {
             if self.reservations.len() < MAX_RESERVATIONS && self.deserves_reservation(blocked) {
                 self.reserve(blocked);
@@ -162,7 +166,7 @@ impl<'c> Round<'c> {
         }
         for reservation in self.reservations.iter_mut().filter(|reserved| !reserved.is_binding) {
             let Some(Blocked { candidate, turn }) = reservation.holder else { continue };
-            if overtaker.is_none_or(|overtaker| overtaker.outranked_by(turn.standing))
+            if overtaker.is_none_or(|overtaker| overtaker.outranked_by(turn.turn_priority))
                 || candidate.job.view.attempt.0 > 0 && !candidate.job.is_array
                 || !reservation.due.is_guess
                 || has_lost_patience(candidate, reservation.due, self.now)
@@ -344,13 +348,13 @@ impl<'c> Round<'c> {
         until: Timestamp,
     ) -> Option<(JobId, Due)> {
         let claim = candidate.claim();
-        let terms = candidate.waiter.terms();
-        let own = self.quota_holds.get(&terms.queue?).copied();
+        let assignment = candidate.waiter.assignment();
+        let own = self.quota_holds.get(&assignment.queue?).copied();
         let lenders = self.quota_holds.values().filter(|hold| {
-            let other = hold.candidate.waiter.terms();
+            let other = hold.candidate.waiter.assignment();
             !hold.has_quota
-                && other.root == terms.root
-                && other.queue != terms.queue
+                && other.root == assignment.root
+                && other.queue != assignment.queue
                 && !self.quotas.would_borrow(hold.candidate.claim())
         });
 
@@ -389,7 +393,7 @@ impl<'c> Round<'c> {
         }
 
         let records = self.records;
-        let root = candidate.waiter.terms().root;
+        let root = candidate.waiter.assignment().root;
         let tiers = Grip::ALL.into_iter().flat_map(|grip| records.holdings.tiers_in(grip, root));
         let ids = tiers.flat_map(|(_, members)| members.iter().rev().take(MAX_QUOTA_HOLDERS));
         let holdings = ids.filter_map(|(_, id)| records.jobs[&id.job].holding(id.part));

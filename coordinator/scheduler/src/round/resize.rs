@@ -32,7 +32,7 @@ impl<'c> Round<'c> {
             let repair = Repair { kept, min_size, max_size: former_size, replaceable };
             let slots = self.nodes.repair(&resize.shape, &repair, Timestamp(0));
             match slots {
-                Some(slots) if !resize.claim.terms.is_draining => {
+                Some(slots) if !resize.claim.assignment.is_draining => {
                     let kept = kept.iter().map(|replica| (replica.role, replica.slot));
                     self.grant_difference(job, resize, kept, &slots);
                     repaired.push(Resized { job, resize, slots, max_size });
@@ -121,7 +121,7 @@ impl<'c> Round<'c> {
             let first_part = HoldingId { job: view.id, part: Part::Core };
             let is_victim =
                 self.victims.range(first_part..).next().is_some_and(|id| id.job == view.id);
-            if view.demand != Demand::Growth || is_victim || resize.claim.terms.is_draining {
+            if view.demand != Demand::Growth || is_victim || resize.claim.assignment.is_draining {
                 continue;
             }
             let slots = view.placed.iter().map(|replica| replica.slot).collect();
@@ -151,7 +151,7 @@ impl<'c> Round<'c> {
         };
         let kept: Vec<PlacedReplica> = (0..).zip(&taken).map(replica).collect();
         let repair = Repair { kept: &kept, min_size: size, max_size: size + extra, replaceable: 0 };
-        let until = job.end(&resize.claim.terms, self.now);
+        let until = job.end(&resize.claim.assignment, self.now);
         let larger = self.nodes.repair(&resize.shape, &repair, until);
         let Some(slots) = larger.filter(|slots| slots.len() > kept.len()) else { return false };
         self.grant_difference(job, resize, taken.into_iter(), &slots);
@@ -162,7 +162,7 @@ impl<'c> Round<'c> {
     /// Places a gang that is starting again, with as many optional replicas as fit.
     fn enlarge_start(&mut self, index: usize) {
         let Grant { job, shape, ref claim, .. } = self.grants[index];
-        let until = job.end(&claim.terms, self.now);
+        let until = job.end(&claim.assignment, self.now);
         let extra = self.affordable(job, claim, job.view.optional);
         if extra == 0 {
             return;

@@ -166,14 +166,14 @@ impl<'c> Round<'c> {
     pub(super) fn list_grants(&mut self) {
         for (index, grant) in self.grants.iter().enumerate().skip(self.listed_grants) {
             let view = &grant.job.view;
-            let terms = &grant.claim.terms;
+            let assignment = &grant.claim.assignment;
             let grip =
                 if view.settings.policy.preemptible { Grip::Preemptible } else { Grip::Firm };
             let holding = Holding {
                 id: HoldingId { job: view.id, part: Part::Granted(index as u32) },
-                tier: Tier { grip, queue: terms.queue, priority: terms.priority },
+                tier: Tier { grip, queue: assignment.queue, priority: assignment.priority },
                 since: self.now,
-                end: grant.job.end(terms, self.now),
+                end: grant.job.end(assignment, self.now),
                 is_service: view.service_set().is_some(),
                 saved: self.now,
                 saves: false,

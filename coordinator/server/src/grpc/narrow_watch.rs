@@ -13,7 +13,7 @@ use muster_driver::DriverError;
 use muster_kinds::{Resource, Source};
 use muster_model::{EventId, JobId, ObjectKey, Uid};
 use muster_proto::v1 as wire;
-use muster_sessions::Watcher;
+use muster_sessions::WatchSubscription;
 use muster_state::{Index, State};
 use tokio::sync::watch;
 use tonic::Status;
@@ -76,7 +76,7 @@ pub(super) struct NarrowWatch {
     subject: Subject,
     states: watch::Receiver<Arc<State>>,
     /// For a job's events: the reason why it waits changes without a commit.
-    job_watcher: Option<Watcher>,
+    job_watcher: Option<WatchSubscription>,
     /// The versions that were last rendered.
     versions: Vec<Index>,
     pause: Duration,

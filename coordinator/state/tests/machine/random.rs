@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use crate::world::{Shape, World, key};
 
 #[derive(Debug, Clone)]
-enum Step {
+enum Operation {
     Submit { name: u8, shape: Shape },
     Delete { name: u8 },
     Suspend { name: u8, suspend: bool },
@@ -130,57 +130,57 @@ fn toleration() -> impl Strategy<Value = Toleration> {
     })
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = Operation> {
     prop_oneof![
-        1 => (0u8..4, array()).prop_map(|(name, shape)| Step::Submit { name, shape }),
-        3 => (0u8..4, shape()).prop_map(|(name, shape)| Step::Submit { name, shape }),
-        1 => (0u8..4).prop_map(|name| Step::Delete { name }),
-        1 => (0u8..4, any::<bool>()).prop_map(|(name, suspend)| Step::Suspend { name, suspend }),
-        1 => (0u8..4, 1u32..6).prop_map(|(name, desired)| Step::Scale { name, desired }),
-        4 => Just(Step::Plan),
-        2 => Just(Step::Archive),
+        1 => (0u8..4, array()).prop_map(|(name, shape)| Operation::Submit { name, shape }),
+        3 => (0u8..4, shape()).prop_map(|(name, shape)| Operation::Submit { name, shape }),
+        1 => (0u8..4).prop_map(|name| Operation::Delete { name }),
+        1 => (0u8..4, any::<bool>()).prop_map(|(name, suspend)| Operation::Suspend { name, suspend }),
+        1 => (0u8..4, 1u32..6).prop_map(|(name, desired)| Operation::Scale { name, desired }),
+        4 => Just(Operation::Plan),
+        2 => Just(Operation::Archive),
         16 => (0u8..4, proptest::option::weighted(0.4, (0u8..6, status())))
-            .prop_map(|(node, end)| Step::Obey { node, end }),
-        1 => (0u8..4).prop_map(|node| Step::Lose { node }),
-        2 => (0u8..4, any::<bool>()).prop_map(|(node, forgetful)| Step::ComeBack { node, forgetful }),
-        1 => (0u8..4).prop_map(|node| Step::RemoveNode { node }),
-        1 => (1u64..4).prop_map(|cores| Step::NewNode { cores }),
-        2 => (0u64..70).prop_map(|seconds| Step::Advance { seconds }),
-        1 => (0u8..4, any::<bool>()).prop_map(|(node, cordon)| Step::Cordon { node, cordon }),
+            .prop_map(|(node, end)| Operation::Obey { node, end }),
+        1 => (0u8..4).prop_map(|node| Operation::Lose { node }),
+        2 => (0u8..4, any::<bool>()).prop_map(|(node, forgetful)| Operation::ComeBack { node, forgetful }),
+        1 => (0u8..4).prop_map(|node| Operation::RemoveNode { node }),
+        1 => (1u64..4).prop_map(|cores| Operation::NewNode { cores }),
+        2 => (0u64..70).prop_map(|seconds| Operation::Advance { seconds }),
+        1 => (0u8..4, any::<bool>()).prop_map(|(node, cordon)| Operation::Cordon { node, cordon }),
         2 => (0u8..4, effect(), any::<bool>())
-            .prop_map(|(node, effect, remove)| Step::Taint { node, effect, remove }),
-        1 => (0u8..4, any::<Option<bool>>()).prop_map(|(node, value)| Step::Label { node, value }),
+            .prop_map(|(node, effect, remove)| Operation::Taint { node, effect, remove }),
+        1 => (0u8..4, any::<Option<bool>>()).prop_map(|(node, value)| Operation::Label { node, value }),
         2 => (0u8..4, 0u8..4, proptest::option::of(0u64..60))
-            .prop_map(|(name, node, grace)| Step::Evict { name, node, grace }),
-        3 => (0u8..4, 1u64..5).prop_map(|(name, step)| Step::Report { name, step }),
-        1 => (0u8..4).prop_map(|name| Step::Raise { name }),
-        1 => (0u8..4).prop_map(|name| Step::RequestCheckpoint { name }),
-        1 => (0u8..4).prop_map(|node| Step::Topology { node }),
+            .prop_map(|(name, node, grace)| Operation::Evict { name, node, grace }),
+        3 => (0u8..4, 1u64..5).prop_map(|(name, step)| Operation::Report { name, step }),
+        1 => (0u8..4).prop_map(|name| Operation::Raise { name }),
+        1 => (0u8..4).prop_map(|name| Operation::RequestCheckpoint { name }),
+        1 => (0u8..4).prop_map(|node| Operation::Topology { node }),
     ]
 }
 
-fn take(world: &mut World, step: Step) {
+fn take(world: &mut World, step: Operation) {
     match step {
-        Step::Submit { name, shape } => {
+        Operation::Submit { name, shape } => {
             let _ = world.try_submit(&format!("job-{name}"), &shape);
         }
-        Step::Delete { name } => {
+        Operation::Delete { name } => {
             let _ = world.delete(&format!("job-{name}"));
         }
-        Step::Suspend { name, suspend } => {
+        Operation::Suspend { name, suspend } => {
             let _ = world.suspend(&format!("job-{name}"), suspend);
         }
-        Step::Scale { name, desired } => {
+        Operation::Scale { name, desired } => {
             let _ = world.scale(&format!("job-{name}"), desired);
         }
-        Step::Archive => {
+        Operation::Archive => {
             let jobs = world.state.tables().jobs.iter().map(|(id, _)| *id).collect();
             world.command(Body::ArchiveJobs(jobs));
         }
-        Step::Plan => {
+        Operation::Plan => {
             world.plan();
         }
-        Step::Obey { node, end } => {
+        Operation::Obey { node, end } => {
             if let Some(node) = pick(world, node) {
                 world.obey(node, |id: ReplicaId| {
                     end.as_ref()
@@ -189,65 +189,65 @@ fn take(world: &mut World, step: Step) {
                 });
             }
         }
-        Step::Lose { node } => {
+        Operation::Lose { node } => {
             if let Some(node) = pick(world, node) {
                 world.lose(node);
             }
         }
-        Step::ComeBack { node, forgetful } => {
+        Operation::ComeBack { node, forgetful } => {
             if let Some(node) = pick(world, node) {
                 world.come_back(node, forgetful);
             }
         }
-        Step::RemoveNode { node } => {
+        Operation::RemoveNode { node } => {
             if let Some(node) = pick(world, node) {
                 world.remove_node(node);
             }
         }
-        Step::NewNode { cores } => {
+        Operation::NewNode { cores } => {
             let name = format!("late-{}", world.state.meta().next_node);
             world.register(&name, cores);
         }
-        Step::Advance { seconds } => world.advance(Millis::from_secs(seconds)),
-        Step::Cordon { node, cordon } => {
+        Operation::Advance { seconds } => world.advance(Millis::from_secs(seconds)),
+        Operation::Cordon { node, cordon } => {
             if let Some(node) = pick(world, node) {
                 let _ = world.cordon(node, cordon);
             }
         }
-        Step::Taint { node, effect, remove } => {
+        Operation::Taint { node, effect, remove } => {
             if let Some(node) = pick(world, node) {
                 let end = if remove { "-" } else { "" };
                 let _ = world.taint(node, &[&format!("odd:{}{end}", effect.as_str())]);
             }
         }
-        Step::Label { node, value } => {
+        Operation::Label { node, value } => {
             if let Some(node) = pick(world, node) {
                 let change = value.map_or("zone-".to_owned(), |value| format!("zone={value}"));
                 let _ = world.label(node, &[&change]);
             }
         }
-        Step::Evict { name, node, grace } => {
+        Operation::Evict { name, node, grace } => {
             let job = world.state.job_id(&key(&format!("job-{name}")));
             if let (Some(job), Some(node)) = (job, pick(world, node)) {
                 let _ = world.evict(job, node, grace.map(Millis::from_secs));
             }
         }
-        Step::Report { name, step } => {
+        Operation::Report { name, step } => {
             for id in running_replicas(world, name) {
                 report_step(world, id, TrainingStep(step));
             }
         }
-        Step::Raise { name } => {
+        Operation::Raise { name } => {
             if let Some(id) = running_replicas(world, name).pop() {
                 world.raise(id, "ValueError");
             }
         }
-        Step::RequestCheckpoint { name } => {
+        Operation::RequestCheckpoint { name } => {
             if let Some(job) = world.state.job_id(&key(&format!("job-{name}"))) {
                 world.command(Body::RequestCheckpoint(job));
             }
         }
-        Step::Topology { node } => {
+        Operation::Topology { node } => {
             if let Some(node) = pick(world, node) {
                 let topology = Topology::default();
                 world.command(Body::NodeTopology(NodeTopology { node, topology }));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use muster_blobs::Digest;
 use muster_disk::{
-    BudgetUsage, Cache, CacheUsage, Durability, FileSystem, Member, Pool, write_atomic_private,
+    BudgetUsage, Cache, CacheUsage, Durability, FileSystem, Pool, PooledCache, write_atomic_private,
 };
 use muster_environments::EnvironmentStore;
 use muster_folders::FolderCache;
@@ -103,7 +103,7 @@ impl NodeCaches {
             let caches: Vec<_> = kinds.iter().filter_map(open).collect();
             let members = caches
                 .iter()
-                .map(|(kind, cache)| Member { cache: &**cache, share: self.share(*kind) });
+                .map(|(kind, cache)| PooledCache { cache: &**cache, share: self.share(*kind) });
             let pool = Pool { limit: self.limit(&kinds), members: members.collect() };
             if let Err(error) = pool.enforce() {
                 warn!(%error, "cannot keep the caches within the disk budget");

@@ -38,7 +38,7 @@ use super::link::{InvalidAddress, Link, LinkEvent};
 use super::tunnels::Tunnels;
 use super::usage::NodeInspector;
 use super::watcher::Watcher;
-use super::witness::SharedStanding;
+use super::witness::SharedLeaseTracker;
 use crate::machine::{self, GpuOffer};
 use crate::runtime::{
     Error as RuntimeError, EventKind, Events, LeaseDeadline, Runtime, RuntimeEvent,
@@ -119,7 +119,7 @@ pub struct Agent {
     disk_full: bool,
     /// The self-fencing promise that applies once a session is open.
     promise: FencingPromise,
-    lease_tracker: SharedStanding,
+    lease_tracker: SharedLeaseTracker,
     watcher: Option<Watcher>,
     /// The lease deadline that was last sent to each replica's shim.
     leases: BTreeMap<(ReplicaId, Fence), Option<LeaseDeadline>>,

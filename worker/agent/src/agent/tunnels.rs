@@ -50,7 +50,7 @@ struct Shared {
     tasks: Tasks,
     replicas: Mutex<BTreeMap<Key, Replica>>,
     /// The members by address. There are none while the node has no replica of a service.
-    members: Mutex<BTreeMap<String, Member>>,
+    members: Mutex<BTreeMap<String, MemberConnection>>,
     /// Spreads upstream connections over the members.
     next_member: AtomicUsize,
 }
@@ -64,7 +64,7 @@ struct Replica {
     _upstreams: Vec<TaskGuard>,
 }
 
-struct Member {
+struct MemberConnection {
     /// While the control connection is open: changes when the member has fallen silent.
     silence: Option<watch::Receiver<()>>,
     _task: TaskGuard,
@@ -103,7 +103,7 @@ impl Tunnels {
         let mut members = self.0.members.lock();
         members.retain(|address, _| addresses.contains(address));
         for address in addresses {
-            members.entry(address).or_insert_with_key(|address| Member {
+            members.entry(address).or_insert_with_key(|address| MemberConnection {
                 silence: None,
                 _task: self.spawn_guarded(self.clone().stay_connected(address.clone())),
             });

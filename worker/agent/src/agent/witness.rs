@@ -26,10 +26,10 @@ use super::daemon::Error;
 const WITNESS: TaskKind = TaskKind { name: "witness", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 
 /// The agent's self-fencing state, shared by the main loop and the witness service.
-pub(super) type SharedStanding = Arc<Mutex<LeaseTracker>>;
+pub(super) type SharedLeaseTracker = Arc<Mutex<LeaseTracker>>;
 
 #[derive(Debug)]
-struct WitnessService(SharedStanding);
+struct WitnessService(SharedLeaseTracker);
 
 #[tonic::async_trait]
 impl Witness for WitnessService {
@@ -109,7 +109,12 @@ impl PeerListener {
     }
 
     /// Starts serving. Every service on this listener is for the agents of the cluster only.
-    pub(super) fn open(self, lease_tracker: &SharedStanding, blobs: BlobService, tasks: &Tasks) {
+    pub(super) fn open(
+        self,
+        lease_tracker: &SharedLeaseTracker,
+        blobs: BlobService,
+        tasks: &Tasks,
+    ) {
         let limits =
             ListenerLimits { authenticated: 4_096, anonymous: 64, ..ListenerLimits::grpc() };
         let listener = match &self.identity {

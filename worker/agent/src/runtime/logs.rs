@@ -14,4 +14,4 @@ pub(crate) use files::remove_old_generations;
 pub use muster_shim::log_line::{Entry, Stamp, Stream};
 pub use query::{LogError, LogQuery};
 pub use stream::{LogChunk, LogStream};
-pub(crate) use watcher::Watcher;
+pub(crate) use watcher::LogWatcher;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-use super::node::{Key, Node, Position, Value};
+use super::node::{Key, Position, Value, YamlNode};
 use super::suggest::nearest;
 use super::{Origin, Outcome, PythonTemplate, Rule, Template};
 use crate::pattern::ImagePattern;
@@ -61,7 +61,7 @@ impl fmt::Display for Mistakes {
 
 pub(super) fn parse(text: &str, origin: Origin) -> Result<Vec<Rule>, Vec<Mistake>> {
     let mut reader = Reader { origin, mistakes: Vec::new(), names: BTreeMap::new() };
-    let rules = match Node::parse(text) {
+    let rules = match YamlNode::parse(text) {
         Ok(root) => reader.document(&root),
         Err((position, problem)) => {
             reader.report(position, "", problem);
@@ -84,14 +84,14 @@ struct Reader {
 }
 
 /// The entries of a rule by key. The YAML parser rejects duplicate keys.
-type Fields<'a> = BTreeMap<&'a str, &'a Node>;
+type Fields<'a> = BTreeMap<&'a str, &'a YamlNode>;
 
 impl Reader {
     fn report(&mut self, position: Position, path: &str, problem: impl Into<String>) {
         self.mistakes.push(Mistake { position, path: path.to_owned(), problem: problem.into() });
     }
 
-    fn document(&mut self, root: &Node) -> Vec<Rule> {
+    fn document(&mut self, root: &YamlNode) -> Vec<Rule> {
         let entries = match &root.value {
             Value::Map(entries) => entries,
             // An empty file, or only comments: no rules.
@@ -121,7 +121,12 @@ impl Reader {
         parsed
     }
 
-    fn rule(&mut self, position: Position, entries: &[(Key, Node)], path: &str) -> Option<Rule> {
+    fn rule(
+        &mut self,
+        position: Position,
+        entries: &[(Key, YamlNode)],
+        path: &str,
+    ) -> Option<Rule> {
         let before = self.mistakes.len();
         let fields = self.fields(entries, path, &RULE_KEYS);
         let path_of = |key: &str| format!("{path}.{key}");
@@ -190,7 +195,7 @@ impl Reader {
         Template { python, packages: default_packages.unwrap_or_default(), gpu_packages, check }
     }
 
-    fn name(&mut self, node: &Node, path: &str) -> Option<String> {
+    fn name(&mut self, node: &YamlNode, path: &str) -> Option<String> {
         let name = self.scalar(node, path)?.to_owned();
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c);
         if name.is_empty() || !name.chars().all(is_allowed) {
@@ -211,7 +216,7 @@ impl Reader {
         Some(name)
     }
 
-    fn patterns(&mut self, node: &Node, path: &str) -> Vec<ImagePattern> {
+    fn patterns(&mut self, node: &YamlNode, path: &str) -> Vec<ImagePattern> {
         let mut patterns = Vec::new();
         for (item, path) in one_or_many(node, path) {
             let Some(text) = self.scalar(item, &path).map(str::to_owned) else {
@@ -228,7 +233,7 @@ impl Reader {
         patterns
     }
 
-    fn packages(&mut self, node: &Node, path: &str, captured: &[&str]) -> Vec<Requirement> {
+    fn packages(&mut self, node: &YamlNode, path: &str, captured: &[&str]) -> Vec<Requirement> {
         let mut packages = Vec::new();
         for (index, item) in self.list(node, path).iter().enumerate() {
             let path = format!("{path}[{index}]");
@@ -254,7 +259,7 @@ impl Reader {
         packages
     }
 
-    fn python(&mut self, node: &Node, path: &str, captured: &[&str]) -> Option<PythonTemplate> {
+    fn python(&mut self, node: &YamlNode, path: &str, captured: &[&str]) -> Option<PythonTemplate> {
         let text = self.scalar(node, path)?.to_owned();
         if let Some(name) = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')) {
             if captured.contains(&name) {
@@ -274,7 +279,7 @@ impl Reader {
         constraint.map(PythonTemplate::Constraint)
     }
 
-    fn modules(&mut self, node: &Node, path: &str) -> Vec<String> {
+    fn modules(&mut self, node: &YamlNode, path: &str) -> Vec<String> {
         let mut modules = Vec::new();
         for (item, path) in one_or_many(node, path) {
             let Some(text) = self.scalar(item, &path).map(str::to_owned) else {
@@ -296,7 +301,7 @@ impl Reader {
         modules
     }
 
-    fn variables(&mut self, node: &Node, path: &str) -> BTreeMap<String, String> {
+    fn variables(&mut self, node: &YamlNode, path: &str) -> BTreeMap<String, String> {
         let Value::Map(entries) = &node.value else {
             let problem =
                 format!("variables must be a mapping of names to values, not {}", node.kind());
@@ -316,7 +321,7 @@ impl Reader {
         variables
     }
 
-    fn boolean(&mut self, node: &Node, path: &str) -> bool {
+    fn boolean(&mut self, node: &YamlNode, path: &str) -> bool {
         match self.scalar(node, path).map(str::to_owned).as_deref() {
             Some("true") => true,
             Some("false") | None => false,
@@ -327,7 +332,7 @@ impl Reader {
         }
     }
 
-    fn scalar<'a>(&mut self, node: &'a Node, path: &str) -> Option<&'a str> {
+    fn scalar<'a>(&mut self, node: &'a YamlNode, path: &str) -> Option<&'a str> {
         if let Value::Scalar(text) = &node.value {
             return Some(text);
         }
@@ -336,7 +341,7 @@ impl Reader {
         None
     }
 
-    fn list<'a>(&mut self, node: &'a Node, path: &str) -> &'a [Node] {
+    fn list<'a>(&mut self, node: &'a YamlNode, path: &str) -> &'a [YamlNode] {
         match &node.value {
             Value::List(items) => items,
             Value::Null => &[],
@@ -348,7 +353,12 @@ impl Reader {
         }
     }
 
-    fn fields<'a>(&mut self, entries: &'a [(Key, Node)], path: &str, known: &[&str]) -> Fields<'a> {
+    fn fields<'a>(
+        &mut self,
+        entries: &'a [(Key, YamlNode)],
+        path: &str,
+        known: &[&str],
+    ) -> Fields<'a> {
         let mut fields = Fields::new();
         for (key, node) in entries {
             if known.contains(&key.name.as_str()) {
@@ -368,7 +378,7 @@ impl Reader {
 }
 
 /// Returns the items of a list, or a single value as one item, each with its path.
-fn one_or_many<'a>(node: &'a Node, path: &str) -> Vec<(&'a Node, String)> {
+fn one_or_many<'a>(node: &'a YamlNode, path: &str) -> Vec<(&'a YamlNode, String)> {
     match &node.value {
         Value::List(items) => items
             .iter()

@@ -21,7 +21,7 @@ impl fmt::Display for Position {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Node {
+pub(crate) struct YamlNode {
     pub(crate) position: Position,
     pub(crate) value: Value,
 }
@@ -31,8 +31,8 @@ pub(crate) enum Value {
     Null,
     /// A scalar, as it is written.
     Scalar(String),
-    List(Vec<Node>),
-    Map(Vec<(Key, Node)>),
+    List(Vec<YamlNode>),
+    Map(Vec<(Key, YamlNode)>),
 }
 
 /// A mapping key.
@@ -42,7 +42,7 @@ pub(crate) struct Key {
     pub(crate) name: String,
 }
 
-impl Node {
+impl YamlNode {
     /// Parses a document. The error holds the position and description of a syntax error.
     pub(crate) fn parse(text: &str) -> Result<Self, (Position, String)> {
         let root: Spanned<Raw> = serde_saphyr::from_str(text).map_err(|error| {
@@ -68,7 +68,7 @@ fn position(location: Location) -> Position {
     Position { line: location.line(), column: location.column() }
 }
 
-fn node(raw: Spanned<Raw>, text: &str) -> Node {
+fn node(raw: Spanned<Raw>, text: &str) -> YamlNode {
     let value = match raw.value {
         Raw::Null => Value::Null,
         Raw::Text(text) => Value::Scalar(text),
@@ -93,7 +93,7 @@ fn node(raw: Spanned<Raw>, text: &str) -> Node {
                 .collect(),
         ),
     };
-    Node { position: position(raw.referenced), value }
+    YamlNode { position: position(raw.referenced), value }
 }
 
 enum Raw {
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn scalars_keep_the_text_as_written() {
         let node =
-            Node::parse("[3.10, 'a', 007, yes, True, \"3.10\", 1e3, x y, 0x10, &n 3.10, *n]")
+            YamlNode::parse("[3.10, 'a', 007, yes, True, \"3.10\", 1e3, x y, 0x10, &n 3.10, *n]")
                 .expect("a list");
         let Value::List(items) = node.value else {
             panic!("not a list: {node:?}");
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn places_are_those_of_the_file() {
-        let node = Node::parse("a: 1\nb:\n  - x\n  - c: ü\n").expect("a mapping");
+        let node = YamlNode::parse("a: 1\nb:\n  - x\n  - c: ü\n").expect("a mapping");
         let Value::Map(entries) = node.value else {
             panic!("not a mapping");
         };
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn a_syntax_error_has_a_place() {
         let (position, message) =
-            Node::parse("a: 1\nb: [1, 2\nc: 3\n").expect_err("a lost bracket");
+            YamlNode::parse("a: 1\nb: [1, 2\nc: 3\n").expect_err("a lost bracket");
         assert!(position.line >= 2, "{position} {message}");
         assert!(!message.contains('\n'), "{message}");
     }

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 
 use super::{ConnectionId, Epoll};
-use crate::ledger::{Charge, Ledger};
+use crate::ledger::{Charge, MemoryBudget};
 use crate::protocol::{Handshake, Numbering, Scan, Scanned, Violation, parse_handshake};
 use crate::replies::Replies;
 use crate::store::{Request, STOP_WAITING, Session, Store};
@@ -72,7 +72,7 @@ struct Output {
 /// The state that all connections share. It needs no lock because there is one thread.
 pub(super) struct Context {
     pub(super) store: Store,
-    pub(super) ledger: Ledger,
+    pub(super) ledger: MemoryBudget,
     pub(super) replies: Replies,
     pub(super) requests: u64,
     read_buffer: Vec<u8>,
@@ -102,14 +102,19 @@ const MIN_BUFFER_GROWTH: usize = 4 << 10;
 const ZERO_COPY_THRESHOLD: usize = 32 << 10;
 
 impl Context {
-    pub(super) fn new(store: Store, ledger: Ledger) -> Self {
+    pub(super) fn new(store: Store, ledger: MemoryBudget) -> Self {
         let read_buffer = Vec::with_capacity(READ_BUFFER_BYTES);
         Self { store, ledger, replies: Replies::default(), requests: 0, read_buffer }
     }
 }
 
 impl Connection {
-    pub(super) fn new(socket: OwnedFd, id: ConnectionId, peer: IpAddr, ledger: &Ledger) -> Self {
+    pub(super) fn new(
+        socket: OwnedFd,
+        id: ConnectionId,
+        peer: IpAddr,
+        ledger: &MemoryBudget,
+    ) -> Self {
         Self {
             socket,
             peer,
@@ -312,7 +317,7 @@ impl Connection {
     }
 
     /// Notifies the client that its wait has ended.
-    pub(super) fn stop_waiting(&mut self, ledger: &Ledger) -> Result<(), CloseReason> {
+    pub(super) fn stop_waiting(&mut self, ledger: &MemoryBudget) -> Result<(), CloseReason> {
         self.session.mark_notified();
         if let Some(output) = &mut self.output {
             output.replies.push(&[STOP_WAITING]);
@@ -344,7 +349,7 @@ impl Connection {
 
 impl Input {
     /// Stores the beginning of a request.
-    fn keep(&mut self, bytes: &[u8], ledger: &Ledger) -> Result<(), CloseReason> {
+    fn keep(&mut self, bytes: &[u8], ledger: &MemoryBudget) -> Result<(), CloseReason> {
         let len = bytes.len().max(self.expected.at_least);
         ledger.admit(len).map_err(CloseReason::Violation)?;
         self.bytes = Vec::with_capacity(len);
@@ -354,7 +359,7 @@ impl Input {
     }
 
     /// Grows the buffer for the rest of a request, or for a large part of it.
-    fn reserve(&mut self, ledger: &Ledger) -> Result<(), CloseReason> {
+    fn reserve(&mut self, ledger: &MemoryBudget) -> Result<(), CloseReason> {
         let len = self.bytes.len();
         let missing = self.expected.at_least.saturating_sub(len).max(1);
         if self.bytes.capacity() - len < missing {
@@ -370,7 +375,7 @@ impl Input {
 }
 
 impl Output {
-    fn new(replies: Replies, ledger: &Ledger) -> Result<Self, CloseReason> {
+    fn new(replies: Replies, ledger: &MemoryBudget) -> Result<Self, CloseReason> {
         let memory = replies.memory();
         ledger.admit(memory).map_err(CloseReason::Violation)?;
         Ok(Self { replies, charge: ledger.charge(memory) })

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use super::number;
-use crate::ledger::{Blob, Ledger};
+use crate::ledger::{Blob, MemoryBudget};
 
 /// The values and queues of one namespace. A value and a queue may have the same key and are
 /// independent, except in [`Keyspace::has`].
@@ -34,7 +34,7 @@ impl Keyspace {
         self.values.contains_key(key) || self.queues.contains_key(key)
     }
 
-    pub(crate) fn set(&mut self, key: &[u8], value: Blob, ledger: &Ledger) {
+    pub(crate) fn set(&mut self, key: &[u8], value: Blob, ledger: &MemoryBudget) {
         if let Some(old) = self.values.get_mut(key) {
             *old = value;
         } else {
@@ -42,7 +42,7 @@ impl Keyspace {
         }
     }
 
-    pub(crate) fn append(&mut self, key: &[u8], more: &[u8], ledger: &Ledger) {
+    pub(crate) fn append(&mut self, key: &[u8], more: &[u8], ledger: &MemoryBudget) {
         if let Some(value) = self.values.get_mut(key) {
             value.append(more);
         } else {
@@ -52,7 +52,7 @@ impl Keyspace {
 
     /// Adds to the decimal number at the key and returns the sum, or `None` if the value is not a
     /// number. The sum wraps, as it does upstream.
-    pub(crate) fn add(&mut self, key: &[u8], amount: i64, ledger: &Ledger) -> Option<i64> {
+    pub(crate) fn add(&mut self, key: &[u8], amount: i64, ledger: &MemoryBudget) -> Option<i64> {
         let mut text = number::Text::default();
         if let Some(value) = self.values.get_mut(key) {
             let sum = number::parse(value.as_slice())?.wrapping_add(amount);
@@ -68,7 +68,7 @@ impl Keyspace {
         &mut self,
         key: &[u8],
         [expected, new]: [&[u8]; 2],
-        ledger: &Ledger,
+        ledger: &MemoryBudget,
     ) -> CompareOutcome<'_> {
         if !self.values.contains_key(key) {
             if !expected.is_empty() {
@@ -91,7 +91,7 @@ impl Keyspace {
         self.values.remove(key).is_some()
     }
 
-    pub(crate) fn queue_push(&mut self, key: &[u8], value: Blob, ledger: &Ledger) {
+    pub(crate) fn queue_push(&mut self, key: &[u8], value: Blob, ledger: &MemoryBudget) {
         if let Some(queue) = self.queues.get_mut(key) {
             queue.push_back(value);
         } else {

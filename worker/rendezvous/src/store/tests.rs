@@ -9,7 +9,7 @@ const RULES: Rules = Rules { separate: true, distinct_pids: true, world_size: No
 /// A store with its clients' sessions.
 struct Fixture {
     store: Store,
-    ledger: Ledger,
+    ledger: MemoryBudget,
     sessions: Vec<Session>,
 }
 
@@ -19,7 +19,7 @@ impl Fixture {
     }
 
     fn with_limit(limit: usize) -> Self {
-        let ledger = Ledger::new(limit);
+        let ledger = MemoryBudget::new(limit);
         Self { store: Store::new(RULES, ledger.clone()), ledger, sessions: Vec::new() }
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use super::inits::SpaceId;
-use crate::ledger::{Blob, Charge, Ledger};
+use crate::ledger::{Blob, Charge, MemoryBudget};
 use crate::reactor::ConnectionId;
 
 /// All waits.
@@ -93,7 +93,7 @@ impl Waits {
         goal: Goal,
         mut keys: Vec<(SpaceId, Blob)>,
         since: Instant,
-        ledger: &Ledger,
+        ledger: &MemoryBudget,
     ) {
         self.cancel(connection);
         self.next.0 += 1;

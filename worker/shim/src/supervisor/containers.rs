@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde::Serialize;
 
 use super::Supervisor;
-use crate::children::{ExitedChild, Role};
+use crate::children::{ChildKind, ExitedChild};
 use crate::exec::StartError;
 use crate::failure::Failure;
 use crate::hosts;
@@ -242,7 +242,7 @@ impl Supervisor {
             Ok(Some(status)) => ended.status = status,
             Ok(None) | Err(_) => self.remove_container(file, ended.container),
         }
-        if ended.role == Role::Removal && !ended.status.is_success() {
+        if ended.role == ChildKind::Removal && !ended.status.is_success() {
             log_error(format_args!("a container could not be removed: {}", ended.status));
         }
         ended
@@ -261,7 +261,7 @@ impl Supervisor {
             Ok(started) => {
                 let monitor = Monitor { file, is_removal: true };
                 self.monitors.insert(started.pid.as_raw_pid(), monitor);
-                self.children.add(started.pid, Role::Removal, index);
+                self.children.add(started.pid, ChildKind::Removal, index);
             }
             Err(error) => log_error(format_args!("container {file} could not be removed: {error}")),
         }

@@ -11,7 +11,7 @@ use rustix::termios::tcsetwinsize;
 
 use super::start::not_started;
 use super::{Phase, Supervisor};
-use crate::children::Role;
+use crate::children::ChildKind;
 use crate::exec::{StartError, Streams, window_size};
 use crate::program::{self, Command, ProcessContext};
 use crate::record::WORK_DIR;
@@ -63,7 +63,7 @@ impl Supervisor {
             Some(engine) => self.run_in_container(index, engine, open, input)?,
             None => self.run_in_process(index, open, input)?,
         };
-        self.children.add(started.pid, Role::Exec, index);
+        self.children.add(started.pid, ChildKind::Exec, index);
 
         let streams = match terminal {
             Some((master, _)) => Streams::Terminal(master),

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::containers::Monitor;
 use super::{Phase, Supervisor};
-use crate::children::{ExitedChild, Role};
+use crate::children::{ChildKind, ExitedChild};
 use crate::collector::wall_clock;
 use crate::events::Event;
 use crate::machine::clock::since_boot;
@@ -177,7 +177,7 @@ impl Supervisor {
             process,
         )?;
         let started = self.spawn(index, &program, Input::Nothing).map_err(|(_, error)| error)?;
-        self.children.add(started.pid, Role::Probe, index);
+        self.children.add(started.pid, ChildKind::Probe, index);
         let until = Instant::now() + Duration::from_millis(timeout.0);
         let output = [started.stderr, started.stdout];
         let running = Command { container: index, kind, until, output, overdue: false };
@@ -284,7 +284,7 @@ impl Supervisor {
         self.probing.health.remove(&container);
         if is_vital {
             self.exit_status = self.exit_status.take().or(Some(ExitStatus::Unhealthy { reason }));
-            self.terminate(|role| role == Role::Main, grace);
+            self.terminate(|role| role == ChildKind::Main, grace);
         } else {
             self.children.signal(container, |_| Some(Signal::TERM));
             let at = Instant::now() + Duration::from_millis(grace.0);

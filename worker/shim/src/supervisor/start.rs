@@ -6,7 +6,7 @@ use muster_agent_core::launch;
 use muster_model::{GenerationContext, JobOrigin, Variable};
 
 use super::{Phase, Supervisor};
-use crate::children::Role;
+use crate::children::ChildKind;
 use crate::collector::Collector;
 use crate::driver::{Driver, LIBRARY_PATH};
 use crate::events::Event;
@@ -207,7 +207,7 @@ impl Supervisor {
         self.control.stage(Stage::Preparing { step });
         self.phase = Phase::Preparing { started: started + 1 };
         let process = ProcessContext { opened: None, local_rank: 0 };
-        if let Err(failure) = self.start_process(started, Role::Init, process) {
+        if let Err(failure) = self.start_process(started, ChildKind::Init, process) {
             self.fail(failure);
         }
     }
@@ -316,12 +316,12 @@ impl Supervisor {
             let collector = self.launch.spec.role.pod.options().metrics_collector();
             let is_collector = collector == Some(self.container(first + index).spec.name.as_str());
             let (role, processes) = if index == main {
-                (Role::Main, self.launch.spec.role.processes.max(1))
+                (ChildKind::Main, self.launch.spec.role.processes.max(1))
             } else if is_collector {
                 // The other replicas of the role have nobody to report to.
-                (Role::Collector, u32::from(self.metrics.is_some()))
+                (ChildKind::Collector, u32::from(self.metrics.is_some()))
             } else {
-                (Role::Sidecar, 1)
+                (ChildKind::Sidecar, 1)
             };
             for local_rank in 0..processes {
                 let process = ProcessContext { opened: Some(context), local_rank };
@@ -376,7 +376,7 @@ impl Supervisor {
     fn start_process(
         &mut self,
         index: usize,
-        role: Role,
+        role: ChildKind,
         process: ProcessContext<'_>,
     ) -> Result<(), Failure> {
         let started = match self.launch.containers[index].engine.clone() {
@@ -385,13 +385,13 @@ impl Supervisor {
         };
         let name = self.container(index).spec.name.clone();
         self.children.add(started.pid, role, index);
-        let has_several_processes = role == Role::Main && self.launch.spec.role.processes > 1;
+        let has_several_processes = role == ChildKind::Main && self.launch.spec.role.processes > 1;
         let tags = Tags::new(
-            (role != Role::Main).then_some(name.as_str()),
+            (role != ChildKind::Main).then_some(name.as_str()),
             has_several_processes.then_some(process.local_rank),
         );
         let collects_metrics =
-            role == Role::Main && self.metrics.as_ref().is_some_and(Collector::reads_output);
+            role == ChildKind::Main && self.metrics.as_ref().is_some_and(Collector::reads_output);
         self.output
             .add(started.stdout, started.stderr, &tags, collects_metrics)
             .map_err(|error| Failure::transient(format!("cannot read its output: {error}")))

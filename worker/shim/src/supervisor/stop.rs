@@ -8,7 +8,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, kill_process_group};
 
 use super::{Phase, Supervisor};
-use crate::children::{ExitedChild, Role};
+use crate::children::{ChildKind, ExitedChild};
 use crate::failure::Failure;
 use crate::log_error;
 use crate::protocol::Stage;
@@ -23,10 +23,10 @@ const COLLECTOR_TIMEOUT: Millis = Millis(60_000);
 impl Supervisor {
     pub(super) fn handle_exit(&mut self, ended: &ExitedChild) {
         match ended.role {
-            Role::Init => self.init_ended(ended),
-            Role::Main => self.main_ended(ended),
-            Role::Probe => self.command_ended(ended),
-            Role::Sidecar if self.phase == Phase::Running => {
+            ChildKind::Init => self.init_ended(ended),
+            ChildKind::Main => self.main_ended(ended),
+            ChildKind::Probe => self.command_ended(ended),
+            ChildKind::Sidecar if self.phase == Phase::Running => {
                 let name = &self.container(ended.container).spec.name;
                 let text = format!(
                     "container {name} has ended ({}) before the main container",
@@ -39,21 +39,21 @@ impl Supervisor {
                     let grace = pod.termination_grace;
                     self.exit_status = Some(self.classify_exit(ended));
                     self.control.serving(false);
-                    self.terminate(|role| role == Role::Main, grace);
+                    self.terminate(|role| role == ChildKind::Main, grace);
                 }
             }
-            Role::Collector if !ended.status.is_success() && !self.stop_requested => {
+            ChildKind::Collector if !ended.status.is_success() && !self.stop_requested => {
                 let name = &self.container(ended.container).spec.name;
                 let text = format!("the collector {name} has ended: {}", ended.status);
                 self.control.notice(text);
             }
-            Role::Sidecar | Role::Collector | Role::Removal => {}
-            Role::Exec => self.execs.ended(ended.pid, &ended.status),
+            ChildKind::Sidecar | ChildKind::Collector | ChildKind::Removal => {}
+            ChildKind::Exec => self.execs.ended(ended.pid, &ended.status),
         }
     }
 
     pub(super) fn all_started_exited(&self) -> bool {
-        [Role::Init, Role::Main, Role::Sidecar, Role::Collector]
+        [ChildKind::Init, ChildKind::Main, ChildKind::Sidecar, ChildKind::Collector]
             .into_iter()
             .all(|role| !self.children.any(role))
     }
@@ -81,7 +81,7 @@ impl Supervisor {
 
     fn main_ended(&mut self, ended: &ExitedChild) {
         let failed = !ended.status.is_success();
-        let any_running = self.children.any(Role::Main);
+        let any_running = self.children.any(ChildKind::Main);
         if self.exit_status.is_none() && (failed || !any_running) {
             self.exit_status = Some(self.classify_exit(ended));
         }
@@ -91,11 +91,11 @@ impl Supervisor {
         let grace = self.launch.spec.role.pod.termination_grace;
         let has_succeeded = self.exit_status.as_ref().is_some_and(ExitStatus::is_success);
         if any_running && self.exit_status.is_some() {
-            self.terminate(|role| role == Role::Main, grace);
-        } else if has_succeeded && self.children.any(Role::Collector) {
-            self.terminate(|role| role == Role::Sidecar, grace.max(COLLECTOR_TIMEOUT));
+            self.terminate(|role| role == ChildKind::Main, grace);
+        } else if has_succeeded && self.children.any(ChildKind::Collector) {
+            self.terminate(|role| role == ChildKind::Sidecar, grace.max(COLLECTOR_TIMEOUT));
         } else if !any_running && !self.all_started_exited() {
-            self.terminate(|role| matches!(role, Role::Sidecar | Role::Collector), grace);
+            self.terminate(|role| matches!(role, ChildKind::Sidecar | ChildKind::Collector), grace);
         } else if !any_running {
             self.terminate_orphans();
         }
@@ -114,7 +114,7 @@ impl Supervisor {
     }
 
     /// Sends SIGTERM to some processes, and SIGKILL to everything after the grace period.
-    pub(super) fn terminate(&mut self, wanted: impl Fn(Role) -> bool, grace: Millis) {
+    pub(super) fn terminate(&mut self, wanted: impl Fn(ChildKind) -> bool, grace: Millis) {
         self.phase = Phase::Stopping;
         self.children.terminate(wanted);
         self.kill_after(grace);

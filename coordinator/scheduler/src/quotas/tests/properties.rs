@@ -62,7 +62,7 @@ fn quotas_of(members: &[RandomMember]) -> Quotas {
 
 fn claim_of(quotas: &Quotas, random: RandomJob) -> Option<QuotaClaim> {
     let mut claim = quotas.claims(&job(&format!("q{}", random.queue), random.gpus)).ok()?.remove(0);
-    claim.terms.priority = random.priority;
+    claim.assignment.priority = random.priority;
     Some(claim)
 }
 
@@ -86,9 +86,9 @@ fn admit(
     running: &mut Vec<QuotaClaim>,
     claim: &QuotaClaim,
 ) -> Option<Vec<QuotaClaim>> {
-    let is_own = |other: &QuotaClaim| other.terms.queue == claim.terms.queue;
+    let is_own = |other: &QuotaClaim| other.assignment.queue == claim.assignment.queue;
     let mut order: Vec<usize> = (0..running.len()).rev().collect();
-    order.sort_by_key(|&index| (is_own(&running[index]), running[index].terms.priority));
+    order.sort_by_key(|&index| (is_own(&running[index]), running[index].assignment.priority));
     let mut victims = Vec::new();
     for index in order {
         if !quotas.fit(claim).fits() && quotas.may_preempt(claim, &running[index]).is_some() {
@@ -124,7 +124,7 @@ fn admit(
     let victims = victims.into_iter().rev().map(|index| running.remove(index)).collect();
     quotas.charge(claim);
     running.push(QuotaClaim {
-        terms: QueueAssignment { is_requeued: true, ..claim.terms.clone() },
+        assignment: QueueAssignment { is_requeued: true, ..claim.assignment.clone() },
         ..claim.clone()
     });
     Some(victims)

@@ -37,7 +37,7 @@ use crate::agent::sent_folders::SentFolders;
 use crate::agent::tunnels::Tunnels;
 use crate::agent::usage::NodeInspector;
 use crate::agent::watcher::Watcher;
-use crate::agent::witness::{PeerListener, SharedStanding};
+use crate::agent::witness::{PeerListener, SharedLeaseTracker};
 use crate::machine::{self, FatalXids, GpuOffer, Machine};
 use crate::runtime::{
     AdoptedReplica, Config as RuntimeConfig, OpenedRuntime, ProcessRuntime, Runtime,
@@ -272,7 +272,7 @@ fn adopt(adopted: Vec<AdoptedReplica>) -> Replicas {
 fn restore_lease_tracker(
     identity: &mut Identity,
     promise: FencingPromise,
-) -> Result<SharedStanding, Error> {
+) -> Result<SharedLeaseTracker, Error> {
     let (agreed, members) = identity.agreed();
     let mut lease_tracker = LeaseTracker::new(INITIAL_LEASE.into(), agreed, members);
     lease_tracker.announce_promise(promise, since_boot());

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::files::{self, LogFile};
 use super::query::{LogError, LogQuery};
 use super::tail;
-use super::watcher::{Subscription, Watcher};
+use super::watcher::{LogWatcher, Subscription};
 
 const READ_CHUNK_BYTES: usize = 256 << 10;
 
@@ -66,7 +66,7 @@ impl LogStream {
         folder: &Path,
         newest_known: Option<Generation>,
         live: impl Fn(&Path) -> Option<watch::Receiver<bool>>,
-        watcher: &Watcher,
+        watcher: &LogWatcher,
     ) -> Result<Self, LogError> {
         let name = &query.short_name;
         let generation = select_generation(query, folder, newest_known)?;

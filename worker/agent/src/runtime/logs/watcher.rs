@@ -25,7 +25,7 @@ const WATCHER: TaskKind =
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
-pub(crate) struct Watcher {
+pub(crate) struct LogWatcher {
     inner: Option<Arc<Inner>>,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Subscription {
     changes: Option<watch::Receiver<()>>,
 }
 
-impl Watcher {
+impl LogWatcher {
     pub(crate) fn start(tasks: &Tasks) -> Self {
         #[allow(
             deprecated,

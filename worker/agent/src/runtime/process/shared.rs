@@ -27,7 +27,7 @@ use super::sweep;
 use super::warm::ForkServers;
 use crate::runtime::contract::{EventKind, Events, LeaseDeadline, RuntimeEvent};
 use crate::runtime::images::{ImageLocks, Images};
-use crate::runtime::logs::{LogError, LogQuery, LogStream, Watcher};
+use crate::runtime::logs::{LogError, LogQuery, LogStream, LogWatcher};
 
 /// One replica in one generation.
 pub(super) type Key = (ReplicaId, Fence);
@@ -100,7 +100,7 @@ pub(super) struct Shared {
     /// The jobs that have been warned that limits are not enforced.
     warned_jobs: Mutex<BTreeSet<Uid>>,
     events: mpsc::Sender<RuntimeEvent>,
-    watcher: Watcher,
+    watcher: LogWatcher,
     _lock: OwnedFd,
 }
 
@@ -135,7 +135,7 @@ impl Shared {
             warn!("{warning}");
         }
 
-        let watcher = Watcher::start(&tasks);
+        let watcher = LogWatcher::start(&tasks);
         let (events_tx, events) = Events::channel();
         let shared = Self {
             devices: Mutex::new(Devices::new(config.gpus.clone())),
