@@ -75,7 +75,10 @@ macro_rules! call {
 /// Repeats a unary call on each member in turn, until a reply comes from one that knows the leader
 /// or all have been tried.
 macro_rules! call_until {
-    ($client:expr, $service:ident, $method:ident, $request:expr, |$reply:ident| $knows_leader:expr) => {{
+    (
+        $client:expr, $service:ident, $method:ident, $request:expr,
+        |$reply:ident| $knows_leader:expr
+    ) => {{
         let mut $reply = call!($client, $service, $method, $request)?;
         for _ in 1..$client.channel.member_count() {
             if $knows_leader {

@@ -72,7 +72,11 @@ fn aggregated_resource(resource: &ResourceInfo) -> Value {
     });
     let mut value = json!({
         "resource": resource.plural,
-        "responseKind": {"group": resource.group, "version": resource.version, "kind": resource.kind},
+        "responseKind": {
+            "group": resource.group,
+            "version": resource.version,
+            "kind": resource.kind,
+        },
         "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
         "singularResource": resource.singular,
         "shortNames": resource.short_names,
@@ -98,7 +102,12 @@ pub fn api_versions() -> Value {
 fn group_value(group: &str, resources: &[&ResourceInfo]) -> Value {
     let versions: Vec<Value> = versions(resources)
         .into_iter()
-        .map(|(version, _)| json!({"groupVersion": format!("{group}/{version}"), "version": version}))
+        .map(|(version, _)| {
+            json!({
+                "groupVersion": format!("{group}/{version}"),
+                "version": version,
+            })
+        })
         .collect();
     json!({"name": group, "preferredVersion": versions.first(), "versions": versions})
 }

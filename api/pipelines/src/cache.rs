@@ -52,7 +52,11 @@ pub(crate) fn fingerprint(
             "artifacts": artifacts,
             "run": run_scope,
             "env": container.env.iter().map(|var| [&var.name, &var.value]).collect::<Vec<_>>(),
-            "platform": [settings.container.get("env"), settings.pod.get("volumes"), settings.metadata.get("annotations")],
+            "platform": [
+                settings.container.get("env"),
+                settings.pod.get("volumes"),
+                settings.metadata.get("annotations"),
+            ],
             "outputs": [values, files],
             "program": [[&container.image], &container.command, &container.args],
         });

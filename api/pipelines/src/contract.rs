@@ -161,7 +161,11 @@ impl Contract<'_> {
 
     /// Returns the `ExecutorInput` message.
     pub(crate) fn executor_input(&self) -> Value {
-        let artifacts = |list: &[Artifact]| json!({"artifacts": list.iter().map(Artifact::to_runtime).collect::<Value>()});
+        let artifacts = |list: &[Artifact]| {
+            json!({
+                "artifacts": list.iter().map(Artifact::to_runtime).collect::<Value>(),
+            })
+        };
         let inputs = self.inputs.artifacts.iter();
         let inputs: Map<_, _> =
             inputs.map(|(name, list)| (name.clone(), artifacts(list))).collect();

@@ -84,7 +84,12 @@ pub(crate) struct SchedulePipeline {
     #[arg(long, value_name = "RUNS", default_value_t = 100)]
     pub(crate) history: u32,
     /// How many runs may be in progress at once.
-    #[arg(long, value_name = "RUNS", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10))]
+    #[arg(
+        long,
+        value_name = "RUNS",
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u32).range(1..=10),
+    )]
     pub(crate) max_concurrency: u32,
     /// Make up for every time that was missed, instead of only for the last.
     #[arg(long)]
@@ -149,7 +154,12 @@ pub(crate) struct PipelineLogs {
     #[arg(long, short)]
     pub(crate) follow: bool,
     /// The logs of this attempt, counted from 1. [default: the last]
-    #[arg(long, value_name = "N", conflicts_with = "follow", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(
+        long,
+        value_name = "N",
+        conflicts_with = "follow",
+        value_parser = clap::value_parser!(u32).range(1..),
+    )]
     pub(crate) attempt: Option<u32>,
     /// The logs of all attempts, each with the reason why it failed.
     #[arg(long, conflicts_with = "attempt")]

@@ -49,7 +49,12 @@ pub(crate) struct ReplayTrace {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) gpus: u32,
     /// The GPUs of each node. A larger job is a gang.
-    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 8,
+        value_parser = clap::value_parser!(u32).range(1..=1024),
+    )]
     pub(crate) gpus_per_node: u32,
     /// Replay only the jobs of these teams.
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
@@ -67,7 +72,9 @@ pub(crate) struct ReplayTrace {
 
 /// `muster queue create`
 #[derive(Debug, Clone, Args)]
-#[command(group(ArgGroup::new("quota").required(true).multiple(true).args(["gpus", "cpus", "memory"])))]
+#[command(group(
+    ArgGroup::new("quota").required(true).multiple(true).args(["gpus", "cpus", "memory"]),
+))]
 pub(crate) struct CreateQueue {
     /// The name of the queue.
     pub(crate) name: String,

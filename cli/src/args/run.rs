@@ -144,7 +144,11 @@ pub(crate) struct Program {
     pub(crate) max_restarts: Option<u32>,
     /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or
     /// 0-90:10. With %8 at the end, at most 8 run at a time.
-    #[arg(long, value_name = "INDEXES", conflicts_with_all = ["nodes", "nproc_per_node", "pty", "resume", "topology"])]
+    #[arg(
+        long,
+        value_name = "INDEXES",
+        conflicts_with_all = ["nodes", "nproc_per_node", "pty", "resume", "topology"],
+    )]
     pub(crate) array: Option<String>,
     /// Start after this job has succeeded; failure:JOB after it has failed, any:JOB after it has
     /// ended.
@@ -183,7 +187,11 @@ pub(crate) struct Search {
     /// Try values for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 or
     /// optimizer=sgd,adam. Each trial gets --NAME=VALUE, or the value in place of {NAME} in the
     /// command or in --env.
-    #[arg(long = "search", value_name = "NAME=VALUES", conflicts_with_all = ["array", "pty", "resume", "exit_code"])]
+    #[arg(
+        long = "search",
+        value_name = "NAME=VALUES",
+        conflicts_with_all = ["array", "pty", "resume", "exit_code"],
+    )]
     pub(crate) parameters: Vec<String>,
     /// The metric to minimize. The program prints METRIC=NUMBER or gives it to muster.step, and its
     /// last value counts.
@@ -196,10 +204,20 @@ pub(crate) struct Search {
     #[arg(long, value_name = "METRIC", requires = "parameters")]
     pub(crate) metric: Vec<String>,
     /// How many trials to run. [default: 30]
-    #[arg(long, value_name = "N", requires = "parameters", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(
+        long,
+        value_name = "N",
+        requires = "parameters",
+        value_parser = clap::value_parser!(u32).range(1..=1_000_000),
+    )]
     pub(crate) trials: Option<u32>,
     /// How many trials run at a time. [default: 3]
-    #[arg(long, value_name = "N", requires = "parameters", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(
+        long,
+        value_name = "N",
+        requires = "parameters",
+        value_parser = clap::value_parser!(u32).range(1..),
+    )]
     pub(crate) parallel: Option<u32>,
     /// The search algorithm, such as random, grid or bayesianoptimization. [default: grid if the
     /// trials suffice for all combinations, else multivariate-tpe]

@@ -15,7 +15,19 @@ pub(crate) struct Serve {
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// The model's format. [default: found from its files]
-    #[arg(long, value_parser = ["sklearn", "xgboost", "lightgbm", "onnx", "tensorflow", "pytorch", "mlflow", "huggingface"])]
+    #[arg(
+        long,
+        value_parser = [
+            "sklearn",
+            "xgboost",
+            "lightgbm",
+            "onnx",
+            "tensorflow",
+            "pytorch",
+            "mlflow",
+            "huggingface",
+        ],
+    )]
     pub(crate) format: Option<String>,
     /// The fewest replicas. With 0, none runs while there are no requests.
     #[arg(long, value_name = "N", default_value_t = 1)]

@@ -103,7 +103,11 @@ async fn require_isolation(
 ) -> Result<(), Failure> {
     let change = async || {
         let mut policy = find(client, POLICIES, POLICY).await?.unwrap_or_else(|| {
-            json!({"apiVersion": "muster.dev/v1", "kind": "IsolationPolicy", "metadata": {"name": POLICY}})
+            json!({
+                "apiVersion": "muster.dev/v1",
+                "kind": "IsolationPolicy",
+                "metadata": {"name": POLICY},
+            })
         });
         policy["spec"] = changed_policy(&policy["spec"], names, is_required)?;
         Ok::<_, Failure>(vec![policy])

@@ -86,7 +86,9 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let value = json!({
             "cluster": cluster, "appliedIndex": index, "takenMs": taken_ms, "jobs": jobs,
-            "nodes": nodes, "unfinishedJobs": unfinished, "unfinishedExperiments": unfinished_experiments,
+            "nodes": nodes,
+            "unfinishedJobs": unfinished,
+            "unfinishedExperiments": unfinished_experiments,
             "unfinishedRuns": unfinished_runs, "dataDir": data.display().to_string(),
         });
         print_value(&value, args.output.output)?;

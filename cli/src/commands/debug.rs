@@ -123,8 +123,14 @@ fn version() -> Value {
 
 fn status_to_json(status: &api::StatusReply) -> Value {
     json!({
-        "version": status.version, "cluster": status.cluster, "member": status.member, "leader": status.leader,
-        "term": status.term, "appliedIndex": status.applied, "digest": status.digest, "nodes": status.nodes,
+        "version": status.version,
+        "cluster": status.cluster,
+        "member": status.member,
+        "leader": status.leader,
+        "term": status.term,
+        "appliedIndex": status.applied,
+        "digest": status.digest,
+        "nodes": status.nodes,
         "sessions": status.sessions, "jobs": status.jobs, "pid": status.pid,
     })
 }
@@ -135,12 +141,20 @@ fn members_to_json(reply: &api::ListMembersReply) -> Value {
         .iter()
         .map(|member| {
             json!({
-                "id": member.member, "role": member.role, "address": member.address, "version": member.version,
+                "id": member.member,
+                "role": member.role,
+                "address": member.address,
+                "version": member.version,
                 "matchedIndex": member.matched, "active": member.active,
             })
         })
         .collect();
-    json!({ "term": reply.term, "commitIndex": reply.commit, "answeredBy": reply.answered_by, "items": items })
+    json!({
+        "term": reply.term,
+        "commitIndex": reply.commit,
+        "answeredBy": reply.answered_by,
+        "items": items,
+    })
 }
 
 fn list_to_json(list: &api::ListReply) -> Value {

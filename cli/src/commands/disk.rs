@@ -44,6 +44,12 @@ fn to_rows(budget: &BudgetUsage) -> Vec<Vec<String>> {
 }
 
 fn to_json(budget: &BudgetUsage) -> Value {
-    let caches = budget.caches.iter().map(|cache| json!({"name": cache.name, "size": cache.size, "path": cache.path.to_string_lossy()}));
+    let caches = budget.caches.iter().map(|cache| {
+        json!({
+            "name": cache.name,
+            "size": cache.size,
+            "path": cache.path.to_string_lossy(),
+        })
+    });
     json!({"budget": budget.limit, "size": budget.size(), "caches": caches.collect::<Value>()})
 }

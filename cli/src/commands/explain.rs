@@ -67,7 +67,12 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
 
         let ahead = reply.ahead.iter().map(|ahead| {
             let job = ahead.job.as_ref()?;
-            Some(json!({"kind": job.kind, "namespace": job.namespace, "name": job.name, "user": ahead.user}))
+            Some(json!({
+                "kind": job.kind,
+                "namespace": job.namespace,
+                "name": job.name,
+                "user": ahead.user,
+            }))
         });
         let value = json!({
             "kind": reference.kind,
@@ -87,7 +92,10 @@ pub(super) async fn run(global: &Global, args: &Explain) -> Result<ExitCode, Fai
             "priority": summary.priority,
             "position": summary.position,
             "ahead": ahead.collect::<Vec<_>>(),
-            "idleNotebooks": reply.idle_notebooks.iter().map(|idle| json!({"name": idle.name, "idleSeconds": idle.idle_ms / 1000})).collect::<Vec<_>>(),
+            "idleNotebooks": reply.idle_notebooks
+                .iter()
+                .map(|idle| json!({"name": idle.name, "idleSeconds": idle.idle_ms / 1000}))
+                .collect::<Vec<_>>(),
             "estimatedStart": summary.estimated_start_ms.map(|at| rfc3339(at.div_ceil(1000))),
         });
         print_value(&value, args.output.output)?;

@@ -163,7 +163,8 @@ impl Follower {
                     Err(error) if error.is_transient() => return Err(error.into()),
                     // Continue to watch the job without logs.
                     Err(error) => {
-                        self.status_bar.lock().await.print_message(&format!("{}{error}", self.prefix));
+                        let message = format!("{}{error}", self.prefix);
+                        self.status_bar.lock().await.print_message(&message);
                         logs = None;
                     }
                 },

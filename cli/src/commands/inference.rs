@@ -242,9 +242,16 @@ pub(super) async fn explain(
 
     let [ready, latest] = unmet(&status);
     if matches!(format, Format::Json | Format::Yaml) {
-        let replicas = replicas.into_iter().map(|Replica { name, phase, node, restarts, detail }| {
-            json!({"name": name, "node": node, "phase": phase, "restarts": restarts, "detail": detail})
-        });
+        let replicas =
+            replicas.into_iter().map(|Replica { name, phase, node, restarts, detail }| {
+                json!({
+                    "name": name,
+                    "node": node,
+                    "phase": phase,
+                    "restarts": restarts,
+                    "detail": detail,
+                })
+            });
         let cause = ready.or(latest).or(shortage(&status));
         let value = json!({
             "kind": object["kind"],
@@ -345,7 +352,9 @@ pub(super) async fn logs(
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
-            Some(Ok(Ok(Printed::Interrupted))) = readers.join_next() => return Ok(ExitCode::SUCCESS),
+            Some(Ok(Ok(Printed::Interrupted))) = readers.join_next() => {
+                return Ok(ExitCode::SUCCESS);
+            }
             _ = tokio::signal::ctrl_c() => return Ok(ExitCode::SUCCESS),
         }
     }

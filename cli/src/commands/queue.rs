@@ -95,7 +95,12 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
 }
 
 fn result(object: &api::Ref, outcome: &str) -> Value {
-    json!({"kind": object.kind, "namespace": object.namespace, "name": object.name, "outcome": outcome})
+    json!({
+        "kind": object.kind,
+        "namespace": object.namespace,
+        "name": object.name,
+        "outcome": outcome,
+    })
 }
 
 fn print_results(results: Vec<Value>, format: Format) -> Result<ExitCode, Failure> {

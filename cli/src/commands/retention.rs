@@ -75,6 +75,10 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
 
 /// Returns the cluster's policy, or an empty one.
 async fn current_policy(client: &Client) -> Result<Value, Failure> {
-    let empty = json!({"apiVersion": "muster.dev/v1", "kind": "RetentionPolicy", "metadata": {"name": NAME}});
+    let empty = json!({
+        "apiVersion": "muster.dev/v1",
+        "kind": "RetentionPolicy",
+        "metadata": {"name": NAME},
+    });
     Ok(objects::find(client, "retentionpolicies", NAME).await?.unwrap_or(empty))
 }

@@ -28,7 +28,11 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
     let client = connect(global)?;
     match &args.command {
         TeamCommand::Create { team, owner, gpus, output } => {
-            let mut profile = json!({"apiVersion": "kubeflow.org/v1", "kind": "Profile", "metadata": {"name": team}});
+            let mut profile = json!({
+                "apiVersion": "kubeflow.org/v1",
+                "kind": "Profile",
+                "metadata": {"name": team},
+            });
             set(&mut profile, Some(owner), *gpus);
             let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
             objects::write(&client, &format!("team {team}"), &[profile], options).await?;

@@ -60,9 +60,10 @@ pub enum DiskError {
     },
     /// The log ends before the last applied entry.
     #[error(
-        "{} ends at entry {last}, but entry {applied} had been applied: acknowledged entries are missing. Restore the \
-         directory from a copy; or, if other members have the entries, remove this member, empty its data directory and \
-         let it join again", .dir.display()
+        "{} ends at entry {last}, but entry {applied} had been applied: acknowledged entries are \
+         missing. Restore the directory from a copy; or, if other members have the entries, \
+         remove this member, empty its data directory and let it join again",
+        .dir.display()
     )]
     LogLost {
         /// The log directory.

@@ -161,7 +161,8 @@ impl<'c> Examiner<'c> {
         self.examined_nodes += known.len();
         let mut wait = nodes.misfit(shape);
         let need = gpu_millis(shape);
-        if matches!(&wait, Wait::NotEnoughFree { shortage, .. } if shortage.resource.is_nvidia_device())
+        if let Wait::NotEnoughFree { shortage, .. } = &wait
+            && shortage.resource.is_nvidia_device()
             && (1..=nodes.total_free_gpu_millis()).contains(&need)
         {
             let whole_gpus = |node: &_| match nodes.free_gpu_millis(*node) / u64::from(WHOLE_GPU) {

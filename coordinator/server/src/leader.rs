@@ -223,7 +223,11 @@ impl Leader {
                 return Ok(self.lock().found(found.unwrap_or_default(), self.now()));
             }
             Task::GiveUp(CutOff { node, since, jobs }) => {
-                info!(muster.node.id = %node, jobs = jobs.len(), "the node has been cut off for so long that its replicas have stopped");
+                info!(
+                    muster.node.id = %node,
+                    jobs = jobs.len(),
+                    "the node has been cut off for so long that its replicas have stopped"
+                );
                 let body = Body::CutOff(CutOff { node, since, jobs });
                 ok_or_retry(self.driver.submit(None, body).await)?;
             }

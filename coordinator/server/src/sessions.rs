@@ -189,7 +189,9 @@ impl AgentService {
         info!(node.name = %hello.node_name, "agent connected");
         let ended = tokio::select! {
             Err(status) = self.ensure_registered(node, &hello) => Err(status),
-            ended = run_writer(context, node, &hello, &inbox, &outbound) => ended.map(|never| match never {}),
+            ended = run_writer(context, node, &hello, &inbox, &outbound) => {
+                ended.map(|never| match never {})
+            }
             ended = run_reader(context, node, inbound, &outbound) => ended,
             deposed = context.driver.deposed() => Err(status_of(&deposed)),
             status = wait_until_revoked(context, certificate) => Err(status),
@@ -212,7 +214,11 @@ impl AgentService {
         // A killed agent or a network failure is not an error of the coordinator.
         let ended = match ended {
             Err(status) if std::error::Error::source(&status).is_some() => {
-                info!(node.name = %hello.node_name, reason = %status.message(), "the agent's connection broke");
+                info!(
+                    node.name = %hello.node_name,
+                    reason = %status.message(),
+                    "the agent's connection broke"
+                );
                 return Ok(());
             }
             ended => ended,

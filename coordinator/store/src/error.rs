@@ -11,7 +11,11 @@ use crate::types::{ClusterId, Index, Position};
 #[derive(Debug, ThisError)]
 pub enum Error {
     /// The disk is full. Nothing was written: the log is unchanged, and retrying later is safe.
-    #[error("the disk of {} is full: {needed} bytes are needed and {free} are free; free some space there, and the member will continue", dir.display())]
+    #[error(
+        "the disk of {} is full: {needed} bytes are needed and {free} are free; free some space \
+         there, and the member will continue",
+        dir.display()
+    )]
     DiskFull {
         /// The directory on the full disk.
         dir: PathBuf,
@@ -24,7 +28,10 @@ pub enum Error {
     /// the dirty pages, so that a second fsync would succeed without writing anything (Rebello et
     /// al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020). So it is never
     /// repeated: the process must end, and reads the disk at its next start.
-    #[error("cannot make {} durable: {source}; check the disk, then start this member again", path.display())]
+    #[error(
+        "cannot make {} durable: {source}; check the disk, then start this member again",
+        path.display()
+    )]
     SyncFailed {
         /// The file that could not be synced.
         path: PathBuf,
@@ -45,7 +52,11 @@ pub enum Error {
         source: io::Error,
     },
     /// Another process uses the directory.
-    #[error("{} is in use by {}; stop it first, or use another directory for this member", dir.display(), holder(*pid))]
+    #[error(
+        "{} is in use by {}; stop it first, or use another directory for this member",
+        dir.display(),
+        holder(*pid)
+    )]
     Locked {
         /// The locked directory.
         dir: PathBuf,
@@ -53,7 +64,12 @@ pub enum Error {
         pid: Option<u32>,
     },
     /// The log is corrupt. Truncating it there would lose acknowledged entries.
-    #[error("the log is damaged: {} at byte {offset}: {what}. This is not a torn write from a crash. Do not delete single files: restore the directory from a backup, or, if the other members are healthy, remove this member, empty the directory and add it again", file.display())]
+    #[error(
+        "the log is damaged: {} at byte {offset}: {what}. This is not a torn write from a crash. \
+         Do not delete single files: restore the directory from a backup, or, if the other \
+         members are healthy, remove this member, empty the directory and add it again",
+        file.display()
+    )]
     Damaged {
         /// The damaged file.
         file: PathBuf,
@@ -63,7 +79,11 @@ pub enum Error {
         what: String,
     },
     /// Written by a newer version.
-    #[error("{} has format {found}, and this version reads up to {supported}: start it with the newer version of Muster that wrote it", file.display())]
+    #[error(
+        "{} has format {found}, and this version reads up to {supported}: start it with the newer \
+         version of Muster that wrote it",
+        file.display()
+    )]
     NewerFormat {
         /// The file with the newer format.
         file: PathBuf,
@@ -73,7 +93,10 @@ pub enum Error {
         supported: u32,
     },
     /// A file belongs to another cluster.
-    #[error("{} belongs to cluster {found}, and this member to {expected}: check its data directory", file.display())]
+    #[error(
+        "{} belongs to cluster {found}, and this member to {expected}: check its data directory",
+        file.display()
+    )]
     WrongCluster {
         /// The file of the other cluster.
         file: PathBuf,
@@ -83,13 +106,22 @@ pub enum Error {
         expected: ClusterId,
     },
     /// There are snapshots but no log.
-    #[error("{} has snapshots but no log: its files were deleted or moved. Restore them, or, if the other members are healthy, remove this member, empty the directory and add it again", dir.display())]
+    #[error(
+        "{} has snapshots but no log: its files were deleted or moved. Restore them, or, if the \
+         other members are healthy, remove this member, empty the directory and add it again",
+        dir.display()
+    )]
     LogMissing {
         /// The store's directory.
         dir: PathBuf,
     },
     /// No snapshot matches the log.
-    #[error("{} has no intact snapshot between entries {base} and {last}, the first and last of its log. Restore one from a backup, or, if the other members are healthy, remove this member, empty the directory and add it again", dir.display())]
+    #[error(
+        "{} has no intact snapshot between entries {base} and {last}, the first and last of its \
+         log. Restore one from a backup, or, if the other members are healthy, remove this \
+         member, empty the directory and add it again",
+        dir.display()
+    )]
     NoSnapshot {
         /// The store's directory.
         dir: PathBuf,

@@ -188,7 +188,12 @@ pub(super) fn node_page(view: View<'_>) -> Result {
     });
     let meter = records.nodes.get(&id).filter(|meter| meter.current(now).is_some());
     let gpus = meter.into_iter().flat_map(|meter| meter.gpus()).map(|gpu| {
-        json!({"index": gpu.index, "busy": gpu.percent, "memory": gpu.memory, "total": gpu.memory_total})
+        json!({
+            "index": gpu.index,
+            "busy": gpu.percent,
+            "memory": gpu.memory,
+            "total": gpu.memory_total,
+        })
     });
     let ranks: Vec<Value> = ranks.take(PAGE_ROWS).collect();
     let gpus: Vec<Value> = gpus.collect();

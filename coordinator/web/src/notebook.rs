@@ -36,7 +36,11 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "user": object.owner,
         "created": object.created,
         "phase": status["phase"].as_str().unwrap_or("Starting"),
-        "detail": status["message"].as_str().and_then(|text| text.lines().next()).map(truncate_text),
+        "detail": status["message"]
+
+            .as_str()
+            .and_then(|text| text.lines().next())
+            .map(truncate_text),
         "isStopped": is_stopped(&notebook),
         "node": status["node"],
         "image": container["image"],

@@ -12,7 +12,11 @@ impl View<'_> {
     /// Renders the page as an object of sections. A missing or forbidden page is rendered as a
     /// `problem` section, because that can change while the page is open.
     pub(super) fn render(self) -> Value {
-        let mut view = self.page().unwrap_or_else(|status| json!({"problem": {"code": status.code(), "message": truncate_text(&status.message)}}));
+        let mut view = self.page().unwrap_or_else(|status| {
+            json!({
+                "problem": {"code": status.code(), "message": truncate_text(&status.message)},
+            })
+        });
         view["user"] = json!({
             "name": (*self.caller != Caller::Owner).then(|| user(self.caller)),
             "seesNodes": is_allowed(self.caller, "list", "Node", None),

@@ -69,7 +69,8 @@ impl WebProxy {
         let notebook_listener = NotebookProxy::bind().await?;
         let notebook_port = notebook_listener.local_addr()?.port();
         let proxy = Arc::new(self);
-        let handler = move |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request| async move {
+        let handler = move |from: ConnectInfo<SocketAddr>, request: Request| async move {
+            let ConnectInfo(from) = from;
             let response =
                 site::serve(&proxy.guard, from, request, |request| proxy.forward(request)).await;
             notebook::with_port(response, Some(notebook_port))

@@ -58,7 +58,9 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "detail": messages.next().map(truncate_text),
         "url": status.url,
         "traffic": view.traffic.total(key, faces_clients(key, &status)),
-        "runtime": status.serving_runtime_name.as_ref().or(status.cluster_serving_runtime_name.as_ref()),
+        "runtime": status.serving_runtime_name
+            .as_ref()
+            .or(status.cluster_serving_runtime_name.as_ref()),
         "replicas": revisions().map(|revision| revision.replicas).sum::<u32>(),
         "ready": revisions().map(|revision| revision.ready_replicas).sum::<u32>(),
         "verbs": Subject::of_object(key)?.verbs(view.caller),

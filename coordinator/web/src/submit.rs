@@ -236,7 +236,12 @@ pub(super) async fn manifest(context: &RestContext, caller: &Caller, query: &Que
         }
     }
 
-    let new = json!({"apiVersion": old["apiVersion"], "kind": old["kind"], "metadata": metadata, "spec": old["spec"]});
+    let new = json!({
+        "apiVersion": old["apiVersion"],
+        "kind": old["kind"],
+        "metadata": metadata,
+        "spec": old["spec"],
+    });
     let text =
         serde_saphyr::to_string(&new).map_err(|error| ApiStatus::bad_request(error.to_string()))?;
     Ok(json!({"text": text}))

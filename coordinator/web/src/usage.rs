@@ -68,7 +68,10 @@ pub(super) fn page(view: View<'_>) -> Value {
             "hours": hours(millis(&group.total)),
             "attempts": group.total.attempts,
             "meanWait": group.total.wait_millis.checked_div(group.total.attempts),
-            "values": periods.iter().map(|start| hours(millis_in(group, start))).collect::<Vec<_>>(),
+            "values": periods
+                .iter()
+                .map(|start| hours(millis_in(group, start)))
+                .collect::<Vec<_>>(),
         })
     });
 

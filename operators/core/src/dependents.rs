@@ -136,7 +136,10 @@ impl Plan {
                 let object = json!({
                     "apiVersion": "v1",
                     "kind": "PersistentVolumeClaim",
-                    "metadata": {"labels": metadata["labels"], "annotations": metadata["annotations"]},
+                    "metadata": {
+                        "labels": metadata["labels"],
+                        "annotations": metadata["annotations"],
+                    },
                     "spec": template["spec"],
                 });
                 let name = format!("{name}-{}", self.job.name);

@@ -125,7 +125,12 @@ impl Plan {
             (1..self.gang.size()).map(|rank| self.pod_name(Rank(rank))).collect();
         let rules = json!([
             {"apiGroups": [""], "resources": ["pods"], "verbs": ["get"], "resourceNames": workers},
-            {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["get", "create"], "resourceNames": workers},
+            {
+                "apiGroups": [""],
+                "resources": ["pods/exec"],
+                "verbs": ["get", "create"],
+                "resourceNames": workers,
+            },
         ]);
         let account = self.own_account().unwrap_or(&name);
         let subjects =
@@ -225,7 +230,11 @@ impl Plan {
                     "name": "kubectl-delivery",
                     "image": self.settings.kubectl_image,
                     "imagePullPolicy": "IfNotPresent",
-                    "command": ["sh", "-c", format!("cp \"$(command -v kubectl)\" {KUBECTL_FOLDER}/")],
+                    "command": [
+                        "sh",
+                        "-c",
+                        format!("cp \"$(command -v kubectl)\" {KUBECTL_FOLDER}/"),
+                    ],
                     "volumeMounts": [{"name": "mpi-job-kubectl", "mountPath": KUBECTL_FOLDER}],
                     "resources": {"requests": resources, "limits": resources},
                     "securityContext": spec["containers"][main]["securityContext"],

@@ -83,7 +83,10 @@ impl Report<'_> {
 
         let view = JobView {
             key: &key,
-            manifest: &json!({"apiVersion": job.manifest["apiVersion"], "kind": job.manifest["kind"]}),
+            manifest: &json!({
+                "apiVersion": job.manifest["apiVersion"],
+                "kind": job.manifest["kind"],
+            }),
             uid: &job.uid,
             created: Timestamp::default(),
             deleting: None,

@@ -239,8 +239,9 @@ impl Cache {
             }
             Change::Applied(node) => self.set_node(name_of(&node), NodeFault::read(&node)),
             Change::Deleted(node) => {
-                self.nodes.retain(|_, fault| {
-                    !matches!(fault, NodeFault::Deleted { at } if now.since(*at) > DELETED_NODE_RETENTION)
+                self.nodes.retain(|_, fault| match fault {
+                    NodeFault::Deleted { at } => now.since(*at) <= DELETED_NODE_RETENTION,
+                    _ => true,
                 });
                 self.set_node(name_of(&node), Some(NodeFault::Deleted { at: now }));
             }

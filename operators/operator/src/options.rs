@@ -29,22 +29,53 @@ pub(crate) struct Options {
     #[arg(long, value_name = "IMAGE", default_value_t = Settings::default().kubectl_image)]
     mpi_kubectl_delivery_image: String,
     /// The DNS domain of the cluster.
-    #[arg(long, value_name = "DOMAIN", default_value_t = Settings::default().cluster_domain, value_parser = subdomain)]
+    #[arg(
+        long,
+        value_name = "DOMAIN",
+        default_value_t = Settings::default().cluster_domain,
+        value_parser = subdomain,
+    )]
     cluster_domain: String,
     /// The grace period of the pods of a failed gang, unless their template names one.
-    #[arg(long, value_name = "SECONDS", default_value_t = Settings::default().restart_grace_seconds, value_parser = value_parser!(u32).range(1..))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = Settings::default().restart_grace_seconds,
+        value_parser = value_parser!(u32).range(1..),
+    )]
     restart_grace_seconds: u32,
     /// How long a gang that does not fit may keep other gangs waiting.
-    #[arg(long, value_name = "SECONDS", default_value_t = Settings::default().placement_timeout.0 / 1000, value_parser = value_parser!(u64).range(1..))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = Settings::default().placement_timeout.0 / 1000,
+        value_parser = value_parser!(u64).range(1..),
+    )]
     placement_timeout_seconds: u64,
     /// How long a node may be not ready before its ranks count as lost.
-    #[arg(long, value_name = "SECONDS", default_value_t = Settings::default().node_timeout.0 / 1000)]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = Settings::default().node_timeout.0 / 1000,
+    )]
     node_timeout_seconds: u64,
     /// How many requests one job may have in flight. All jobs together may have twice as many.
-    #[arg(long, value_name = "COUNT", default_value_t = 32, value_parser = value_parser!(u16).range(1..=1024))]
+    #[arg(
+        long,
+        value_name = "COUNT",
+        default_value_t = 32,
+        value_parser = value_parser!(u16).range(1..=1024),
+    )]
     pub(crate) max_requests: u16,
     /// Act only while holding a Lease, so that several operators can run.
-    #[arg(long, value_name = "BOOL", default_value_t = true, default_missing_value = "true", num_args = 0..=1, action = ArgAction::Set)]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        default_value_t = true,
+        default_missing_value = "true",
+        num_args = 0..=1,
+        action = ArgAction::Set,
+    )]
     pub(crate) leader_elect: bool,
     /// The namespace of the Lease [default: the operator's own].
     #[arg(long, value_name = "NAMESPACE", value_parser = namespace)]
@@ -53,7 +84,12 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAME", default_value = "muster-operator", value_parser = subdomain)]
     pub(crate) leader_election_id: String,
     /// How long a standby waits for a silent leader.
-    #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = value_parser!(u32).range(1..=3600))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 15,
+        value_parser = value_parser!(u32).range(1..=3600),
+    )]
     pub(crate) lease_seconds: u32,
     /// Where to serve /metrics. `:8080` is all interfaces, and `0` is nowhere.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080")]

@@ -183,7 +183,11 @@ async fn runtime(controller: &Controller<'_>, job: &Job) -> Result<Option<Value>
     let metadata = &found["metadata"];
     let runtime = json!({
         "kind": found["kind"],
-        "metadata": {"name": metadata["name"], "namespace": metadata["namespace"], "labels": metadata["labels"]},
+        "metadata": {
+            "name": metadata["name"],
+            "namespace": metadata["namespace"],
+            "labels": metadata["labels"],
+        },
         "spec": found["spec"],
     });
     let snapshot = json!({

@@ -26,7 +26,10 @@ pub(crate) fn generate() -> Result<Value, Unspecified> {
         private.as_ref().chunks(PEM_LINE_BYTES).map(|line| STANDARD.encode(line)).collect();
     let label = "PRIVATE KEY";
     Ok(json!({
-        "ssh-privatekey": format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")),
+        "ssh-privatekey": format!(
+            "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+            lines.join("\n"),
+        ),
         "ssh-publickey": format!("{KEY_TYPE} {}\n", STANDARD.encode(public)),
     }))
 }

@@ -20,7 +20,9 @@ pub enum Error {
     /// Files that cannot be read.
     #[error(
         "{} cannot be read; change {}, or name {} in .musterignore",
-        .0.join(", "), if .0.len() == 1 { "its mode" } else { "their modes" }, if .0.len() == 1 { "it" } else { "them" }
+        .0.join(", "),
+        if .0.len() == 1 { "its mode" } else { "their modes" },
+        if .0.len() == 1 { "it" } else { "them" }
     )]
     Unreadable(Vec<String>),
     /// The folder exceeds a limit.

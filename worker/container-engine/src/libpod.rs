@@ -41,14 +41,25 @@ fn spec(container: &NewContainer, body: ContainerCreateBody) -> Value {
     let environment: BTreeMap<_, _> = container.environment.iter().cloned().collect();
     let binds = container.binds.iter().map(|bind| {
         let mode = if bind.read_only { "ro" } else { "rw" };
-        json!({"type": "bind", "source": bind.source, "destination": bind.target, "options": ["rbind", mode]})
+        json!({
+            "type": "bind",
+            "source": bind.source,
+            "destination": bind.target,
+            "options": ["rbind", mode],
+        })
     });
     let memory = host.tmpfs.iter().flatten().map(|(path, options)| {
         let options: Vec<&str> = options.split(',').collect();
         json!({"type": "tmpfs", "source": "tmpfs", "destination": path, "options": options})
     });
 
-    let limit = |limit: &ResourcesUlimits| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard});
+    let limit = |limit: &ResourcesUlimits| {
+        json!({
+            "type": limit.name,
+            "soft": limit.soft,
+            "hard": limit.hard,
+        })
+    };
     json!({
         "name": container.name,
         "image": container.image,

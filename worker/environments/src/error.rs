@@ -99,13 +99,19 @@ pub enum Error {
         users: Vec<ProcessId>,
     },
     /// An environment was removed before its user could register.
-    #[error("environment {} was removed before it could be used; the next start builds it again", path.display())]
+    #[error(
+        "environment {} was removed before it could be used; the next start builds it again",
+        path.display()
+    )]
     Gone { path: PathBuf },
     /// No environment has this key.
     #[error("there is no environment {key:?}; muster env list shows those that are there")]
     Unknown { key: String },
     /// The key prefix matches more than one environment.
-    #[error("{key:?} matches more than one environment: {}; give more of the key", matches.join(", "))]
+    #[error(
+        "{key:?} matches more than one environment: {}; give more of the key",
+        matches.join(", ")
+    )]
     Ambiguous {
         key: String,
         /// The names of the matching environments.

@@ -20,10 +20,23 @@ pub enum Error {
     #[error("{registry} has no image {image}; check its name and tag")]
     Unknown { image: String, registry: String },
     /// The registry denies access to the image.
-    #[error("{registry} refuses {image}{} {}", reason.as_ref().map(|reason| format!(" ({reason:?})")).unwrap_or_default(), if *has_login { "to the login that was given; check the login and what it may read" } else { "without a login; check the image's name, or log in (docker login, podman login, imagePullSecrets)" })]
+    #[error(
+        "{registry} refuses {image}{} {}",
+        reason.as_ref().map(|reason| format!(" ({reason:?})")).unwrap_or_default(),
+        if *has_login {
+            "to the login that was given; check the login and what it may read"
+        } else {
+            "without a login; check the image's name, or log in (docker login, podman login, \
+             imagePullSecrets)"
+        }
+    )]
     Login { image: String, registry: String, has_login: bool, reason: Option<String> },
     /// The image is not available for this machine's architecture.
-    #[error("{image} is not made for {wanted} but for {}; use an image for {wanted}, or nodes of another architecture", found.join(", "))]
+    #[error(
+        "{image} is not made for {wanted} but for {}; use an image for {wanted}, or nodes of \
+         another architecture",
+        found.join(", ")
+    )]
     Architecture {
         image: String,
         /// This machine's architecture.
@@ -47,7 +60,13 @@ pub enum Error {
         problem: String,
     },
     /// The manifest shows that the image would not fit on the disk.
-    #[error("{image} needs about {} MB and {} has {} MB free; free some space, use a smaller image, or choose another folder", needed / 1_000_000, folder.display(), free / 1_000_000)]
+    #[error(
+        "{image} needs about {} MB and {} has {} MB free; free some space, use a smaller image, \
+         or choose another folder",
+        needed / 1_000_000,
+        folder.display(),
+        free / 1_000_000
+    )]
     TooLarge {
         image: String,
         /// The store's root directory.
@@ -69,7 +88,8 @@ pub enum Error {
     },
     /// The registry does not respond, or its response is invalid.
     #[error(
-        "{}; check its name, the network and proxy of this machine, or try again later", self.summary()
+        "{}; check its name, the network and proxy of this machine, or try again later",
+        self.summary()
     )]
     Unreachable { registry: String, problem: String },
     /// The registry's certificate is not trusted.
@@ -79,10 +99,16 @@ pub enum Error {
     )]
     Certificate { registry: String, problem: String },
     /// A certificate authority file contains no certificate.
-    #[error("{} holds no certificate in PEM format; correct the file, or do not specify it", file.display())]
+    #[error(
+        "{} holds no certificate in PEM format; correct the file, or do not specify it",
+        file.display()
+    )]
     Authority { file: PathBuf },
     /// A file or directory does not contain a usable image.
-    #[error("{} holds no image that can be used: {problem}; write one with docker save or podman save", path.display())]
+    #[error(
+        "{} holds no image that can be used: {problem}; write one with docker save or podman save",
+        path.display()
+    )]
     Archive { path: PathBuf, problem: String },
     /// The caller cancelled the pull.
     #[error("the image pull was cancelled")]

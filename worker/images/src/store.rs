@@ -328,7 +328,8 @@ impl Store {
                 biased;
                 result = &mut locked => break result,
                 _ = ticks.tick() => {
-                    let downloaded = fs::metadata(&part).map_or(reported_bytes, |part| part.len().max(reported_bytes));
+                    let downloaded = fs::metadata(&part)
+                        .map_or(reported_bytes, |part| part.len().max(reported_bytes));
                     progress.send_modify(|progress| progress.done += downloaded - reported_bytes);
                     reported_bytes = downloaded;
                 }

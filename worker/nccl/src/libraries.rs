@@ -45,7 +45,11 @@ pub enum LoadError {
     /// The toolkit's stub of the driver fails in this way.
     #[error("{} does not report its version (error {code})", path.display())]
     NoVersion { path: PathBuf, code: c_int },
-    #[error("{} is NCCL {}, but {MIN_NCCL_VERSION} or later is needed", .0.path.display(), .0.version)]
+    #[error(
+        "{} is NCCL {}, but {MIN_NCCL_VERSION} or later is needed",
+        .0.path.display(),
+        .0.version
+    )]
     TooOld(Library),
 }
 

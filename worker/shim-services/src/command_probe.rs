@@ -18,7 +18,10 @@ pub(crate) enum Error {
     Connect(Failure),
     #[error(transparent)]
     Command(#[from] CommandError),
-    #[error("exit code {code}{}", .last_line.as_ref().map(|line| format!(": {line}")).unwrap_or_default())]
+    #[error(
+        "exit code {code}{}",
+        .last_line.as_ref().map(|line| format!(": {line}")).unwrap_or_default()
+    )]
     Exited { code: i64, last_line: Option<String> },
     #[error("{}", PROBE_TIMEOUT_MESSAGE)]
     Timeout,

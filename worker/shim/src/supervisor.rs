@@ -399,7 +399,8 @@ impl Supervisor {
             Order::Training(order) => {
                 // The watcher's node may have left the gang. The leader ignores its reports from
                 // now on.
-                if matches!(order.recovery, Some(Recovery::Adopt { attempt, .. }) if attempt != self.launch.spec.fence.attempt)
+                if let Some(Recovery::Adopt { attempt, .. }) = order.recovery
+                    && attempt != self.launch.spec.fence.attempt
                 {
                     self.watch = None;
                 }

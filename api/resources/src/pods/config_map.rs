@@ -26,7 +26,8 @@ impl Definition for ConfigMap {
     }
 
     fn columns(&self) -> &'static [Column] {
-        const { &[Column::NAME, Column::integer("Data", |map, _| entries::count(map)), Column::AGE] }
+        const DATA: Column = Column::integer("Data", |map, _| entries::count(map));
+        const { &[Column::NAME, DATA, Column::AGE] }
     }
 
     fn fields(&self) -> &'static [Field] {

@@ -42,7 +42,11 @@ impl Team {
     pub fn manifests(&self) -> Vec<Value> {
         let local_name = self.local_name.as_deref().unwrap_or(DEFAULT_QUEUE);
         vec![
-            json!({"apiVersion": API_VERSION, "kind": "ResourceFlavor", "metadata": {"name": FLAVOR}}),
+            json!({
+                "apiVersion": API_VERSION,
+                "kind": "ResourceFlavor",
+                "metadata": {"name": FLAVOR},
+            }),
             self.cluster_queue(),
             json!({
                 "apiVersion": API_VERSION,
@@ -59,7 +63,10 @@ impl Team {
             "kind": "ClusterQueue",
             "metadata": {"name": self.name},
             // Only admins create LocalQueues, so these decide which namespaces have access.
-            "spec": {"namespaceSelector": {}, "preemption": {"withinClusterQueue": "LowerPriority"}},
+            "spec": {
+                "namespaceSelector": {},
+                "preemption": {"withinClusterQueue": "LowerPriority"},
+            },
         });
         if !self.annotations.is_empty() {
             queue["metadata"]["annotations"] = json!(self.annotations);

@@ -19,7 +19,13 @@ fn examples() -> Vec<Value> {
         for role in roles.values_mut() {
             role["template"] = json!({
                 "metadata": {"labels": {"team": "a"}, "annotations": {"note": "b"}},
-                "spec": {"containers": [{"name": container, "image": "python:3.12", "command": ["torchrun", "train.py"]}]},
+                "spec": {
+                    "containers": [{
+                        "name": container,
+                        "image": "python:3.12",
+                        "command": ["torchrun", "train.py"],
+                    }],
+                },
             });
         }
         spec.entry("runPolicy").or_insert(json!({

@@ -23,7 +23,12 @@ impl Results {
 
     pub(super) fn json(&self) -> Value {
         let trials = self.trials.iter().map(|trial| {
-            json!({"trial": trial.name, "state": trial.state, "parameters": trial.values, "metrics": trial.metrics})
+            json!({
+                "trial": trial.name,
+                "state": trial.state,
+                "parameters": trial.values,
+                "metrics": trial.metrics,
+            })
         });
         trials.collect()
     }

@@ -6,7 +6,9 @@ use std::fmt::Write as _;
 use super::drawing;
 use super::results::Results;
 
-const STYLE: &str = "body{font:15px system-ui,sans-serif;max-width:880px;margin:24px auto;padding:0 12px;color:#222}h1{font-size:22px}h2{font-size:16px;margin:28px 0 4px}svg{max-width:100%;height:auto}.slices \
+const STYLE: &str = "body{font:15px system-ui,sans-serif;max-width:880px;margin:24px auto;\
+    padding:0 12px;color:#222}h1{font-size:22px}h2{font-size:16px;margin:28px 0 4px}\
+    svg{max-width:100%;height:auto}.slices \
     svg{max-width:49%}";
 
 pub(super) fn render(results: &Results) -> Result<String, Box<dyn Error + Send + Sync>> {

@@ -23,7 +23,13 @@ pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, 
     })?;
     match args.output.output {
         format @ (Format::Json | Format::Yaml) => {
-            let report = json!({"nodes": nodes, "passed": bandwidth.is_some(), "bandwidth": bandwidth, "bad": bad, "findings": findings});
+            let report = json!({
+                "nodes": nodes,
+                "passed": bandwidth.is_some(),
+                "bandwidth": bandwidth,
+                "bad": bad,
+                "findings": findings,
+            });
             print_value(&report, format)?;
         }
         Format::Name => bad.iter().for_each(line),

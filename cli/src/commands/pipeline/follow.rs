@@ -117,7 +117,11 @@ fn report_outcome(
             };
             let tasks: Vec<Value> = last.tasks.iter().map(task).collect();
             let value = json!({
-                "run": run, "state": last.state, "error": last.error, "outputs": outputs, "tasks": tasks,
+                "run": run,
+                "state": last.state,
+                "error": last.error,
+                "outputs": outputs,
+                "tasks": tasks,
             });
             print_value(&value, format)?;
         }

@@ -89,7 +89,10 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
                 "spec": {
                     "restartPolicy": "OnFailure",
                     "containers": [container],
-                    "volumes": [{"name": "data", "hostPath": {"path": folder, "type": "DirectoryOrCreate"}}],
+                    "volumes": [{
+                        "name": "data",
+                        "hostPath": {"path": folder, "type": "DirectoryOrCreate"},
+                    }],
                 },
             },
         },

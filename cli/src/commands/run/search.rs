@@ -134,7 +134,9 @@ impl SearchSpec {
             "parameters": self.parameters.iter().map(Parameter::manifest).collect::<Value>(),
             "trialTemplate": {
                 "primaryContainerName": primary,
-                "trialParameters": names.map(|name| json!({"name": name, "reference": name})).collect::<Value>(),
+                "trialParameters": names
+                    .map(|name| json!({"name": name, "reference": name}))
+                    .collect::<Value>(),
                 "trialSpec": job,
             },
         });

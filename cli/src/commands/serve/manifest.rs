@@ -109,7 +109,12 @@ impl<'a> Service<'a> {
             metadata["annotations"] = json!({"serving.kserve.io/storageSecretName": secret});
         }
 
-        json!({"apiVersion": API_VERSION, "kind": SERVICE_KIND, "metadata": metadata, "spec": {"predictor": predictor}})
+        json!({
+            "apiVersion": API_VERSION,
+            "kind": SERVICE_KIND,
+            "metadata": metadata,
+            "spec": {"predictor": predictor},
+        })
     }
 
     /// Returns the Secret for the shell's variables, if any were named.
@@ -117,11 +122,19 @@ impl<'a> Service<'a> {
         let mut metadata =
             json!({"name": self.secret.as_ref().filter(|_| !self.variables.is_empty())?});
         if let Some(uid) = service_uid {
-            metadata["ownerReferences"] = json!([{"apiVersion": API_VERSION, "kind": SERVICE_KIND, "name": self.name, "uid": uid}]);
+            metadata["ownerReferences"] = json!([{
+                "apiVersion": API_VERSION,
+                "kind": SERVICE_KIND,
+                "name": self.name,
+                "uid": uid,
+            }]);
         }
-        Some(
-            json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": self.variables}),
-        )
+        Some(json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": metadata,
+            "stringData": self.variables,
+        }))
     }
 }
 

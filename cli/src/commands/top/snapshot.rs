@@ -179,7 +179,13 @@ impl Snapshot {
                 "usage": node.used.as_ref().map(ResourceUsage::to_json),
             })
         };
-        let rank = |rank: &Rank| json!({"name": rank.name, "node": rank.node, "usage": rank.used.to_json()});
+        let rank = |rank: &Rank| {
+            json!({
+                "name": rank.name,
+                "node": rank.node,
+                "usage": rank.used.to_json(),
+            })
+        };
         let job = |job: &Job| {
             json!({
                 "kind": job.job.kind,

@@ -150,7 +150,10 @@ fn socket_holder(inode: u64) -> io::Result<Option<u32>> {
 /// fork server.
 fn is_confined(pid: u32) -> bool {
     let pid_namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid"));
-    let is_same_namespace = matches!((pid_namespace(&pid.to_string()), pid_namespace("self")), (Ok(other), Ok(own)) if other == own);
+    let is_same_namespace = match (pid_namespace(&pid.to_string()), pid_namespace("self")) {
+        (Ok(other), Ok(own)) => other == own,
+        _ => false,
+    };
     if !is_same_namespace {
         return true;
     }

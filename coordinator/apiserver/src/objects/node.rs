@@ -44,7 +44,8 @@ pub fn node_object(state: &State, id: NodeId) -> Option<Value> {
             "reserved": quantities(&reserved),
             "free": quantities(&node.capacity.saturating_sub(&reserved)),
             "replicas": state.replicas_on(id)
-                .filter(|replica| state.replica(*replica).is_some_and(|replica| replica.holds_resources))
+                .filter_map(|replica| state.replica(replica))
+                .filter(|replica| replica.holds_resources)
                 .count(),
             "conditions": [{
                 "type": "Ready",

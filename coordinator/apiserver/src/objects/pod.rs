@@ -105,7 +105,10 @@ fn pending_pod(
 
     // Report a missing reference as the kubelet does. A missing claim is the exception: Kubernetes
     // does not schedule such a pod either.
-    let is_missing_claim = |lack: &MissingRef| matches!(lack, MissingRef::Object { source, .. } if source.kind == SourceKind::PersistentVolumeClaim);
+    let is_missing_claim = |lack: &MissingRef| match lack {
+        MissingRef::Object { source, .. } => source.kind == SourceKind::PersistentVolumeClaim,
+        _ => false,
+    };
     let statuses = match wait {
         Wait::MissingRefs { missing_refs: lacks } if !lacks.iter().all(is_missing_claim) => {
             let main = job.gang.role(role).pod.main_container();
@@ -134,7 +137,10 @@ fn pending_pod(
             "conditions": [{
                 "type": "PodScheduled",
                 "status": "False",
-                "reason": if matches!(wait, Wait::Gated { .. }) { "SchedulingGated" } else { "Unschedulable" },
+                "reason": match wait {
+                    Wait::Gated { .. } => "SchedulingGated",
+                    _ => "Unschedulable",
+                },
                 "message": message,
                 "lastTransitionTime": rfc3339(job.created),
             }],

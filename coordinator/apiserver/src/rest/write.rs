@@ -391,7 +391,12 @@ async fn explain_replica_error(
     error: &WriteError,
     operation: &str,
 ) -> Result<Option<ApiStatus>, ApiStatus> {
-    let is_missing = matches!(error, WriteError::Refused(refusals) if refusals.values().all(|refusal| matches!(refusal, Refusal::NotFound)));
+    let is_missing = match error {
+        WriteError::Refused(refusals) => {
+            refusals.values().all(|refusal| matches!(refusal, Refusal::NotFound))
+        }
+        _ => false,
+    };
     if !is_missing || request.target.source() != Source::Pods {
         return Ok(None);
     }

@@ -20,7 +20,10 @@ pub(super) enum StartError {
     ServiceRefused(String),
     #[error("{}", join(.0))]
     InvalidSearch(Vec<Problem>),
-    #[error("{algorithm} cannot learn from {experiment}, named in {LEARN_FROM}; use one of {}", LEARNING_ALGORITHMS.join(", "))]
+    #[error(
+        "{algorithm} cannot learn from {experiment}, named in {LEARN_FROM}; use one of {}",
+        LEARNING_ALGORITHMS.join(", ")
+    )]
     CannotLearn { algorithm: String, experiment: String },
     #[error("the experiment {name}, named in {LEARN_FROM}, does not exist")]
     MissingExperiment { name: String },

@@ -45,7 +45,10 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
     let manifest = json!({
         "apiVersion": "v1",
         "kind": "Namespace",
-        "metadata": {"name": namespace, "labels": {"app.kubernetes.io/part-of": "kubeflow-profile"}},
+        "metadata": {
+            "name": namespace,
+            "labels": {"app.kubernetes.io/part-of": "kubeflow-profile"},
+        },
     });
 
     let mut parts = vec![
@@ -73,7 +76,10 @@ pub(super) fn of_team(namespace: &Namespace, spec: &Value, is_adopted: bool) -> 
     let gpus = limits.get(TEAM_GPUS).and_then(count);
     limits.retain(|name, _| name != TEAM_GPUS && is_quota_key(name));
     let quota = json!({
-        "apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": QUOTA}, "spec": {"hard": limits},
+        "apiVersion": "v1",
+        "kind": "ResourceQuota",
+        "metadata": {"name": QUOTA},
+        "spec": {"hard": limits},
     });
     parts.push(Part::owned(quota, &["spec"]));
     parts.extend(gpus.into_iter().flat_map(|gpus| queue(namespace, gpus)));

@@ -170,7 +170,8 @@ impl Logs {
             tokio::select! {
                 _ = watcher.take(), if !is_finished => {}
                 Some(LogEnd { key, broken }) = ended.recv() => {
-                    let broken = broken.map(|sent| LogState::Broken(sent, Instant::now() + RETRY_INTERVAL));
+                    let retry_at = Instant::now() + RETRY_INTERVAL;
+                    let broken = broken.map(|sent| LogState::Broken(sent, retry_at));
                     self.states.insert(key, broken.unwrap_or(LogState::Done));
                 }
                 () = sleep_until(next_retry) => {}

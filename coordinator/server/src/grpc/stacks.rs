@@ -74,5 +74,8 @@ fn stacks_json(state: &State, job: JobId, answers: &BTreeMap<NodeId, answer::Wha
         let ranks: Value = group.named.iter().map(owner).collect();
         json!({"count": group.count, "ranks": ranks, "frames": group.frames})
     };
-    json!({"groups": groups.0.iter().take(MAX_STACK_GROUPS).map(group).collect::<Value>(), "missing": missing})
+    json!({
+        "groups": groups.0.iter().take(MAX_STACK_GROUPS).map(group).collect::<Value>(),
+        "missing": missing,
+    })
 }

@@ -102,7 +102,10 @@ fn training_reply(state: &State, job: JobId) -> wire::TrainingReply {
     let report = json!({
         "folder": training.settings.folder,
         "upload": training.settings.upload,
-        "checkpoints": training.kept.iter().map(|kept| checkpoint_json(kept, &training)).collect::<Value>(),
+        "checkpoints": training.kept
+            .iter()
+            .map(|kept| checkpoint_json(kept, &training))
+            .collect::<Value>(),
         "latest": training.latest().map(|latest| latest.id.to_string()),
         "lastAborted": aborted,
         "requested": training.requested,
@@ -111,7 +114,10 @@ fn training_reply(state: &State, job: JobId) -> wire::TrainingReply {
         "goodput": seconds(productive) / seconds(held.max(Millis(1))),
         "productiveSeconds": seconds(productive),
         "heldSeconds": seconds(held),
-        "generations": timeline.spans.iter().map(|span| generation_json(span, now)).collect::<Value>(),
+        "generations": timeline.spans
+            .iter()
+            .map(|span| generation_json(span, now))
+            .collect::<Value>(),
     });
     wire::TrainingReply { json: report.to_string().into_bytes() }
 }

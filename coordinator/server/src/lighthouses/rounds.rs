@@ -49,7 +49,11 @@ impl Rounds {
             tokio::select! {
                 // Drain reports first, so that a shim with a queued report does not time out.
                 biased;
-                count = inbox.recv_many(&mut inputs, super::CHANNEL_CAPACITY) => if count == 0 { break },
+                count = inbox.recv_many(&mut inputs, super::CHANNEL_CAPACITY) => {
+                    if count == 0 {
+                        break;
+                    }
+                }
                 _ = tick.tick() => {}
             }
             let now = started.elapsed().into();

@@ -86,7 +86,9 @@ impl wire::peers_server::Peers for PeerService {
         loop {
             let batch = tokio::select! {
                 batch = inbound.message() => batch?,
-                () = self.context.driver_stopped.cancelled() => return Err(status_of(&DriverError::Stopping)),
+                () = self.context.driver_stopped.cancelled() => {
+                    return Err(status_of(&DriverError::Stopping));
+                }
             };
             let Some(batch) = batch else { return Ok(Response::new(wire::DeliverReply {})) };
             self.context.disk_status.record(hello.from, batch.disk_full);
@@ -108,7 +110,9 @@ impl wire::peers_server::Peers for PeerService {
         };
         let message = tokio::select! {
             message = snapshot::receive(head, pieces, self.context.snapshots.clone()) => message?,
-            () = self.context.driver_stopped.cancelled() => return Err(status_of(&DriverError::Stopping)),
+            () = self.context.driver_stopped.cancelled() => {
+                return Err(status_of(&DriverError::Stopping));
+            }
         };
         self.context
             .inbox

@@ -198,7 +198,12 @@ impl Reader {
 
         if bytes > 0 {
             let cut = TornWrite { file: segment.path.clone(), offset, bytes };
-            warn!(file = %cut.file.display(), offset, bytes, "removed a torn write from the end of the log");
+            warn!(
+                file = %cut.file.display(),
+                offset,
+                bytes,
+                "removed a torn write from the end of the log"
+            );
             self.cut = Some(cut);
         }
 

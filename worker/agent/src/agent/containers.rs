@@ -167,7 +167,9 @@ impl Containers {
 
             tokio::select! {
                 found = found => found,
-                () = request.cancelled() => Err(Failure::transient("the pull was cancelled".to_owned())),
+                () = request.cancelled() => {
+                    Err(Failure::transient("the pull was cancelled".to_owned()))
+                }
             }
         });
 

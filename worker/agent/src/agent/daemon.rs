@@ -160,7 +160,8 @@ impl Agent {
                         let lease = self.lease;
                         self.handle_link_event(event).await;
                         if self.lease != lease {
-                            heartbeat = tokio::time::interval_at(Instant::now(), self.heartbeat_interval());
+                            let interval = self.heartbeat_interval();
+                            heartbeat = tokio::time::interval_at(Instant::now(), interval);
                             heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
                         }
                     }

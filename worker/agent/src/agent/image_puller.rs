@@ -335,7 +335,8 @@ fn pull_with_progress(
                 pulled = &mut pulled => return pulled,
                 () = &mut cancelled => return Err(Error::Cancelled),
                 _ = ticks.tick() => {
-                    let Progress { done, total, retry_reason: trouble } = latest_progress.borrow().clone();
+                    let Progress { done, total, retry_reason: trouble } =
+                        latest_progress.borrow().clone();
                     report_progress(match trouble {
                         Some(trouble) => format!("fetching image {source}: {trouble}"),
                         None if total > 0 => {

@@ -295,8 +295,9 @@ impl Tunnels {
 
 /// Copies bytes in both directions until both have ended, either fails, or the member falls silent.
 async fn relay(mut replica: Stream, mut member: Stream, mut silence: watch::Receiver<()>) {
+    let copy = copy_bidirectional_with_sizes(&mut replica, &mut member, BUFFER_BYTES, BUFFER_BYTES);
     tokio::select! {
-        _ = copy_bidirectional_with_sizes(&mut replica, &mut member, BUFFER_BYTES, BUFFER_BYTES) => {}
+        _ = copy => {}
         Ok(()) = silence.changed() => {}
     }
 }

@@ -142,7 +142,9 @@ pub(super) fn run() -> io::Result<()> {
                 report(&Report::RetryReason(None))?;
                 report(&match result {
                     Ok(()) => Report::Done,
-                    Err(error) => Report::Failed { message: error.to_string(), class: error.class() },
+                    Err(error) => {
+                        Report::Failed { message: error.to_string(), class: error.class() }
+                    }
                 })
             }
         }

@@ -48,7 +48,9 @@ const MODULE_SOURCES: [(&str, &str); 19] = sources![
 
 /// The server of a notebook, which only a replica that runs it gets.
 const NOTEBOOK_PACKAGE: &str = "muster_notebook";
-const NOTEBOOK_SOURCES: [(&str, &str); 5] = sources!["muster_notebook": "__init__.py", "__main__.py", "_home.py", "_kernels.py", "_server.py"];
+const NOTEBOOK_SOURCES: [(&str, &str); 5] = sources![
+    "muster_notebook": "__init__.py", "__main__.py", "_home.py", "_kernels.py", "_server.py"
+];
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))

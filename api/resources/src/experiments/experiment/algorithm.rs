@@ -32,7 +32,10 @@ pub(super) fn check(
                 }
             }
             Err(problems) => {
-                let is_reported = |problem: &Problem| matches!(&problem.place, Place::Parameter(name) if invalid_parameters.contains(name));
+                let is_reported = |problem: &Problem| match &problem.place {
+                    Place::Parameter(name) => invalid_parameters.contains(name),
+                    _ => false,
+                };
                 let problems = problems.into_iter().filter(|problem| !is_reported(problem));
                 problems.for_each(|problem| report(spec, &algorithm, problem, findings));
             }

@@ -251,7 +251,7 @@ async fn relay(
     let mut stdin_consumed = 0;
     let exit = loop {
         let reply = tokio::select! {
-            output = outputs.next() => match output.and_then(Result::ok).and_then(|output| output.body) {
+            output = outputs.next() => match output.and_then(|output| output.ok()?.body) {
                 Some(Output::Stdout(bytes)) => {
                     received.stdout += bytes.len() as u64;
                     Some(channels::output(channels::STDOUT_CHANNEL, &bytes))

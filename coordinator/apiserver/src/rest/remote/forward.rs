@@ -257,7 +257,8 @@ async fn forward_over_channels(
                     Message::Close(_) => return,
                     _ => continue,
                 };
-                let port = bytes.first().and_then(|channel| open_ports.get(usize::from(channel / 2)));
+                let index = bytes.first().map(|channel| usize::from(channel / 2));
+                let port = index.and_then(|index| open_ports.get(index));
                 if let Some(Some(port)) = port {
                     let _ = port.send(Input::Data(bytes.slice(1..))).await;
                 }

@@ -282,7 +282,11 @@ impl Replica {
             }
 
             if self.is_overdue() {
-                warn!(replica = %self.key.0, fence = %self.key.1, "a shim does not stop its replica");
+                warn!(
+                    replica = %self.key.0,
+                    fence = %self.key.1,
+                    "a shim does not stop its replica"
+                );
                 break;
             }
 
@@ -298,7 +302,12 @@ impl Replica {
         let swept = sweep::sweep(&self.path, &shim.launch, was_stop_ordered).await;
         reap(shim.child).await;
         if let Some(text) = prepare::last_error(&self.path) {
-            warn!(replica = %self.key.0, fence = %self.key.1, last_error = %text, "a shim was lost");
+            warn!(
+                replica = %self.key.0,
+                fence = %self.key.1,
+                last_error = %text,
+                "a shim was lost"
+            );
         }
 
         if swept.leftovers {
@@ -373,7 +382,9 @@ impl Replica {
                     None => continue,
                 },
                 changed = self.orders.changed() => changed.ok()?,
-                () = sleep_until_deadline(sent_stop_deadline.map(|until| until + self.shared.config.stop_timeout)) => {
+                () = sleep_until_deadline(
+                    sent_stop_deadline.map(|until| until + self.shared.config.stop_timeout)
+                ) => {
                     return None;
                 }
             }
@@ -440,7 +451,11 @@ impl Replica {
         let path = self.path.clone();
         let removed = tokio::task::spawn_blocking(move || sweep::remove_directory(&path)).await;
         if let Ok(Err(error)) = removed {
-            warn!(directory = %self.path.display(), %error, "cannot remove what a replica left behind");
+            warn!(
+                directory = %self.path.display(),
+                %error,
+                "cannot remove what a replica left behind"
+            );
         }
         self.shared.replicas().remove(&self.key);
     }

@@ -43,14 +43,14 @@ pub(super) async fn sweep(directory: &Path, launch: &Launch, after_stop: bool) -
     // The shim may have written its exit record just before it died.
     let written = record::read::<ExitRecord>(directory, EXIT_FILE).ok().flatten();
     let exit = written.map(|record| record.exit).unwrap_or_else(|| {
-        let exit = Exit {
-            status: ExitStatus::Lost,
-            after_stop,
-message: None,
-        };
+        let exit = Exit { status: ExitStatus::Lost, after_stop, message: None };
         let record = ExitRecord { exit: exit.clone(), metrics: Vec::new(), outputs: None };
         if let Err(error) = record::write(directory, EXIT_FILE, &record) {
-            tracing::warn!(directory = %directory.display(), %error, "cannot record that a replica is lost");
+            tracing::warn!(
+                directory = %directory.display(),
+                %error,
+                "cannot record that a replica is lost"
+            );
         }
         exit
     });
