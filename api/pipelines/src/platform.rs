@@ -170,7 +170,9 @@ impl Reader<'_> {
                 Some(Value::Array(many)) => many,
                 single => Vec::from_iter(single),
             };
-            tolerations.iter().for_each(|item| push(pod, "tolerations", camel_case(item)));
+            for item in tolerations.iter() {
+                push(pod, "tolerations", camel_case(item));
+            }
         }
 
         let mut affinity = Map::new();

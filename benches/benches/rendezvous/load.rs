@@ -32,7 +32,9 @@ pub(crate) fn set(key: &str, value: &[u8]) -> Vec<u8> {
 pub(crate) fn multi_get(keys: &[String]) -> Vec<u8> {
     let mut request = vec![10];
     request.extend((keys.len() as u64).to_le_bytes());
-    keys.iter().for_each(|key| request.extend(string(key.as_bytes())));
+    for key in keys.iter() {
+        request.extend(string(key.as_bytes()));
+    }
     request
 }
 
@@ -48,7 +50,9 @@ fn connect(port: u16) -> TcpStream {
 pub(crate) fn storm(port: u16, clients: usize) -> Duration {
     let start = Instant::now();
     let mut streams: Vec<TcpStream> = (0..clients).map(|_| connect(port)).collect();
-    streams.iter_mut().for_each(|stream| stream.write_all(PING).expect("the server reads"));
+    for stream in streams.iter_mut() {
+        stream.write_all(PING).expect("the server reads");
+    }
     for stream in &mut streams {
         stream.read_exact(&mut [0; 4]).expect("the server answers");
     }

@@ -108,7 +108,9 @@ impl Bench {
             node.capacity = node.capacity.with("cpu", 128_000).with("memory", 1 << 40);
             self.cluster.set_node(node);
             let sizes: &[u64] = if id % 4 == 0 { &[2, 2, 2, 2] } else { &[1; 8] };
-            sizes.iter().for_each(|gpus| self.add_running(NodeId(id), *gpus));
+            for gpus in sizes.iter() {
+                self.add_running(NodeId(id), *gpus);
+            }
         }
         for index in self.running.len()..RUNNING_REPLICAS {
             self.add_running(NodeId(index as u32 % NODE_COUNT), 0);
@@ -241,7 +243,9 @@ impl Bench {
         self.running.retain(|id| !stopped.contains(id));
         let ended = self.running.swap_remove(self.random.random_range(0..self.running.len()));
         let start = fixtures::cpu_time();
-        victims.into_iter().for_each(|id| self.cluster.set_job(self.view(id)));
+        for id in victims {
+            self.cluster.set_job(self.view(id));
+        }
         self.cluster.remove_job(ended);
         self.add_waiting(self.now);
         for action in self.cluster.plan(self.now).actions {

@@ -28,7 +28,9 @@ fn main() {
         let speed: u64 = parts.next().map_or(1, |speed| speed.parse().expect("a whole speed"));
         let mut trace = read_trace(&bytes).expect("a valid trace");
         trace.retain(|job| teams.is_empty() || teams.split(',').any(|team| team == job.team));
-        trace.iter_mut().for_each(|job| job.submitted.0 /= speed);
+        for job in trace.iter_mut() {
+            job.submitted.0 /= speed;
+        }
 
         let setup = Setup { gpus, gpus_per_node: 8, config: Default::default(), is_preemptible };
         let start = fixtures::cpu_time();

@@ -154,7 +154,9 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     let mut manifests = files::read_all(files)?;
     if let Some(directory) = &args.workdir {
         let directory = std::fs::canonicalize(directory)?;
-        manifests.iter_mut().for_each(|manifest| manifest.directory.clone_from(&directory));
+        for manifest in manifests.iter_mut() {
+            manifest.directory.clone_from(&directory);
+        }
     }
 
     let reconnect = Reconnect::new(global);

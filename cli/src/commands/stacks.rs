@@ -64,7 +64,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         if frames.is_empty() {
             line("    no answer: stopped, or in native code that holds the interpreter lock");
         }
-        frames.iter().for_each(|frame| line(format!("    {frame}")));
+        for frame in frames.iter() {
+            line(format!("    {frame}"));
+        }
     }
 
     Ok(ExitCode::SUCCESS)

@@ -109,7 +109,9 @@ fn show(tokens: &[api::TokenInfo], format: Format) -> Result<(), Failure> {
             print_value(&json!({ "items": items }), format)
         }
         Format::Name => {
-            tokens.iter().for_each(|token| line(format!("token/{}", token.id)));
+            for token in tokens.iter() {
+                line(format!("token/{}", token.id));
+            }
             Ok(())
         }
         Format::Table | Format::Wide => {

@@ -64,7 +64,9 @@ fn lines(rows: &TextTable, widths: &mut Vec<u16>) -> Vec<String> {
     }
     let lines = table.lines().map(|line| line.trim_end().to_owned()).collect();
     let mut used = table.column_max_content_widths();
-    used.iter_mut().for_each(|width| *width += COLUMN_PADDING);
+    for width in used.iter_mut() {
+        *width += COLUMN_PADDING;
+    }
     for (index, width) in widths.iter().take(used.len()).enumerate() {
         used[index] = used[index].max(*width);
     }

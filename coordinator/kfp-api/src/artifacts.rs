@@ -54,7 +54,9 @@ async fn build_index(
     let state = request.state().await?;
     let work = move || {
         let mut index = ArtifactIndex::default();
-        runs.iter().for_each(|run| index.add(&state, run));
+        for run in runs.iter() {
+            index.add(&state, run);
+        }
         index
     };
     tokio::task::spawn_blocking(work)

@@ -204,7 +204,9 @@ impl Run<'_> {
         match action {
             Action::Bind(placement) => self.start(placement, now),
             Action::Preempt { job, victims, nomination, .. } => {
-                victims.iter().for_each(|victim| self.preempt(victim.job, now));
+                for victim in victims.iter() {
+                    self.preempt(victim.job, now);
+                }
                 if let Some(active) = self.active.get_mut(&job) {
                     active.view.nomination = Some(nomination);
                     self.cluster.set_job(active.view.clone());

@@ -195,9 +195,13 @@ impl<'c> Round<'c> {
         self.drain();
         // A repair does not ask the quotas, so no preemptor may start on the quota of a lost slot.
         let lost = self.claims_of_lost_slots();
-        lost.iter().for_each(|claim| self.quotas.charge(claim));
+        for claim in lost.iter() {
+            self.quotas.charge(claim);
+        }
         self.serve_nominees();
-        lost.iter().for_each(|claim| self.quotas.release(claim));
+        for claim in lost.iter() {
+            self.quotas.release(claim);
+        }
         let repairs = self.repair();
         let is_complete = self.walk_line();
         self.enlarge(repairs, is_complete);

@@ -321,7 +321,9 @@ impl<'a> Draft<'a> {
             let stored = self.object_events.base.range(range.clone()).map(|(key, _)| key.clone());
             let drafted = self.object_events.changed.range(range).map(|(key, _)| key.clone());
             let events: Vec<_> = stored.chain(drafted).collect();
-            events.into_iter().for_each(|event| self.object_events.set(event, None));
+            for event in events {
+                self.object_events.set(event, None);
+            }
         }
         self.objects.set(key, object);
     }

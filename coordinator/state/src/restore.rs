@@ -31,7 +31,9 @@ pub(crate) fn decide(draft: &mut Draft<'_>, taken: Timestamp) -> Accepted {
     let base = draft.base;
     // The member that starts from the restored state announces its own address.
     let members: Vec<MemberId> = base.tables().members.iter().map(|(id, _)| *id).collect();
-    members.into_iter().for_each(|id| draft.set_member(id, None));
+    for id in members {
+        draft.set_member(id, None);
+    }
     let gangs = &base.tables().gangs;
     let last_attempt = gangs.iter().map(|(_, gang)| gang.attempt.0).max().unwrap_or(0);
     draft.set_restore_point(RestorePoint {

@@ -183,7 +183,9 @@ impl Meter {
                 continue;
             }
             self.doublings += 1;
-            std::mem::take(&mut self.buckets).into_iter().for_each(|bucket| self.append(bucket));
+            for bucket in std::mem::take(&mut self.buckets) {
+                self.append(bucket);
+            }
         }
     }
 

@@ -234,8 +234,9 @@ impl Cache {
                 let listed = std::mem::take(&mut self.listed_nodes);
                 let gone: Vec<String> =
                     self.nodes.keys().filter(|name| !listed.contains(*name)).cloned().collect();
-                gone.into_iter()
-                    .for_each(|name| self.set_node(name, Some(NodeFault::Deleted { at: now })));
+                for name in gone {
+                    self.set_node(name, Some(NodeFault::Deleted { at: now }));
+                }
             }
             Change::Applied(node) => self.set_node(name_of(&node), NodeFault::read(&node)),
             Change::Deleted(node) => {

@@ -430,7 +430,9 @@ fn hash(files: &[File], cache: &DigestCache) -> Result<Vec<Content>, Error> {
         let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
         let mut results = work();
         // A thread that has panicked leaves a gap, which the assertion below detects.
-        others.into_iter().for_each(|other| results.extend(other.join().unwrap_or_default()));
+        for other in others {
+            results.extend(other.join().unwrap_or_default());
+        }
         results
     });
     results.sort_by_key(|(index, _)| *index);

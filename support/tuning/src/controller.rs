@@ -91,8 +91,12 @@ impl LstmStep {
         let input = [input, output].concat();
         let mut gates = weights.output(&input);
         let (sigmoid_gates, content) = gates.split_at_mut(3 * size);
-        sigmoid_gates.iter_mut().for_each(|gate| *gate = sigmoid(*gate));
-        content.iter_mut().for_each(|content| *content = tanh(*content));
+        for gate in sigmoid_gates.iter_mut() {
+            *gate = sigmoid(*gate);
+        }
+        for content in content.iter_mut() {
+            *content = tanh(*content);
+        }
         let cell = |at: usize| gates[at] * gates[3 * size + at] + gates[size + at] * cell[at];
         let cell: Vec<f32> = (0..size).map(cell).collect();
         let output = (0..size).map(|at| gates[2 * size + at] * tanh(cell[at])).collect();
@@ -174,7 +178,9 @@ impl<'p> Controller<'p> {
             let mut probabilities: Vec<f32> =
                 logits.iter().map(|logit| libm::expf(logit - max_logit)).collect();
             let sum: f32 = probabilities.iter().sum();
-            probabilities.iter_mut().for_each(|probability| *probability /= sum);
+            for probability in probabilities.iter_mut() {
+                *probability /= sum;
+            }
 
             let operation = choose(&probabilities);
             let second = LstmStep::new(&self.cell, self.embedding.row(operation), Some(&first));

@@ -203,5 +203,7 @@ fn norm(vector: &[f64]) -> f64 {
 }
 
 fn scale(vector: &mut [f64], factor: f64) {
-    vector.iter_mut().for_each(|part| *part *= factor);
+    for part in vector.iter_mut() {
+        *part *= factor;
+    }
 }

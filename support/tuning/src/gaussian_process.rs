@@ -157,7 +157,9 @@ pub(crate) fn normalize(mut losses: Vec<f64>) -> Vec<f64> {
     let Some(&best) = sorted.first() else { return losses };
     let mut excesses = sorted.iter().map(|loss| loss - best).skip(sorted.len() / 2);
     if let Some(typical) = excesses.find(|excess| *excess > 0.0) {
-        losses.iter_mut().for_each(|loss| *loss = 1.0 - 1.0 / (1.0 + (*loss - best) / typical));
+        for loss in losses.iter_mut() {
+            *loss = 1.0 - 1.0 / (1.0 + (*loss - best) / typical);
+        }
     }
     let len = losses.len() as f64;
     let mean = losses.iter().sum::<f64>() / len;

@@ -139,7 +139,9 @@ impl Matrix {
                 add(own, -self[row][column], other);
             }
             own[row] = 1.0;
-            own.iter_mut().for_each(|cell| *cell /= self[row][row]);
+            for cell in own.iter_mut() {
+                *cell /= self[row][row];
+            }
         }
         let mut inverse = Self::new(self.len, |_, _| 0.0);
         for row in 0..self.len {

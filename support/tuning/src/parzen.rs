@@ -45,7 +45,9 @@ impl<'a> Density<'a> {
         let mut weights = recency_weights(points.len());
         weights.push(prior_weight);
         let sum: f64 = weights.iter().sum();
-        weights.iter_mut().for_each(|weight| *weight /= sum);
+        for weight in weights.iter_mut() {
+            *weight /= sum;
+        }
         let kernels = |&axis: &usize| {
             let at = points.iter().map(|point| point[axis]);
             let kernels = match &space.axes[axis].values {

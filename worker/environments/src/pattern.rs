@@ -172,7 +172,9 @@ fn expand(text: &str) -> Result<Vec<String>, Error> {
     let mut chars = text.chars().enumerate();
     while let Some((at, c)) = chars.next() {
         if c != '{' {
-            expanded.iter_mut().for_each(|s| s.push(c));
+            for s in expanded.iter_mut() {
+                s.push(c);
+            }
             continue;
         }
 
@@ -194,7 +196,9 @@ fn expand(text: &str) -> Result<Vec<String>, Error> {
                 .flat_map(|head| inner.split(',').map(move |choice| format!("{head}{choice}")))
                 .collect();
         } else {
-            expanded.iter_mut().for_each(|s| s.push_str(&format!("{{{inner}}}")));
+            for s in expanded.iter_mut() {
+                s.push_str(&format!("{{{inner}}}"));
+            }
         }
 
         if expanded.len() > 64 {

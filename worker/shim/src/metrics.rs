@@ -74,7 +74,9 @@ impl Metrics {
 
     /// Records the values of a call of `muster.step`.
     pub(crate) fn step(&mut self, at: Timestamp, values: &BTreeMap<String, String>) {
-        values.iter().for_each(|(name, value)| self.record(Origin::Step, name, at, value));
+        for (name, value) in values.iter() {
+            self.record(Origin::Step, name, at, value);
+        }
     }
 
     fn record(&mut self, origin: Origin, name: &str, at: Timestamp, value: &str) {

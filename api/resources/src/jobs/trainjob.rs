@@ -90,9 +90,9 @@ impl Kind for TrainJob {
         let trainer = job.spec.field("trainer");
         let mut step_findings = Findings::on(findings.platform());
         let mut replica_specs = read(&blueprint, &mut step_findings);
-        replica_specs.iter_mut().for_each(|replica_spec| {
-            claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name)
-        });
+        for replica_spec in replica_specs.iter_mut() {
+            claims::mark(&mut replica_spec.pod, &blueprint.claims, job.name);
+        }
         findings.absorb(step_findings, |path| {
             let at = path_mappings.iter().find_map(|(from, origin)| path.rebase(from, origin));
             at.unwrap_or(path)

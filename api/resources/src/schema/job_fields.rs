@@ -56,7 +56,9 @@ fn every_used_field_of_every_job_kind_has_an_effect() {
         let Some(kind) = resource.job() else { continue };
         let mut coverage = Coverage::default();
         if resource.info().kind != "Pod" {
-            [&BARE_POD, &ENV, &RESOURCES].into_iter().for_each(|shared| coverage.skip(shared));
+            for shared in [&BARE_POD, &ENV, &RESOURCES] {
+                coverage.skip(shared);
+            }
         }
 
         let mut count = 0;

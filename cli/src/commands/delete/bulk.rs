@@ -39,7 +39,9 @@ pub(super) async fn run(
     };
 
     if args.dry_run {
-        selected.iter().for_each(|object| report(object, "would be deleted"));
+        for object in selected.iter() {
+            report(object, "would be deleted");
+        }
         return Ok(ExitCode::SUCCESS);
     }
 

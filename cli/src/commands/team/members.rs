@@ -86,10 +86,14 @@ pub(super) async fn set_role(
     objects::update(client, &format!("team {team}"), change).await?;
     match (output.output, role) {
         (Format::Table | Format::Wide, Some(role)) => {
-            users.iter().for_each(|name| line(format!("user/{name} is {role} in team {team}")));
+            for name in users.iter() {
+                line(format!("user/{name} is {role} in team {team}"));
+            }
         }
         (Format::Table | Format::Wide, None) => {
-            users.iter().for_each(|name| line(format!("user/{name} removed from team {team}")));
+            for name in users.iter() {
+                line(format!("user/{name} removed from team {team}"));
+            }
         }
         (format, _) => list(client, team, format).await?,
     }

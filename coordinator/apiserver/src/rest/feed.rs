@@ -219,7 +219,9 @@ impl Feed {
         }
 
         // Remove first, because a new object may reuse the name of a removed one.
-        take_removed(keys, &batch).iter().for_each(|key| history.remove(key));
+        for key in take_removed(keys, &batch).iter() {
+            history.remove(key);
+        }
         let mut put = |rendered: RenderedObject| {
             let RenderedObject { key, object, replica } = rendered;
             if is_initial {

@@ -181,7 +181,9 @@ async fn send(
     let mut remaining = options.limit.unwrap_or(u64::MAX);
     while let Some(batch) = lines {
         let mut text = Vec::new();
-        batch.iter().for_each(|line| options.write(line, &mut text));
+        for line in batch.iter() {
+            options.write(line, &mut text);
+        }
         let max_len = usize::try_from(remaining).unwrap_or(usize::MAX);
         text.truncate(max_len);
         remaining -= text.len() as u64;
@@ -291,7 +293,9 @@ mod tests {
 
         let written = |options: &LogOptions| {
             let mut text = Vec::new();
-            lines.iter().for_each(|line| options.write(line, &mut text));
+            for line in lines.iter() {
+                options.write(line, &mut text);
+            }
             String::from_utf8(text).unwrap()
         };
         assert_eq!(written(&options), "rank\nhalf whole\n");

@@ -118,7 +118,9 @@ fn conflicts_status(conflicts: &[FieldConflict]) -> ApiStatus {
             let mut description = format!("{} conflicts:", many.len());
             for group in many.chunk_by(|a, b| a.manager == b.manager) {
                 description += &format!(" conflicts with {}:", group[0].manager);
-                group.iter().for_each(|conflict| description += &format!("\n- {}", conflict.field));
+                for conflict in group.iter() {
+                    description += &format!("\n- {}", conflict.field);
+                }
                 description.push('\n');
             }
             description.trim_end().to_owned()

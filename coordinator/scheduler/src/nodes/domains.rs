@@ -40,7 +40,9 @@ impl Domains {
         let members: Vec<Vec<usize>> = by_path.into_values().collect();
         let mut of_row = vec![None; rows.len()];
         for (domain, rows) in (0..).zip(&members) {
-            rows.iter().for_each(|row| of_row[*row] = Some(domain));
+            for row in rows.iter() {
+                of_row[*row] = Some(domain);
+            }
         }
         Self { of_row, members }
     }

@@ -369,7 +369,9 @@ impl Trial<'_> {
                 round.retain(is_unused);
             }
             self.keep_best(role, &mut round, 1, replicas - slots.len());
-            round.iter().for_each(|node| self.place(role, node.row, 1, slots));
+            for node in round.iter() {
+                self.place(role, node.row, 1, slots);
+            }
             candidates.retain(|node| self.candidate(role, node.row).is_some());
         }
     }

@@ -171,7 +171,9 @@ impl Trial<'_> {
         }
 
         let mut replicas: BTreeMap<usize, u32> = BTreeMap::new();
-        role_rows.iter().for_each(|row| *replicas.entry(*row).or_default() += 1);
+        for row in role_rows.iter() {
+            *replicas.entry(*row).or_default() += 1;
+        }
         let choice = |Candidate { id, row, is_avoided, .. }| {
             let replicas = replicas.get(&row).copied().unwrap_or(0);
             let shared = neighbours.iter().filter(|(domains, used)| {

@@ -49,7 +49,9 @@ fn role(name: &str, replicas: u32, request: Resources) -> RoleView {
 
 fn cluster(views: impl IntoIterator<Item = NodeView>) -> Nodes {
     let mut nodes = Nodes::default();
-    views.into_iter().for_each(|view| nodes.set_node(view));
+    for view in views {
+        nodes.set_node(view);
+    }
     nodes
 }
 

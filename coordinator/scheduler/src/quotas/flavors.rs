@@ -59,7 +59,9 @@ impl Quotas {
         for group in self.groups(queue) {
             let mut covered = group.flavors.iter().take(1).flat_map(|flavor| flavor.quotas.keys());
             let Some(resource) = covered.rfind(|name| request.amount(name) > 0) else {
-                choices.iter_mut().for_each(|choice| choice.push(0));
+                for choice in choices.iter_mut() {
+                    choice.push(0);
+                }
                 continue;
             };
 

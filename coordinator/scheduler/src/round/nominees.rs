@@ -15,7 +15,9 @@ impl<'c> Round<'c> {
             return;
         }
         let nominees = self.valid_nominees();
-        nominees.iter().for_each(|(candidate, slots)| self.hold(*candidate, slots));
+        for (candidate, slots) in nominees.iter() {
+            self.hold(*candidate, slots);
+        }
         for (candidate, slots) in nominees {
             let shape = candidate.shape();
             let claim = candidate.claim();
@@ -46,7 +48,9 @@ impl<'c> Round<'c> {
         let leaving: Vec<Holding> =
             leaving.filter_map(|(_, id)| records.jobs[&id.job].holding(id.part)).collect();
         let mark = self.nodes.mark();
-        leaving.iter().for_each(|holding| self.vacate(holding.id));
+        for holding in leaving.iter() {
+            self.vacate(holding.id);
+        }
         let mut valid = Vec::new();
         for id in &records.nominees {
             match self.check_nomination(&records.jobs[id]) {
@@ -57,8 +61,12 @@ impl<'c> Round<'c> {
                 None => self.abandoned.push(*id),
             }
         }
-        valid.iter().for_each(|(candidate, _)| self.quotas.release(candidate.claim()));
-        leaving.iter().for_each(|holding| self.charge(holding.id));
+        for (candidate, _) in valid.iter() {
+            self.quotas.release(candidate.claim());
+        }
+        for holding in leaving.iter() {
+            self.charge(holding.id);
+        }
         self.nodes.undo(mark);
         valid
     }

@@ -390,11 +390,15 @@ impl<'c> Round<'c> {
         }
 
         self.nodes.undo(mark);
-        victims.iter().for_each(|offer| self.charge(offer.holding.id));
+        for offer in victims.iter() {
+            self.charge(offer.holding.id);
+        }
         let slots =
             slots.filter(|slots| !slots.iter().any(|slot| self.is_reserved(slot.node, until)));
         let causes = slots.as_ref().and_then(|_| self.causes(search, &victims));
-        leaving.into_iter().for_each(|id| self.charge(id));
+        for id in leaving {
+            self.charge(id);
+        }
         let price = victims.iter().fold(Price::default(), |sum, offer| sum.plus(offer.price));
         Some(Clearance { slots: slots?, victims: causes?, price })
     }
@@ -421,7 +425,9 @@ impl<'c> Round<'c> {
             |offer: &&Offer| search.targets[&offer.holding.tier].0 == Grounds::Policy;
         let is_allowed = !victims.iter().any(is_by_policy)
             || self.quotas.may_have_victims(search.candidate.claim());
-        causes.iter().for_each(|(id, _)| self.charge(*id));
+        for (id, _) in causes.iter() {
+            self.charge(*id);
+        }
         (is_allowed && causes.len() == victims.len()).then_some(causes)
     }
 

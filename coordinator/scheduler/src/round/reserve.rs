@@ -411,7 +411,9 @@ impl<'c> Round<'c> {
             self.quotas.fit(candidate.claim()).fits()
         });
         let released = &offers[..last.map_or(offers.len(), |last| last + 1)];
-        released.iter().for_each(|offer| self.charge(offer.holding.id));
+        for offer in released.iter() {
+            self.charge(offer.holding.id);
+        }
         self.work += offers.len();
 
         // Without an answer, jobs that start in this round hold the quota, and the next round knows

@@ -407,7 +407,9 @@ impl World {
             Action::Evict { .. } => panic!("no queue is being drained"),
             Action::Preempt { job, attempt, victims, nomination } => {
                 assert!(!self.job(job).never_preempts);
-                victims.iter().for_each(|victim| self.stop(victim));
+                for victim in victims.iter() {
+                    self.stop(victim);
+                }
                 self.check_room(job, &nomination);
                 self.change(job, attempt, |_, job| job.view.nomination = Some(nomination));
             }

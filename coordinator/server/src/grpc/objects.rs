@@ -263,7 +263,9 @@ impl ApiContext {
                 let mut items = self.items(state, resource, request, &selection);
                 items.retain(|item| selection.matches(state, resource, item));
                 if request.refs_only {
-                    items.iter_mut().for_each(|item| item.json.clear());
+                    for item in items.iter_mut() {
+                        item.json.clear();
+                    }
                 }
                 return wire::ListReply { items, resource_version, omitted: Some(0) };
             }

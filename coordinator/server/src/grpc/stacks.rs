@@ -61,7 +61,9 @@ fn stacks_json(state: &State, job: JobId, answers: &BTreeMap<NodeId, answer::Wha
         if stacks.is_empty() {
             missing.push(location(id.rank));
         }
-        stacks.into_iter().for_each(|stack| groups.add(id.rank, stack));
+        for stack in stacks {
+            groups.add(id.rank, stack);
+        }
     }
 
     let owner = |owner: &StackOwner| {

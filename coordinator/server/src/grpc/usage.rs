@@ -51,7 +51,9 @@ pub(super) async fn usage(
         let mut nodes: Vec<wire::NodeUsage> = nodes.collect();
         if !sees_nodes {
             nodes.retain(|node| !node.replicas.is_empty());
-            nodes.iter_mut().for_each(|node| node.usage = None);
+            for node in nodes.iter_mut() {
+                node.usage = None;
+            }
         }
 
         let leader = LeaderView {

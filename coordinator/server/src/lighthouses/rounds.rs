@@ -58,7 +58,9 @@ impl Rounds {
             }
             let now = started.elapsed().into();
             for Input { host, report, last_round } in inputs.drain(..) {
-                last_round.into_iter().for_each(|round| self.publish_round(round));
+                if let Some(round) = last_round {
+                    self.publish_round(round);
+                }
                 self.lighthouse.report(now, host, report);
             }
             self.advance(now).await;

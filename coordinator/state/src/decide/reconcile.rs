@@ -92,7 +92,9 @@ pub(super) fn collect(draft: &mut Draft<'_>, collect: &Collect) -> Accepted {
 
 /// Deletes the targets that still exist.
 pub(super) fn delete_all(draft: &mut Draft<'_>, targets: &[Owned]) -> Accepted {
-    targets.iter().for_each(|target| start_deletion(draft, target));
+    for target in targets.iter() {
+        start_deletion(draft, target);
+    }
     Accepted::Done
 }
 

@@ -204,7 +204,9 @@ mod tests {
     fn terms_are_known_at_every_index() {
         let mut terms = Terms::default();
         terms.reset(at(10, 3));
-        [(11, 3), (12, 4), (13, 4), (14, 6)].into_iter().for_each(|(i, t)| terms.append(at(i, t)));
+        for (i, t) in [(11, 3), (12, 4), (13, 4), (14, 6)] {
+            terms.append(at(i, t));
+        }
         let row = |terms: &Terms| (10..15).map(|i| terms.at(Index(i)).map(|t| t.0)).collect();
         let found: Vec<_> = row(&terms);
         assert_eq!(found, [Some(3), Some(3), Some(4), Some(4), Some(6)]);

@@ -247,7 +247,9 @@ fn a_failed_fsync_stops_the_store_for_good_and_loses_nothing_acknowledged() {
         let events: Vec<_> = std::iter::from_fn(|| writer.next_event()).collect();
         assert_eq!(events.last(), Some(&Event::Stopped), "the store goes on after a failed fsync");
         assert!(writer.wait_for_success());
-        events.into_iter().for_each(|event| history.record(event));
+        for event in events {
+            history.record(event);
+        }
         power.off(Unsynced::Nothing, &mut Rng(seed));
 
         let (mut store, recovered) = try_open(power.dir()).expect("a sound directory");

@@ -131,7 +131,9 @@ impl Simulation {
     /// Ends the faults, and lets every gang finish that runs as a whole.
     fn recover(&mut self) {
         let cluster = &mut self.cluster;
-        NODES.iter().for_each(|node| cluster.set_node(node, None));
+        for node in NODES.iter() {
+            cluster.set_node(node, None);
+        }
         for job in JOBS {
             cluster.edit_job(job, |job| job["spec"]["runPolicy"]["suspend"] = json!(false));
         }

@@ -65,7 +65,9 @@ fn a_generation_that_was_replaced_commits_nothing() {
     let mut new = gang(volume.path(), 2);
     assert_eq!(all(&mut new, "init()"), "step 1");
 
-    old.iter_mut().for_each(|pod| pod.send("save(2)"));
+    for pod in old.iter_mut() {
+        pod.send("save(2)");
+    }
     old[0].wait_for_sidecar_to_fail();
     old[0].wait_for_log("generation 2 of the job has taken over");
     assert_contains(&old[0].result(), "error: ");

@@ -46,7 +46,9 @@ pub(crate) fn gang(volume: &Path, generation: u32) -> [Pod; 2] {
 /// Evaluates an expression in all pods at once, and returns the result on which they agree.
 #[track_caller]
 pub(crate) fn all(pods: &mut [Pod], expression: &str) -> String {
-    pods.iter_mut().for_each(|pod| pod.send(expression));
+    for pod in pods.iter_mut() {
+        pod.send(expression);
+    }
     let results: Vec<String> = pods.iter_mut().map(Pod::result).collect();
     assert!(results.iter().all(|result| *result == results[0]), "{expression}: {results:?}");
     results[0].clone()

@@ -117,7 +117,9 @@ impl Runtime for ProcessRuntime {
     fn withdraw_gpus(&self, lost: &BTreeSet<u32>) -> BTreeMap<ResourceName, usize> {
         // A replica on a lost GPU would hang or fail, and its gang with it.
         let holders = self.shared.devices().holders(lost);
-        holders.into_iter().for_each(|(id, fence)| self.stop(id, fence, Millis(0)));
+        for (id, fence) in holders {
+            self.stop(id, fence, Millis(0));
+        }
         self.shared.devices().withdraw(lost)
     }
 

@@ -50,7 +50,9 @@ async fn a_shim_that_does_not_answer_costs_the_others_nothing() {
         node.exit(&specs[healthy]).await;
     }
 
-    specs.iter().for_each(|spec| node.remove(spec));
+    for spec in specs.iter() {
+        node.remove(spec);
+    }
     node.finish(&lab).await;
     assert_eq!(traces::processes(&lab.job), Vec::<i32>::new());
 }

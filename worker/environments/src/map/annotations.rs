@@ -94,7 +94,9 @@ impl EnvironmentRequest {
             None => Vec::new(),
         };
         for name in options.packages_without_dependencies() {
-            packages.iter_mut().for_each(|package| package.skip_dependencies_of(name));
+            for package in packages.iter_mut() {
+                package.skip_dependencies_of(name);
+            }
         }
         let environment = options.environment();
         let needs_image = options.requires_image()?;

@@ -20,7 +20,9 @@ fn metrics(names: &[&str], filters: &[&str]) -> Metrics {
 /// The latest value of each metric after these lines.
 fn read(names: &[&str], filters: &[&str], lines: &[&str]) -> Vec<String> {
     let mut metrics = metrics(names, filters);
-    lines.iter().for_each(|line| metrics.line(NOW, line.as_bytes()));
+    for line in lines.iter() {
+        metrics.line(NOW, line.as_bytes());
+    }
     let collected = metrics.all();
     collected.iter().map(|metric| format!("{}={}", metric.name, metric.latest.value)).collect()
 }
@@ -86,7 +88,9 @@ fn the_exact_name_wins_over_steps_and_those_over_longer_names() {
 #[test]
 fn a_line_explains_a_missing_result() {
     let mut metrics = metrics(&["loss"], &[]);
-    ["Loss: 0.25", "done", ""].iter().for_each(|line| metrics.line(NOW, line.as_bytes()));
+    for line in ["Loss: 0.25", "done", ""].iter() {
+        metrics.line(NOW, line.as_bytes());
+    }
     assert_eq!(metrics.telling_line(false).as_deref(), Some("Loss: 0.25"));
     assert_eq!(metrics.telling_line(true).as_deref(), Some("done"));
     metrics.line(NOW, b"loss=1");

@@ -51,7 +51,9 @@ pub(super) fn check(
             &settings(&spec_value["earlyStopping"]),
         )
     {
-        problems.into_iter().for_each(|problem| report(spec, &stopping, problem, findings));
+        for problem in problems {
+            report(spec, &stopping, problem, findings);
+        }
     }
 }
 

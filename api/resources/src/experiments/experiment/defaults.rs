@@ -30,7 +30,9 @@ pub(super) fn fill(experiment: &mut Value) {
     }
 
     if let Some(objective) = spec.get_mut("objective").and_then(Value::as_object_mut) {
-        extra_objectives.iter().for_each(|extra| add_objective_metric(objective, extra));
+        for extra in extra_objectives.iter() {
+            add_objective_metric(objective, extra);
+        }
         strategies(objective);
     }
 
@@ -110,7 +112,9 @@ fn metrics(spec: &mut Map<String, Value>) {
     if let (Some(Value::Object(target)), Value::Object(defaults)) =
         (source.get_mut(defaults.0), defaults.1)
     {
-        defaults.into_iter().for_each(|(name, value)| set(target, &name, || value));
+        for (name, value) in defaults {
+            set(target, &name, || value);
+        }
     }
 }
 

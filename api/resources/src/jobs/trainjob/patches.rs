@@ -51,7 +51,9 @@ fn apply_to_targets(
 ) {
     let targets = patch.field("targetJobs");
     if targets.items().next().is_none() {
-        steps.iter_mut().for_each(|step| merge(&mut step.job["template"], template));
+        for step in steps.iter_mut() {
+            merge(&mut step.job["template"], template);
+        }
     }
     for named in targets.items() {
         let spec = match patch.field("spec") {

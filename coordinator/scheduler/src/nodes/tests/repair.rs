@@ -29,7 +29,9 @@ fn repair(
         })
     };
     let kept: Vec<PlacedReplica> = (0..).zip(before).filter_map(replica).collect();
-    kept.iter().for_each(|replica| nodes.take(&shape, replica.role, replica.slot));
+    for replica in kept.iter() {
+        nodes.take(&shape, replica.role, replica.slot);
+    }
     let request = Repair { kept: &kept, min_size, max_size, replaceable };
     nodes.repair(&shape, &request, FOREVER).as_deref().map(ids)
 }

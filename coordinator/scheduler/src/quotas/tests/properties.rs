@@ -107,7 +107,9 @@ fn admit(
         is_needed
     });
 
-    victims.iter().for_each(|&index| quotas.charge(&running[index]));
+    for &index in victims.iter() {
+        quotas.charge(&running[index]);
+    }
     victims.reverse();
     victims.sort_by_key(|&index| !is_own(&running[index]));
     for &index in &victims {
@@ -116,7 +118,9 @@ fn admit(
     }
 
     if !is_allowed || !victims.is_empty() && !quotas.may_have_victims(claim) {
-        victims.iter().for_each(|&index| quotas.charge(&running[index]));
+        for &index in victims.iter() {
+            quotas.charge(&running[index]);
+        }
         return None;
     }
 
@@ -163,7 +167,7 @@ proptest! {
                 usage[ended.queue] -= i64::from(ended.gpus);
             }
         }
-        running.iter().for_each(|(_, claim)| quotas.release(claim));
+for (_, claim) in running.iter() { quotas.release(claim); }
         prop_assert_eq!(format!("{quotas:?}"), format!("{:?}", quotas_of(&members)));
     }
 

@@ -179,7 +179,9 @@ impl StandbyPool {
             let is_running = standby.server.is_running();
             if !is_running {
                 let recent = self.recent.iter_mut().find(|run| run.program == standby.program);
-                recent.into_iter().for_each(|recent| recent.last_exit = Some(now));
+                if let Some(recent) = recent {
+                    recent.last_exit = Some(now);
+                }
             }
             is_running
         });
