@@ -28,6 +28,8 @@ pub(crate) enum TokenCommand {
         ids: Vec<String>,
     },
     /// Revoke the certificates of an agent, a member or a user. They can get new ones with a token.
+    ///
+    /// A member is also removed, because it issues its own certificates.
     Revoke {
         /// agent/NODE, member/ID or user/NAME; or agent/NODE/AGENT (see the agent's log) for a
         /// former agent of a node.
