@@ -98,6 +98,7 @@ fn manifests_are_refused_with_place_and_advice() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn hostile_documents_are_refused_quickly() {
     let instance = Instance::up();
     let large = format!("{VALID_JOB}# {}", "x".repeat(3 << 20));
@@ -120,6 +121,7 @@ fn hostile_documents_are_refused_quickly() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_variable_that_linux_does_not_take_is_named() {
     let instance = Instance::up();
     let job = Job::shell("long", 0, "true").env("LONG_ONE", &"x".repeat(200_000));
@@ -138,6 +140,7 @@ fn a_command_that_does_not_exist_fails_the_job_at_once() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_image_that_is_not_mapped_runs_on_the_host_with_a_warning() {
     let instance = Instance::up();
     let job = Job::shell("odd", 0, "echo ran").image("registry.example/team/odd:1");
@@ -193,6 +196,7 @@ fn the_token_is_asked_for() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_second_agent_of_one_name_is_refused_until_the_first_is_removed() {
     let mut instance = Instance::up_separately();
     let nodes = instance.muster(&["nodes", "-o", "json"]).ok().json();
@@ -228,6 +232,7 @@ fn without_a_coordinator_the_next_command_is_named() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_port_that_is_taken_and_an_address_for_everybody_are_refused() {
     let instance = Instance::up();
     let other = Instance::new();
@@ -254,6 +259,7 @@ fn a_port_that_is_taken_and_an_address_for_everybody_are_refused() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn one_directory_serves_one_coordinator() {
     let instance = Instance::up_separately();
     let arguments = ["coordinator", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
@@ -263,6 +269,7 @@ fn one_directory_serves_one_coordinator() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_store_of_a_newer_version_is_left_alone() {
     let mut instance = Instance::up();
     instance.kill(Role::Up);
@@ -289,6 +296,7 @@ fn a_store_of_a_newer_version_is_left_alone() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_log_that_has_lost_what_was_acknowledged_is_not_taken_for_a_new_one() {
     let mut instance = Instance::up();
     let job = Job::shell("kept", 0, "true").write(instance.data());
@@ -310,6 +318,7 @@ fn a_log_that_has_lost_what_was_acknowledged_is_not_taken_for_a_new_one() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_full_disk_refuses_changes_and_loses_nothing() {
     let disk = tempfile::tempdir().expect("a directory");
     let mounted = std::process::Command::new("mount")
@@ -355,6 +364,7 @@ fn a_full_disk_refuses_changes_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_node_with_a_full_disk_takes_no_job_until_there_is_room() {
     let mut instance = Instance::new();
     let disk = instance.data().join("agent");

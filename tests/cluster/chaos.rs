@@ -30,6 +30,7 @@ fn step(instance: &Instance) -> u32 {
 }
 
 #[test]
+#[ignore = "long: trains with torch through a series of faults"]
 fn a_job_trains_to_its_end_whatever_is_killed() {
     let mut rng = SeededRng::from_environment();
     let mut instance = Instance::up_separately();

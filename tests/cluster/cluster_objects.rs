@@ -6,6 +6,7 @@ use serde_json::json;
 use crate::kubernetes::Clients;
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn a_namespace_is_made_labelled_and_deleted_with_everything_in_it() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let created = clients.run(&["create", "namespace", "team"]).ok().stdout;
@@ -46,6 +47,7 @@ fn a_namespace_is_made_labelled_and_deleted_with_everything_in_it() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn configurations_that_the_server_applies_know_whose_each_field_is() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let write = |name: &str, object: serde_json::Value| {
@@ -107,6 +109,7 @@ fn configurations_that_the_server_applies_know_whose_each_field_is() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn what_an_object_owns_goes_with_it_unless_it_is_orphaned() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let make = |owner: &str, owned: &str| {
@@ -131,6 +134,7 @@ fn what_an_object_owns_goes_with_it_unless_it_is_orphaned() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn a_job_goes_with_its_last_owner() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let own = |(version, kind): (&str, &str), owner: &str, job: &str| {
@@ -155,6 +159,7 @@ fn a_job_goes_with_its_last_owner() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "namespace", "team"]).ok();
@@ -234,6 +239,7 @@ fn roles_and_bindings_decide_what_accounts_and_users_may_do() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn a_quota_limits_what_the_jobs_of_a_namespace_ask_for() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "quota", "few", "--hard=pods=2,count/pytorchjobs.kubeflow.org=2"]).ok();
@@ -265,6 +271,7 @@ fn a_quota_limits_what_the_jobs_of_a_namespace_ask_for() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn nodes_are_tainted_and_drained_with_kubectl_and_kinds_are_explained() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let explained = clients.run(&["explain", "pytorchjob.spec.runPolicy"]).ok().stdout;
@@ -307,6 +314,7 @@ fn nodes_are_tainted_and_drained_with_kubectl_and_kinds_are_explained() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_is_not_left_waiting() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let run = |line: &str| clients.run(&line.split(' ').collect::<Vec<_>>()).ok().stdout;

@@ -10,6 +10,7 @@ fn path(instance: &Instance, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_flood_of_output_reaches_the_follower_whole() {
     let instance = Instance::up();
     let job = Job::shell("flood", 0, "seq -f '%.0f and some text to make it longer' 1 300000");
@@ -46,6 +47,7 @@ fn jobs_may_be_named_as_with_kubectl() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_directory_is_applied_whole_or_not_at_all() {
     let instance = Instance::up();
     let folder = instance.data().join("manifests");
@@ -70,6 +72,7 @@ fn a_directory_is_applied_whole_or_not_at_all() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_manifest_of_a_job_that_has_changed_since_is_not_applied() {
     let instance = Instance::up();
     let file = Job::shell("versioned", 0, "exec sleep 1000").write(instance.data());
@@ -111,6 +114,7 @@ fn a_manifest_of_a_job_that_has_changed_since_is_not_applied() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_interrupt_suspends_the_job_and_ends_the_command() {
     let instance = Instance::up();
     let file = Job::shell("held", 1, "echo up; exec sleep 1000").write(instance.data());
@@ -135,6 +139,7 @@ fn an_interrupt_suspends_the_job_and_ends_the_command() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_bundle_for_whoever_helps_has_everything_but_secrets() {
     let instance = Instance::up();
     let job = Job::shell("mine", 0, "echo hush-hush").env("PASSWORD", "hush-hush");
@@ -159,6 +164,7 @@ fn a_bundle_for_whoever_helps_has_everything_but_secrets() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_data_directory_that_is_typed_counts_more_than_what_the_environment_names() {
     let here = Instance::up();
     let other = Instance::up();

@@ -36,6 +36,7 @@ fn write(root: &Path, file: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn the_doctor_finds_the_libraries_and_a_lost_card() {
     let gpus = Gpus::new(2);
     let instance = gpus.instance();
@@ -52,6 +53,7 @@ fn the_doctor_finds_the_libraries_and_a_lost_card() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_doctor_checks_ports_and_interface_variables() {
     let sysfs = tempfile::tempdir().expect("a temporary directory");
     let mut instance = Instance::new();

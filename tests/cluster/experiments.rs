@@ -122,6 +122,7 @@ fn configure(instance: &Instance, services: &str) {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_algorithms_are_there_for_experiments_elsewhere() {
     let instance = Instance::up();
     let address = format!("127.0.0.1:{}", free_port());
@@ -179,6 +180,7 @@ fn what_is_wrong_with_an_experiment_is_said_at_once() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_coordinator_that_is_killed_on_the_way_loses_no_trial_and_runs_none_twice() {
     let mut instance = Instance::up_separately();
     let ran = instance.data().join("ran");
@@ -215,6 +217,7 @@ fn with_script(script: &str) -> String {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_service_that_comes_late_stops_trials_early() {
     let instance = Instance::up();
     let address = format!("127.0.0.1:{}", free_port());
@@ -242,6 +245,7 @@ fn a_service_that_comes_late_stops_trials_early() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn several_objectives_give_the_trials_that_no_other_one_beats() {
     let instance = Instance::up();
     let script =

@@ -61,6 +61,7 @@ fn a_job_runs_in_a_copy_and_its_files_come_back() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
     let instance = Instance::up();
     let folder = instance.data().join("project");
@@ -93,6 +94,7 @@ fn replacing_a_job_never_deletes_the_only_copy_of_its_files() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replaced() {
     let instance = Instance::up();
     let folder = instance.data().join("project");
@@ -121,6 +123,7 @@ fn files_next_to_the_folder_are_saved_and_a_job_that_resumed_in_place_is_replace
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn running_a_program_again_saves_the_files_of_its_interrupted_run() {
     let instance = Instance::up();
     let folder = instance.data().join("project");
@@ -147,6 +150,7 @@ fn running_a_program_again_saves_the_files_of_its_interrupted_run() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_copy_that_was_cut_off_is_made_again() {
     let instance = Instance::up();
     let folder = instance.data().join("project");
@@ -166,6 +170,7 @@ fn a_copy_that_was_cut_off_is_made_again() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn another_member_has_the_folder_when_the_leader_is_gone() {
     let Some(mut machines) = Machines::start(3, 1) else { return };
     let folder = machines.shared().join("project");
@@ -190,6 +195,7 @@ fn another_member_has_the_folder_when_the_leader_is_gone() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_node_evicts_old_folders_to_stay_within_its_disk_budget() {
     let mut instance = Instance::new();
     // The budget also covers environments, so this node must not share those of other tests.

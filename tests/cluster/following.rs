@@ -42,6 +42,7 @@ fn gated(gate: &std::path::Path) -> String {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_init_container_is_heard_while_it_runs() {
     let instance = Instance::up();
     let gate = instance.data().join("gate");
@@ -59,6 +60,7 @@ fn an_init_container_is_heard_while_it_runs() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn logs_are_followed_through_restarts_of_the_coordinator() {
     let mut instance = Instance::up_separately();
     let gate = instance.data().join("gate");
@@ -86,6 +88,7 @@ fn logs_are_followed_through_restarts_of_the_coordinator() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_follower_misses_nothing_when_an_agent_is_killed_and_ends_with_the_job() {
     let mut instance = Instance::up_separately();
     let gate = instance.data().join("gate");

@@ -24,6 +24,7 @@ pub(crate) fn script(client: &Instance, name: &str) -> Command {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn requests_are_authorized_limited_scaled_batched_logged_and_combined() {
     let instance = Instance::up();
     let output = script(&instance, "gateway.py").args(["single", &gateway_url(&instance)]).output();
@@ -31,6 +32,7 @@ fn requests_are_authorized_limited_scaled_batched_logged_and_combined() {
 }
 
 #[test]
+#[ignore = "verify: needs curl"]
 fn the_certificate_names_the_host_of_the_shown_url() {
     if !has_programs(&["curl"]) {
         return;
@@ -45,6 +47,7 @@ fn the_certificate_names_the_host_of_the_shown_url() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn no_request_fails_when_a_replica_the_leader_and_the_agent_die_or_a_version_rolls_out() {
     let mut members = Members::start(3);
     let leader = members.leader();

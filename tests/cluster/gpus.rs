@@ -68,6 +68,7 @@ fn with_slices(cards: u32) -> Gpus {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn the_gpus_of_other_jobs_cannot_be_opened() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "it takes root to make device files");
@@ -121,6 +122,7 @@ fn the_gpus_of_other_jobs_cannot_be_opened() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn slices_beside_whole_cards_are_offered_under_their_profile() {
     let gpus = with_slices(3);
     let instance = start(gpus.instance());
@@ -149,6 +151,7 @@ fn slices_beside_whole_cards_are_offered_under_their_profile() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn equal_slices_are_gpus_and_each_process_can_use_its_own() {
     for (driver, expected) in [
         (550, ["gpus=0:MIG-0-0.", "gpus=1:MIG-0-2."]),
@@ -174,6 +177,7 @@ fn equal_slices_are_gpus_and_each_process_can_use_its_own() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn a_lost_card_takes_no_other_card_with_it() {
     let gpus = Gpus::new(4);
     let mut instance = start(gpus.instance());
@@ -198,6 +202,7 @@ fn a_lost_card_takes_no_other_card_with_it() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn cards_that_need_a_reset_are_not_offered() {
     let gpus = Gpus::new(11);
     gpus.set("recovery.0", 1);
@@ -225,6 +230,7 @@ fn cards_that_need_a_reset_are_not_offered() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn gpus_are_offered_once_the_driver_and_the_fabric_work() {
     let without_driver = Gpus::new(2);
     let without_fabric = Gpus::new(2);
@@ -254,6 +260,7 @@ fn write_libcuda(directory: &Path, version: &str) {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn an_image_gets_the_driver_and_the_network_settings_of_the_node() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "images cannot be tested here: it takes root");
@@ -332,6 +339,7 @@ fn write_sysfs(root: &Path) {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn a_replica_gets_gpus_that_are_close_and_none_after_a_fatal_xid() {
     let gpus = with_slices(8);
     gpus.set("nvlink.5", 1);

@@ -7,6 +7,7 @@ use muster_tests::{Instance, Job, free_port, image_archive, skip, until};
 use serde_json::json;
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_job_runs_what_its_image_says_without_an_engine() {
     if !rustix::process::geteuid().is_root() {
         skip!(Machine, "images cannot be tested here: it takes root");
@@ -95,6 +96,7 @@ impl Drop for Registry {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn what_a_registry_does_not_have_does_not_run_on_the_machine() {
     let nothing = tempfile::tempdir().expect("a directory");
     let Some(registry) = Registry::of(nothing.path()) else { return };

@@ -33,6 +33,7 @@ fn wait_for_detail(instance: &Instance, name: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_array_runs_each_index_once_and_only_the_failed_one_is_resumed() {
     let instance = instance_with_gpus(2);
     let script = "echo index $MUSTER_ARRAY_INDEX; test $SLURM_ARRAY_TASK_ID != 15 -o -e fixed";
@@ -63,6 +64,7 @@ fn an_array_runs_each_index_once_and_only_the_failed_one_is_resumed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_run_waits_for_another_and_says_which_gpus_it_takes() {
     let instance = instance_with_gpus(2);
     let first = run(&instance, "-d --name first", "until test -e go; do sleep 0.1; done").ok();
@@ -82,6 +84,7 @@ fn a_run_waits_for_another_and_says_which_gpus_it_takes() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_job_for_kueue_starts_when_its_gate_is_removed_and_can_be_suspended() {
     let instance = Instance::up();
     let container = json!({"name": "main", "image": "busybox", "command": ["sleep", "1000"]});

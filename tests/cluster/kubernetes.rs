@@ -131,6 +131,7 @@ impl Clients {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_drives_a_job_to_its_end() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let gate = clients.instance.data().join("gate");
@@ -191,6 +192,7 @@ fn kubectl_drives_a_job_to_its_end() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_suspends_resumes_labels_and_says_what_cannot_be_done() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let job = clients.write(Job::shell("held", 1, "sleep 600"));
@@ -236,6 +238,7 @@ fn kubectl_suspends_resumes_labels_and_says_what_cannot_be_done() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let name = clients.json(&["get", "nodes"])["items"][0]["metadata"]["name"].clone();
@@ -284,6 +287,7 @@ fn kubectl_sees_why_a_gang_waits_and_watches_it_come_and_go() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_runs_programs_in_pods_and_copies_files() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let job = clients.write(Job::shell("open", 1, "echo here; sleep 600"));
@@ -342,6 +346,7 @@ fn kubectl_runs_programs_in_pods_and_copies_files() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn built_in_kinds_are_applied_changed_and_read_back() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let job = serde_json::json!({
@@ -397,6 +402,7 @@ fn built_in_kinds_are_applied_changed_and_read_back() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
     let Some(programs) = programs() else { return };
     let mut members = Members::start(3);
@@ -441,6 +447,7 @@ fn kubectl_works_against_any_member_and_after_the_death_of_the_leader() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn config_maps_and_runtimes_are_kept_and_a_trainjob_finds_its_runtime() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "configmap", "settings", "--from-literal=a=b"]).ok();
@@ -526,6 +533,7 @@ fn config_maps_and_runtimes_are_kept_and_a_trainjob_finds_its_runtime() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn secrets_and_claims_look_as_on_kubernetes() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.run(&["create", "secret", "generic", "key", "--from-literal=a=hunter2"]).ok();
@@ -568,18 +576,21 @@ fn secrets_and_claims_look_as_on_kubernetes() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn the_training_client_works_unmodified() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("training");
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn the_trainer_client_works_unmodified() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("trainer");
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn the_katib_client_works_unmodified() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let address = format!("127.0.0.1:{}", free_port());
@@ -588,12 +599,14 @@ fn the_katib_client_works_unmodified() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn the_client_of_kubernetes_watches_pages_and_hears_what_is_wrong() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("plain");
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn broken_requests_are_refused_with_a_status_and_nothing_is_kept() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     clients.python("raw");
@@ -601,6 +614,7 @@ fn broken_requests_are_refused_with_a_status_and_nothing_is_kept() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn users_may_do_with_kubectl_what_they_were_granted() {
     let mut instance = Instance::new();
     instance.flags = vec!["--tls".into()];
@@ -659,6 +673,7 @@ fn users_may_do_with_kubectl_what_they_were_granted() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn a_trainjob_shows_the_progress_that_the_client_of_kubeflow_reports() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let script = "from kubeflow.trainer import update_trainjob_status as report\n\
@@ -683,6 +698,7 @@ fn a_trainjob_shows_the_progress_that_the_client_of_kubeflow_reports() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_waits_until_a_pod_is_ready() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let gate = clients.instance.data().join("gate");

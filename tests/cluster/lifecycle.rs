@@ -76,6 +76,7 @@ fn a_program_that_always_fails_ends_the_job_with_a_sentence() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn backoff_limit_counts_restarts_and_never_allows_none() {
     let instance = Instance::up();
     let limited = Job::shell("limited", 0, "exit 9").with("/spec/runPolicy/backoffLimit", 1.into());
@@ -89,6 +90,7 @@ fn backoff_limit_counts_restarts_and_never_allows_none() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_exit_code_above_128_is_retried_under_exit_code() {
     let instance = Instance::up();
     let flag = instance.data().join("tried");
@@ -98,6 +100,7 @@ fn an_exit_code_above_128_is_retried_under_exit_code() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_deadline_ends_a_job_that_sleeps() {
     let instance = Instance::up();
     let job =
@@ -109,6 +112,7 @@ fn the_deadline_ends_a_job_that_sleeps() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_finished_job_goes_when_its_time_to_live_is_over() {
     let instance = Instance::up();
     let job =
@@ -136,6 +140,7 @@ fn suspend_frees_everything_and_resume_goes_on() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_job_of_kubernetes_is_suspended_and_resumed_too() {
     let instance = Instance::up();
     let file = instance.data().join("job.yaml");
@@ -150,6 +155,7 @@ fn a_job_of_kubernetes_is_suspended_and_resumed_too() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn only_what_is_suspended_is_resumed() {
     let instance = Instance::up();
     submit(&instance, Job::shell("short", 0, "true"));
@@ -168,6 +174,7 @@ fn only_what_is_suspended_is_resumed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn whatever_a_script_forked_ends_with_its_rank() {
     let instance = Instance::up();
     let script = "(setsid sh -c 'trap \"\" TERM; while :; do sleep 1; done' &) ; nohup sleep 1000 \
@@ -178,6 +185,7 @@ fn whatever_a_script_forked_ends_with_its_rank() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn leftover_workers_are_stopped_after_their_grace() {
     let instance = Instance::up();
     let script = "test $RANK = 0 || sleep 1000";
@@ -194,6 +202,7 @@ fn leftover_workers_are_stopped_after_their_grace() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_gang_that_does_not_fit_says_why_and_starts_when_there_is_room() {
     let instance = Instance::up_with(&["--capacity", "example.com/dongle=3"]);
     let wants = |name: &str, dongles: u32, script: &str| {
@@ -219,6 +228,7 @@ fn a_gang_that_does_not_fit_says_why_and_starts_when_there_is_room() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn init_containers_run_first_and_volumes_are_shared_with_them() {
     let instance = Instance::up();
     let job = Job::shell("volumes", 1, "cat /scratch/greeting").each_template(|template| {
@@ -263,6 +273,7 @@ fn a_restarted_daemon_takes_running_ranks_over() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_orderly_stop_leaves_ranks_running_and_says_goodbye_quickly() {
     let mut instance = Instance::up();
     submit(&instance, Job::shell("goes-on", 0, "sleep 1000"));
@@ -279,6 +290,7 @@ fn an_orderly_stop_leaves_ranks_running_and_says_goodbye_quickly() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_applied_records_are_made_anew_when_they_are_missing_or_damaged() {
     let mut instance = Instance::up();
     submit(&instance, Job::shell("first", 0, "true"));
@@ -304,6 +316,7 @@ fn the_applied_records_are_made_anew_when_they_are_missing_or_damaged() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn nothing_new_is_placed_on_a_node_whose_agent_has_gone() {
     let mut instance = Instance::up_with(&["--node-name", "before"]);
     instance.stop(Role::Up);
@@ -324,6 +337,7 @@ fn embedded(instance: &Instance, arguments: &[&str]) -> muster_tests::Outcome {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn whoever_starts_beside_a_dying_daemon_gets_a_living_one() {
     let instance = Instance::new();
     let up = ["up", "-d", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
@@ -345,6 +359,7 @@ fn whoever_starts_beside_a_dying_daemon_gets_a_living_one() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn several_who_need_an_embedded_daemon_at_once_share_one() {
     let instance = Instance::new();
     let file = Job::shell("shared", 0, "true").write(instance.data());
@@ -357,6 +372,7 @@ fn several_who_need_an_embedded_daemon_at_once_share_one() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_data_directory_that_is_open_to_others_is_closed() {
     use std::os::unix::fs::PermissionsExt;
     let mut instance = Instance::new();
@@ -369,6 +385,7 @@ fn a_data_directory_that_is_open_to_others_is_closed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_second_start_finds_the_first_and_down_stops_it() {
     let instance = Instance::up();
     let data = instance.data().to_string_lossy().into_owned();
@@ -396,6 +413,7 @@ fn the_http_door_tells_health_and_metrics() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_missing_module_is_named_last_and_tried_twice_unless_the_job_allows_more() {
     let instance = Instance::up();
     let error = "ModuleNotFoundError: No module named 'nobody_has_it'";
@@ -418,6 +436,7 @@ fn a_missing_module_is_named_last_and_tried_twice_unless_the_job_allows_more() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_pod_shows_its_termination_message_and_knows_its_host_name() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "only root gives replicas their own /tmp and names");

@@ -50,6 +50,7 @@ fn a_job_trains_through_the_death_of_every_leader_and_nothing_acknowledged_is_lo
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_leader_that_hangs_is_replaced_and_learns_of_it() {
     let mut members = Members::start(3);
     let old = members.leader();
@@ -73,6 +74,7 @@ fn a_leader_that_is_stopped_in_order_hands_over() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn without_a_majority_nothing_is_accepted_and_what_runs_goes_on() {
     let mut members = Members::start(3);
     let (job, count, gate) = counting(&members);
@@ -119,6 +121,7 @@ fn spawn_silently(mut command: std::process::Command) -> std::process::Child {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_member_with_an_old_copy_of_its_directory_is_refused_and_joins_anew() {
     let mut members = Members::start(3);
     let leader = members.leader();
@@ -173,6 +176,7 @@ fn a_member_with_an_old_copy_of_its_directory_is_refused_and_joins_anew() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn members_come_and_go_while_it_runs() {
     let mut members = Members::start(1);
     apply(&members, "alone");
@@ -198,6 +202,7 @@ fn members_come_and_go_while_it_runs() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_backup_brings_the_cluster_back_when_every_member_is_lost() {
     let mut members = Members::start(3);
     apply(&members, "earlier");

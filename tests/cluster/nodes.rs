@@ -123,6 +123,7 @@ fn shims(data: &std::path::Path) -> Vec<i32> {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_drain_with_a_grace_period_ends_ranks_that_do_not_listen() {
     let cluster = TwoNodes::up();
     let job = Job::shell("deaf", 1, "trap '' TERM; while :; do sleep 0.1; done");
@@ -148,6 +149,7 @@ fn a_drain_with_a_grace_period_ends_ranks_that_do_not_listen() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_job_that_is_never_to_be_restarted_is_evicted_only_by_force() {
     let cluster = TwoNodes::up();
     let script = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
@@ -165,6 +167,7 @@ fn a_job_that_is_never_to_be_restarted_is_evicted_only_by_force() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn taints_and_selectors_say_where_gangs_go_and_why_they_wait() {
     let cluster = TwoNodes::up();
     let tainted = cluster.nodes(&["taint", FIRST, "gpu=a100:NoSchedule"]).ok();
@@ -209,6 +212,7 @@ fn taints_and_selectors_say_where_gangs_go_and_why_they_wait() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn labels_set_by_hand_survive_the_agent_and_what_is_wrong_is_told_at_once() {
     let mut cluster = TwoNodes::up();
     cluster.nodes(&["label", SECOND, "zone=a"]).ok();
@@ -257,6 +261,7 @@ fn labels_set_by_hand_survive_the_agent_and_what_is_wrong_is_told_at_once() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn two_nodes_are_drained_together_and_their_gangs_do_not_go_from_one_to_the_other() {
     let cluster = TwoNodes::up();
     for name in ["a", "b"] {
@@ -276,6 +281,7 @@ fn two_nodes_are_drained_together_and_their_gangs_do_not_go_from_one_to_the_othe
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_node_that_cannot_be_reached_holds_a_drain_up_until_it_is_removed() {
     let mut cluster = TwoNodes::up();
     cluster.nodes(&["cordon", FIRST]).ok();
@@ -298,6 +304,7 @@ fn a_node_that_cannot_be_reached_holds_a_drain_up_until_it_is_removed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_drain_goes_on_through_the_death_of_the_leader() {
     let mut members = Members::start(3);
     let folder = members.agent.data().join("slow");

@@ -153,6 +153,7 @@ fn last_number(log: &str, label: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "verify: needs root and a Kubernetes cluster"]
 fn helm_installs_an_operator_whose_gang_resumes_from_its_checkpoint_after_a_kill() {
     let Some(cluster) = Kubernetes::start() else { return };
     let restricted =

@@ -38,6 +38,7 @@ fn wait_for_reason(instance: &Instance, name: &str, reason: &str) -> String {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn fractions_share_a_gpu_across_a_restart_of_the_agent() {
     let mut instance = Instance::new();
     instance.start(Role::Coordinator);
@@ -66,6 +67,7 @@ fn fractions_share_a_gpu_across_a_restart_of_the_agent() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_gang_waits_until_one_rack_has_room_for_it() {
     let instance = start("first");
     let mut other = Instance::new();
@@ -87,6 +89,7 @@ fn a_gang_waits_until_one_rack_has_room_for_it() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_job_without_gpus_leaves_cpu_for_the_free_ones() {
     let instance = start("first");
     let settings = json!({

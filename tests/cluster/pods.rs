@@ -4,6 +4,7 @@ use muster_tests::{Instance, Job, free_port, replica_processes, skip, until};
 use serde_json::{Value, json};
 
 #[test]
+#[ignore = "verify: needs root"]
 fn ranks_reach_each_other_by_name() {
     if !rustix::process::geteuid().is_root() {
         skip!(Machine, "names of ranks (need root, or user namespaces)");
@@ -46,6 +47,7 @@ fn pod(instance: &Instance, name: &str) -> Option<Value> {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_pod_is_ready_when_its_probe_says_so_and_one_that_hangs_restarts_the_gang() {
     let instance = Instance::up();
     let folder = instance.data().to_string_lossy().into_owned();

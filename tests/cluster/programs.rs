@@ -60,6 +60,7 @@ fn a_program_in_a_replica_has_its_input_output_and_end() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_program_does_not_notice_that_coordinator_and_agent_are_replaced() {
     let mut instance = Instance::up_separately();
     idle(&instance, "idle");
@@ -128,6 +129,7 @@ fn for_open_mpi_4(instance: &Instance) -> String {
 const PI: &str = "pi is about 3.141592653590, say 4 ranks";
 
 #[test]
+#[ignore = "verify: needs MPI"]
 fn mpirun_and_mpiexec_start_ranks_in_the_workers_of_an_mpijob() {
     let instance = Instance::up();
     for manifest in [example("mpijob/mpijob.yaml"), for_mpich(&instance), for_open_mpi_4(&instance)]
@@ -139,6 +141,7 @@ fn mpirun_and_mpiexec_start_ranks_in_the_workers_of_an_mpijob() {
 }
 
 #[test]
+#[ignore = "long: needs root and two implementations of MPI"]
 fn ranks_of_an_mpijob_meet_across_machines() {
     let instance = Instance::up();
     let manifests = [example("mpijob/mpijob.yaml"), for_mpich(&instance)];

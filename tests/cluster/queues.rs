@@ -43,6 +43,7 @@ fn queue(instance: &Instance, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn in_the_example_a_team_takes_back_what_it_lent_and_the_borrower_resumes() {
     // The node has room for both jobs, so only the quotas cause the preemption.
     let instance = Instance::up_with(&["--capacity", "cpu=8"]);
@@ -99,6 +100,7 @@ fn a_queue_holds_jobs_back_says_why_and_can_be_deleted_under_them() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_applies_and_lists_the_objects_of_kueue() {
     let Some(clients) = Clients::of(Instance::up_with(&["--capacity", "cpu=8"])) else { return };
     let instance = &clients.instance;
@@ -161,6 +163,7 @@ fn kubectl_applies_and_lists_the_objects_of_kueue() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_class_is_reserved_by_an_annotation_or_limited_by_a_quota() {
     let instance = Instance::up_with(&["--capacity", "cpu=8"]);
     let in_class = |name: &str, class: &str| {
@@ -201,6 +204,7 @@ spec:
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_trace_is_replayed_with_and_without_quotas() {
     let instance = Instance::up();
     let trace = instance.data().join("trace.csv");

@@ -22,6 +22,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn muster_get_shows_what_kubectl_shows() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let container = json!({"name": "main", "image": "busybox", "command": ["sleep", "600"]});

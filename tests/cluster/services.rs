@@ -5,6 +5,7 @@ use muster_tests::{Instance, Outcome, Role, until};
 use crate::gateway::{gateway_url, script};
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn replicas_spread_keep_their_ports_private_and_leave_drained_and_lost_nodes() {
     let first = Instance::up_with(&["--node-name", "first", "--lease", "3"]);
     let mut second = Instance::new();

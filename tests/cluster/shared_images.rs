@@ -64,6 +64,7 @@ fn registry(machines: &Machines, address: &str, log: &Path) -> Result<Child, Str
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_gang_asks_its_registry_for_one_copy() {
     let address = format!("{}:5000", Net::address(0));
     let flags = ["--runtime", "container", "--engine", "/none", "--insecure-registry", &address];

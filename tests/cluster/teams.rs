@@ -117,6 +117,7 @@ fn a_team_gets_its_namespace_roles_and_queue_and_loses_them_again() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn members_get_gpus_within_the_quota_without_asking() {
     let instance = cluster(&["ada"]);
     instance.muster(&["team", "create", "vision", "--owner", "ada", "--gpus", "2"]).ok();
@@ -133,6 +134,7 @@ fn members_get_gpus_within_the_quota_without_asking() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_profile_restores_its_objects_and_leaves_an_older_namespace_behind() {
     let instance = cluster(&["bob"]);
     let admin = |arguments: &[&str]| instance.muster(&[arguments, &["-n", "vision"]].concat());
@@ -167,6 +169,7 @@ fn a_profile_restores_its_objects_and_leaves_an_older_namespace_behind() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn only_admins_of_the_cluster_change_limits_and_accounts() {
     let Some(clients) = Clients::of(cluster(&["ada"])) else { return };
     let instance = &clients.instance;
@@ -204,6 +207,7 @@ fn only_admins_of_the_cluster_change_limits_and_accounts() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn a_teammate_cannot_use_a_personal_account_and_isolation_can_be_required() {
     let Some(clients) = Clients::of(cluster(&["ada", "bob"])) else { return };
     let instance = &clients.instance;

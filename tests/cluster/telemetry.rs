@@ -20,6 +20,7 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn rules_and_dashboard_name_metrics_that_exist() {
     let instance = Instance::up();
     let files = ["prometheus/muster.rules.yaml", "grafana/muster.json"];
@@ -80,6 +81,7 @@ impl TraceService for Collector {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn traces_go_to_the_collector_that_the_environment_names() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();

@@ -66,6 +66,7 @@ fn write_private(path: &Path, text: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn tokens_that_are_forged_expired_used_up_or_for_another_role_let_nobody_in() {
     let secure = TlsInstance::up();
     let folder = tempfile::tempdir().expect("a directory");
@@ -171,6 +172,7 @@ fn a_user_may_do_what_was_granted_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
     let secure = TlsInstance::up();
     let data = secure.instance.data();
@@ -210,6 +212,7 @@ fn login_remembers_a_user_and_nothing_secret_is_open_to_others() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_user_may_keep_a_certificate_instead_of_the_token_until_it_is_taken_back() {
     let secure = TlsInstance::up();
     let ada = secure.token("ada", &["--user", "ada", "--grant", "viewer"]);
@@ -261,6 +264,7 @@ fn a_user_may_keep_a_certificate_instead_of_the_token_until_it_is_taken_back() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_certificate_that_was_taken_back_is_worth_nothing_and_one_of_another_cluster_never_was() {
     let secure = TlsInstance::up();
     let folder = tempfile::tempdir().expect("a directory");
@@ -305,6 +309,7 @@ fn a_certificate_that_was_taken_back_is_worth_nothing_and_one_of_another_cluster
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn ranks_run_as_the_user_that_root_names_and_not_as_root() {
     if !rustix::process::geteuid().is_root() {
         skip!(Machine, "only root can start an agent as somebody else");

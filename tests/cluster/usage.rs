@@ -57,6 +57,7 @@ fn column(report: Outcome, name: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_waiting_job_learns_its_place_but_no_name_of_another_team() {
     let cluster = SharedCluster::up();
     cluster.submit("bob", "first");
@@ -92,6 +93,7 @@ fn a_waiting_job_learns_its_place_but_no_name_of_another_team() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn usage_outlives_its_job_and_each_team_sees_its_own() {
     let cluster = SharedCluster::up();
     cluster.submit("bob", "first");

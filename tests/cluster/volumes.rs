@@ -11,6 +11,7 @@ fn write(instance: &Instance, name: &str, objects: &[String]) -> String {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_gang_waits_for_its_secret_and_shares_a_config_map_and_a_claim() {
     let instance = Instance::up();
     let settings = json!({
@@ -103,6 +104,7 @@ fn a_gang_waits_for_its_secret_and_shares_a_config_map_and_a_claim() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names_is_deleted() {
     let instance = Instance::up();
     let runtime = json!({
@@ -159,6 +161,7 @@ fn a_runtime_comes_with_the_job_that_refers_to_it_and_only_what_a_manifest_names
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn the_example_with_settings_a_key_and_data_runs_as_it_stands() {
     let instance = Instance::up();
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/volumes/job.yaml");

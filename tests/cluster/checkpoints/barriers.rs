@@ -30,6 +30,7 @@ fn a_checkpoint_that_a_killed_rank_has_not_acknowledged_never_counts() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn damaged_checkpoints_are_passed_over_and_without_a_whole_one_nothing_starts() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({"keep": 4}));
@@ -59,6 +60,7 @@ fn damaged_checkpoints_are_passed_over_and_without_a_whole_one_nothing_starts() 
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_barrier_outlives_the_leader_and_the_agent() {
     let mut members = Members::start(3);
     let pending = Training::start(&members.agent, &json!({})).save_halfway();
@@ -75,6 +77,7 @@ fn a_barrier_outlives_the_leader_and_the_agent() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_gang_saves_before_it_is_suspended_or_drained() {
     let instance = Instance::up_with(&["--node-name", "only"]);
     let training = Training::start(&instance, &json!({}));
@@ -106,6 +109,7 @@ fn a_gang_saves_before_it_is_suspended_or_drained() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_rank_that_cannot_or_does_not_save_is_named_and_the_training_goes_on() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({}));
@@ -122,6 +126,7 @@ fn a_rank_that_cannot_or_does_not_save_is_named_and_the_training_goes_on() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_rank_that_never_acknowledges_is_named_after_the_timeout() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({"timeout": 3}));
@@ -133,6 +138,7 @@ fn a_rank_that_never_acknowledges_is_named_after_the_timeout() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_schedule_asks_for_checkpoints() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({"every": 1, "keep": 100}));
@@ -146,6 +152,7 @@ fn a_schedule_asks_for_checkpoints() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn no_rank_is_told_to_save_a_step_that_another_does_not_reach() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({}));

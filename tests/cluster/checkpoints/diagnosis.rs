@@ -7,6 +7,7 @@ use serde_json::json;
 use super::{JOB, Training, saving_job};
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn equal_stacks_are_grouped_and_the_odd_rank_comes_first() {
     let instance = Instance::up_with(&["--node-name", "only"]);
     let training = Training::start(&instance, &json!({}));
@@ -26,6 +27,7 @@ fn equal_stacks_are_grouped_and_the_odd_rank_comes_first() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_stopped_rank_is_blamed_for_the_hang_and_the_gang_resumes() {
     let instance = Instance::up_with(&["--node-name", "only"]);
     let training = Training::start(&instance, &json!({"hang_after": 10}));
@@ -37,6 +39,7 @@ fn a_stopped_rank_is_blamed_for_the_hang_and_the_gang_resumes() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_same_exception_at_the_same_step_ends_the_job_and_is_its_message() {
     let instance = Instance::up_with(&["--node-name", "only"]);
     Training(&instance).set_marker("raise-2");
@@ -51,6 +54,7 @@ fn the_same_exception_at_the_same_step_ends_the_job_and_is_its_message() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_process_that_dies_behind_a_launcher_is_blamed_and_not_the_one_that_misses_it() {
     let instance = Instance::up_with(&["--node-name", "only"]);
     // Like torchrun, this launcher hides the signal. The launcher of rank 0 is slow to exit.

@@ -27,6 +27,7 @@ pub(super) fn read(instance: &Instance, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_second_block_at_a_committed_step_is_a_newer_checkpoint_with_the_files_of_both() {
     let script = "
 import os, muster
@@ -51,6 +52,7 @@ assert save('state', 'another state')
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_save_by_rank_0_alone_is_aborted_at_once_and_keeps_its_files() {
     // The timeout is longer than any test runs.
     let script = "
@@ -74,6 +76,7 @@ if os.environ['RANK'] == '0':
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_newest_aborted_checkpoints_stay_until_a_later_one_is_committed() {
     let script = "
 import contextlib, glob, muster
@@ -94,6 +97,7 @@ with muster.checkpoint(6) as ckpt:
 }
 
 #[test]
+#[ignore = "long: a further job with torch"]
 fn an_asynchronous_save_that_outlives_its_block_is_never_committed() {
     let script = "
 import threading, torch, torch.distributed.checkpoint as dcp, muster
@@ -136,6 +140,7 @@ torch.distributed.destroy_process_group()
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_error_at_the_end_of_a_block_is_located_in_the_script_and_named_as_the_cause() {
     let script = "
 import os, muster

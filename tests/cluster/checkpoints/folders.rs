@@ -49,6 +49,7 @@ impl Drop for Disk {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_full_or_read_only_disk_is_named_and_harms_no_checkpoint() {
     let Some(disk) = Disk::new() else { return };
     let instance = Instance::up();
@@ -68,6 +69,7 @@ fn a_full_or_read_only_disk_is_named_and_harms_no_checkpoint() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_replica_is_told_of_its_checkpoint_and_waits_for_a_folder_that_is_late() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({}));
@@ -87,6 +89,7 @@ fn a_replica_is_told_of_its_checkpoint_and_waits_for_a_folder_that_is_late() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn jobs_with_one_folder_neither_resume_from_nor_delete_each_others_checkpoints() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({}));

@@ -9,6 +9,7 @@ use super::endings::{python, run};
 use super::{JOB, Training, contains};
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn random_calls_never_lose_a_file_or_report_a_lost_one_as_committed() {
     let instance = Instance::up();
     run(&instance, Job::new(JOB, 0, &["python3", &script_path("random_saves.py"), "1"])).ok();
@@ -16,6 +17,7 @@ fn random_calls_never_lose_a_file_or_report_a_lost_one_as_committed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_stored_path_of_a_pinned_checkpoint_is_valid_after_the_local_disk_is_lost() {
     let script = "
 import os, pathlib, shutil, time, muster
@@ -45,6 +47,7 @@ os.kill(os.getpid(), 9)
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_command_line_shows_moves_and_removes_pins() {
     let instance = Instance::up();
     let training = Training::start(&instance, &json!({"keep": 1}));

@@ -63,6 +63,7 @@ fn copy_frames(mut from: &TcpStream, mut to: &TcpStream, before_data: impl Fn())
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_trial_that_ends_while_its_agent_reconnects_keeps_its_result() {
     let mut instance = Instance::up_separately();
     let data = instance.data().to_owned();

@@ -13,6 +13,7 @@ fn asking_for(uid: u32, job: Job) -> Job {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn every_process_of_a_job_runs_as_its_account() {
     let Some(mut node) = Node::start() else { return };
     let Some(image) = node.image() else { return };
@@ -73,6 +74,7 @@ fn every_process_of_a_job_runs_as_its_account() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_job_never_falls_back_to_another_account() {
     let Some(node) = Node::start() else { return };
     let name = node.admin(&["nodes", "-o", "json"]).json()["items"][0]["metadata"]["name"].take();

@@ -7,6 +7,7 @@ use super::Node;
 use crate::models::{Storage, file_server, outcome, secret};
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_model_reaches_only_the_service_that_may_read_it() {
     let Some(node) = Node::start() else { return };
     if !has_programs(&["curl"]) {

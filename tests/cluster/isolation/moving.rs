@@ -18,6 +18,7 @@ fn restart_agent(node: &mut Node, flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn an_agent_that_ran_as_root_keeps_its_jobs_and_claims() {
     let Some(mut node) = Node::start_with(None, |instance, _| instance.flags.clear()) else {
         return;
@@ -46,6 +47,7 @@ fn an_agent_that_ran_as_root_keeps_its_jobs_and_claims() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn an_agent_that_ran_as_another_user_is_taken_over_once_it_is_drained() {
     let mut data = String::new();
     let Some(mut node) = Node::start_with(None, |instance, public| {

@@ -41,6 +41,7 @@ fn value<'a>(logs: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn neighbours_cannot_reach_each_other() {
     let Some(node) = Node::start() else { return };
     let Some(image) = node.image() else { return };
@@ -92,6 +93,7 @@ fn neighbours_cannot_reach_each_other() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_rank_speaks_only_for_the_jobs_of_its_account() {
     let Some(node) = Node::start() else { return };
     node.submit("bob", Job::shell("gang", 1, "echo uid=$MUSTER_JOB_UID; exec sleep 1000"));
@@ -105,6 +107,7 @@ fn a_rank_speaks_only_for_the_jobs_of_its_account() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn what_a_job_names_is_opened_with_its_own_rights() {
     let Some(node) = Node::start() else { return };
     let Some(image) = node.image() else { return };
@@ -159,6 +162,7 @@ fn what_a_job_names_is_opened_with_its_own_rights() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_job_opens_only_the_gpus_of_its_gang() {
     let Some(node) = Node::start_with(Some(Gpus::new(3)), |_, _| {}) else { return };
     let list = "cd /dev; echo gpus=$CUDA_VISIBLE_DEVICES open `for card in nvidia?; do cat $card \

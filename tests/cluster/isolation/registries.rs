@@ -54,6 +54,7 @@ fn respond(mut stream: &TcpStream, folder: &Path) -> Option<()> {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn registries_are_read_by_confined_processes() {
     let Some(node) = Node::start() else { return };
     let Some(_) = node.image() else { return };

@@ -39,6 +39,7 @@ fn post(instance: &Instance, target: &str, bearer: &str) -> String {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn changes_execs_and_refusals_of_every_api_are_recorded_without_secrets() {
     let Some(clients) = Clients::of(cluster(&["ada", "eve"])) else { return };
     let instance = &clients.instance;
@@ -114,6 +115,7 @@ fn changes_execs_and_refusals_of_every_api_are_recorded_without_secrets() {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn the_leader_records_what_a_follower_has_received() {
     let mut members = Members::start(2);
     let follower = 1 - members.leader();

@@ -30,6 +30,7 @@ fn other_page() -> String {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn other_pages_and_old_links_get_nothing() {
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
@@ -97,6 +98,7 @@ fn other_pages_and_old_links_get_nothing() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn another_user_of_the_machine_can_use_neither_link_nor_session() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "only root can be another user");

@@ -33,6 +33,7 @@ spec:
 ";
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn a_job_is_submitted_blamed_suspended_drained_and_deleted_by_clicks() {
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
@@ -104,6 +105,7 @@ fn a_job_is_submitted_blamed_suspended_drained_and_deleted_by_clicks() {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn a_page_keeps_its_picture_and_its_session_while_the_coordinator_is_dead() {
     let Some(browser) = Browser::start() else { return };
     let mut instance = Instance::up();
@@ -132,6 +134,7 @@ fn a_page_keeps_its_picture_and_its_session_while_the_coordinator_is_dead() {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn odd_logs_links_and_clocks_do_no_harm() {
     let Some(browser) = Browser::start() else { return };
     let instance = Instance::up();

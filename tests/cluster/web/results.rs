@@ -23,6 +23,7 @@ for step in itertools.count(1) if '--forever' in sys.argv else range(1, 41):
 ";
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn a_job_shows_its_curves_and_its_use_and_saves_on_a_click() {
     let Some(browser) = Browser::start() else { return };
     if !muster_tests::has_programs(&["python3"]) {
@@ -62,6 +63,7 @@ fn a_job_shows_its_curves_and_its_use_and_saves_on_a_click() {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn a_remote_editor_starts_runs_reads_their_artifacts_and_schedules_them() {
     let Some(browser) = Browser::start() else { return };
     let mut instance = Instance::new();

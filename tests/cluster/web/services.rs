@@ -18,6 +18,7 @@ spec:
 ";
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn a_service_shows_its_revision_and_a_notebook_is_created_stopped_and_started() {
     let Some(browser) = Browser::start() else { return };
     if !muster_tests::has_programs(&["python3"]) {

@@ -30,6 +30,7 @@ fn mount(volume: &str, path: &str) -> VolumeMount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn a_container_is_its_image_and_what_the_manifest_says() {
     let Some(lab) = Lab::with_containers() else { return };
     let mut node = lab.open().await;
@@ -69,6 +70,7 @@ async fn a_container_is_its_image_and_what_the_manifest_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn a_container_has_its_secrets_as_files_and_variables_and_shares_its_claim() {
     let Some(lab) = Lab::with_containers() else { return };
     let mut node = lab.open().await;
@@ -96,6 +98,7 @@ async fn a_container_has_its_secrets_as_files_and_variables_and_shares_its_claim
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn what_cannot_run_says_why() {
     let Some(lab) = Lab::with_containers() else { return };
     let mut node = lab.open().await;
@@ -161,6 +164,7 @@ impl Drop for Registry {
 const HTPASSWD: &str = "muster:$2y$04$BB56RNFzyBrjVJXvPqGKzeqwa3DawZrhRwob51vnom8VgHmJ6lOSW\n";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn an_image_is_pulled_with_the_login_of_its_registry() {
     let Some(podman) = Podman::start().map(Arc::new) else { return };
     let lab = Lab::with(podman.clone());
@@ -263,6 +267,7 @@ impl Drop for FakeGpus {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn a_container_is_given_its_gpus_and_no_others() {
     let Some(mut lab) = Lab::with_containers() else { return };
     let Some(_gpus) = FakeGpus::announce(&[3, 5]) else { return };
@@ -314,6 +319,7 @@ async fn wait_for_output(lab: &Lab, rank: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn a_container_ends_with_its_monitor_and_with_its_shim() {
     let Some(lab) = Lab::with_containers() else { return };
     let mut node = lab.open().await;
@@ -345,6 +351,7 @@ async fn a_container_ends_with_its_monitor_and_with_its_shim() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn a_lease_is_kept_without_an_engine_and_without_an_agent() {
     let Some(podman) = Podman::start().map(Arc::new) else { return };
     let lab = Lab::with(podman.clone());

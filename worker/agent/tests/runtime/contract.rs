@@ -24,6 +24,7 @@ macro_rules! contract_tests {
 
         mod in_images {
             $(#[tokio::test(flavor = "multi_thread")]
+            #[ignore = "verify: needs root"]
             async fn $test() {
                 if let Some(lab) = crate::lab::Lab::with_images(serde_json::json!({})) {
                     super::$test(lab).await;
@@ -33,6 +34,7 @@ macro_rules! contract_tests {
 
         mod in_accounts {
             $(#[tokio::test(flavor = "multi_thread")]
+            #[ignore = "verify: needs root"]
             async fn $test() {
                 if let Some(lab) = crate::lab::Lab::with_accounts() {
                     super::$test(lab).await;
@@ -42,6 +44,7 @@ macro_rules! contract_tests {
 
         mod in_containers {
             $(#[tokio::test(flavor = "multi_thread")]
+            #[ignore = "verify: needs root and Podman"]
             async fn $test() {
                 if let Some(lab) = crate::lab::Lab::with_containers() {
                     super::$test(lab).await;

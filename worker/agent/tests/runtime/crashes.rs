@@ -275,6 +275,7 @@ fn check(round: &Round, exit: &Exit, hit: bool) {
 }
 
 #[test]
+#[ignore = "verify: injects a series of faults"]
 fn whatever_is_killed_whenever_nothing_is_left_and_the_end_is_right() {
     let seed = seed();
     eprintln!("MUSTER_CRASH_SEED={seed}");

@@ -74,6 +74,7 @@ async fn a_replica_finds_its_files_where_its_variables_say() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn a_replica_finds_its_files_in_their_place_without_a_trace_on_the_machine() {
     if !traces::is_root() {
         skip!(Machine, "files in their place (needs root)");

@@ -30,6 +30,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn a_replica_that_ends_on_a_full_disk_ended_as_it_did() {
     let mut lab = Lab::new();
     let folder = tempfile::tempdir().expect("a directory");

@@ -17,6 +17,7 @@ fn image() -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn what_the_image_says_counts_unless_the_manifest_says_otherwise() {
     let Some(lab) = Lab::with_images(image()) else { return };
     let mut node = lab.open().await;
@@ -53,6 +54,7 @@ async fn what_the_image_says_counts_unless_the_manifest_says_otherwise() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn containers_write_for_themselves_and_share_volumes() {
     let Some(lab) = Lab::with_images(json!({"Env": ["PATH=/bin"]})) else { return };
     let mut node = lab.open().await;
@@ -91,6 +93,7 @@ async fn containers_write_for_themselves_and_share_volumes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn a_manifest_says_who_runs_a_container_and_whether_it_writes() {
     let without_engine = Lab::with_images(json!({"Env": ["PATH=/bin"]}));
     for lab in [without_engine, Lab::with_containers()].into_iter().flatten() {
@@ -116,6 +119,7 @@ async fn a_manifest_says_who_runs_a_container_and_whether_it_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn a_program_is_stopped_as_its_image_wants() {
     let config = json!({"Env": ["PATH=/bin"], "StopSignal": "SIGUSR1"});
     let Some(lab) = Lab::with_images(config) else { return };
@@ -132,6 +136,7 @@ async fn a_program_is_stopped_as_its_image_wants() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn a_replica_alone_reaches_no_other_process() {
     let Some(lab) = Lab::with_images(json!({"Env": ["PATH=/bin"]})) else { return };
     let mut node = lab.open().await;

@@ -28,6 +28,7 @@ fn enforced(what: &str) -> bool {
 const MEMORY_HOG: &str = "x = bytearray(256 << 20); print(len(x))";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs control groups"]
 async fn passing_the_memory_limit_is_distinguished_from_being_killed() {
     if !enforced("running out of memory") {
         return;
@@ -65,6 +66,7 @@ async fn passing_the_memory_limit_is_distinguished_from_being_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs control groups"]
 async fn a_failing_init_container_can_be_out_of_memory_too() {
     if !enforced("an init container that runs out of memory") {
         return;
@@ -80,6 +82,7 @@ async fn a_failing_init_container_can_be_out_of_memory_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs control groups"]
 async fn a_cpu_limit_slows_a_program_down() {
     if !enforced("a cpu limit") {
         return;

@@ -57,6 +57,7 @@ fn can_mount(what: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn an_empty_directory_is_shared_by_the_containers_and_gone_afterwards() {
     if !can_mount("a volume at a path that does not exist") {
         return;
@@ -101,6 +102,7 @@ async fn an_empty_directory_is_shared_by_the_containers_and_gone_afterwards() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn what_is_beside_a_made_mount_point_stays_as_it_is() {
     if !can_mount("a volume below an existing directory") {
         return;
@@ -145,6 +147,7 @@ async fn what_is_beside_a_made_mount_point_stays_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn memory_is_limited_private_and_shared_within_the_replica() {
     if !can_mount("a volume in memory") {
         return;
@@ -181,6 +184,7 @@ async fn memory_is_limited_private_and_shared_within_the_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn paths_of_the_machine_are_checked_made_and_mounted() {
     if !can_mount("hostPath volumes") {
         return;
@@ -239,6 +243,7 @@ async fn paths_of_the_machine_are_checked_made_and_mounted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn mounts_that_cannot_be_are_refused_with_a_sentence() {
     if !can_mount("mounts that are refused") {
         return;
@@ -265,6 +270,7 @@ async fn mounts_that_cannot_be_are_refused_with_a_sentence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn volumes_can_lie_in_each_other_and_differ_between_containers() {
     if !can_mount("nested volumes") {
         return;
@@ -309,6 +315,7 @@ async fn volumes_can_lie_in_each_other_and_differ_between_containers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn a_program_and_its_directory_may_lie_in_a_volume() {
     if !can_mount("a program in a volume") {
         return;
@@ -350,6 +357,7 @@ async fn a_path_of_the_machine_is_the_same_at_its_own_place() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn each_replica_has_a_tmp_of_its_own_with_what_it_names_there() {
     if !can_mount("a /tmp of its own") {
         return;
@@ -377,6 +385,7 @@ async fn each_replica_has_a_tmp_of_its_own_with_what_it_names_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn secrets_and_config_maps_are_files_and_variables() {
     if !can_mount("volumes of files") {
         return;
@@ -430,6 +439,7 @@ async fn secrets_and_config_maps_are_files_and_variables() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn a_claim_is_one_directory_for_all_and_outlives_them() {
     if !can_mount("claims") {
         return;
@@ -460,6 +470,7 @@ async fn a_claim_is_one_directory_for_all_and_outlives_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn replicas_share_a_volume_in_directories_that_their_variables_name() {
     if !can_mount("volumes") {
         return;

@@ -17,6 +17,7 @@ pub(crate) fn with_naming(mut spec: LaunchSpec) -> LaunchSpec {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
 async fn replicas_are_found_by_name_in_all_containers() {
     if !traces::is_root() {
         skip!(Machine, "names of replicas (needs root)");

@@ -80,6 +80,7 @@ async fn a_main_container_that_is_not_well_is_killed_and_has_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root and Podman"]
 async fn so_is_one_that_an_engine_runs() {
     let Some(lab) = Lab::with_containers() else { return };
     is_killed(lab).await;

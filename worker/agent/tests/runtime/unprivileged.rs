@@ -71,6 +71,7 @@ fn mount(volume: &str, path: &str) -> VolumeMount {
 }
 
 #[test]
+#[ignore = "verify: needs root to become another user"]
 fn an_ordinary_user_can_run_replicas_and_clean_up_after_them() {
     let Some(lab) = lab() else { return };
     let mut agent = Testbed::start(&lab.options, Some(NOBODY_UID));
@@ -85,6 +86,7 @@ fn an_ordinary_user_can_run_replicas_and_clean_up_after_them() {
 }
 
 #[test]
+#[ignore = "verify: needs root to become another user"]
 fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
     let Some(lab) = lab() else { return };
     let mut agent = Testbed::start(&lab.options, Some(NOBODY_UID));
@@ -133,6 +135,7 @@ fn an_ordinary_user_has_volumes_where_user_namespaces_are_allowed() {
 }
 
 #[test]
+#[ignore = "verify: needs root to become another user"]
 fn an_ordinary_user_enters_a_user_namespace_only_for_names_in_the_manifest() {
     let Some(lab) = lab() else { return };
     let mut agent = Testbed::start(&lab.options, Some(NOBODY_UID));
@@ -154,6 +157,7 @@ fn an_ordinary_user_enters_a_user_namespace_only_for_names_in_the_manifest() {
 }
 
 #[test]
+#[ignore = "verify: needs root to become another user"]
 fn an_ordinary_user_runs_images() {
     let Some(mut lab) = lab() else { return };
     let archive = match image_archive(&lab.path("made"), json!({"Env": ["PATH=/bin"]})) {

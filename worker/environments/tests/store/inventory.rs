@@ -21,6 +21,7 @@ fn backdate_last_use(fixture: &TestStore, environment: Environment, ago: Duratio
 const ONE_DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_list_tells_what_is_there_and_who_uses_it() {
     let Some(fixture) = TestStore::new() else { return };
     let first = fixture.ensure("six==1.17.0").expect("an environment");
@@ -43,6 +44,7 @@ fn a_list_tells_what_is_there_and_who_uses_it() {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_prune_spares_what_is_held_or_used_by_a_live_process() {
     let Some(fixture) = TestStore::new() else { return };
     let held = fixture.ensure("six").expect("an environment");
@@ -83,6 +85,7 @@ fn a_prune_spares_what_is_held_or_used_by_a_live_process() {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_process_that_is_not_alive_is_no_user() {
     let Some(fixture) = TestStore::new() else { return };
     let environment = fixture.ensure("six").expect("an environment");
@@ -95,6 +98,7 @@ fn a_process_that_is_not_alive_is_no_user() {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_note_is_taken_back_with_its_guard_and_refused_once_the_environment_is_gone() {
     let Some(fixture) = TestStore::new() else { return };
     let environment = fixture.ensure("six").expect("an environment");
@@ -116,6 +120,7 @@ fn a_note_is_taken_back_with_its_guard_and_refused_once_the_environment_is_gone(
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_prune_goes_by_age_or_by_size() {
     let Some(fixture) = TestStore::new() else { return };
     for (packages, days) in [("six", 30), ("iniconfig", 8), ("packaging", 1)] {
@@ -138,6 +143,7 @@ fn a_prune_goes_by_age_or_by_size() {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn an_environment_is_removed_by_name_key_or_beginning_of_its_key() {
     let Some(fixture) = TestStore::new() else { return };
     for by in ["name", "key", "short", "beginning"] {

@@ -55,6 +55,7 @@ fn index() -> Vec<(OsString, OsString)> {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn what_is_installed_in_a_layer_stays_out_of_the_environment() {
     let Some(fixture) = TestStore::new() else { return };
     let base = fixture.ensure("six==1.16.0, pygments").expect("an environment");
@@ -147,6 +148,7 @@ fn scripts_of_the_environment_run_with_the_layers_python() {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_layer_is_made_in_milliseconds_and_takes_next_to_nothing() {
     let Some(fixture) = TestStore::new() else { return };
     let base = fixture.ensure("six").expect("an environment");

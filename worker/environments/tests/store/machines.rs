@@ -126,6 +126,7 @@ print(f'{major}.{minor}')
 "#;
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_missing_python_is_fetched_once_and_a_failure_is_remembered() {
     let mirror = tempfile::tempdir().expect("a temporary folder");
     let made =

@@ -107,6 +107,7 @@ fn of_fifty_layers() -> TestImage {
 }
 
 #[tokio::test]
+#[ignore = "verify: needs Debian's docker-registry"]
 async fn an_image_comes_with_all_its_layers_and_its_configuration() {
     let folder = tempfile::tempdir().expect("a folder");
     let Some(registry) = Registry::serve(folder.path(), &json!({})) else { return };
@@ -144,6 +145,7 @@ async fn an_image_comes_with_all_its_layers_and_its_configuration() {
 }
 
 #[tokio::test]
+#[ignore = "verify: needs Debian's docker-registry"]
 async fn a_login_is_shown_to_those_who_ask() {
     let folder = tempfile::tempdir().expect("a folder");
     let users = folder.path().join("users");
@@ -185,6 +187,7 @@ async fn a_login_is_shown_to_those_who_ask() {
 }
 
 #[tokio::test]
+#[ignore = "verify: needs Debian's docker-registry"]
 async fn an_authority_has_to_be_known() {
     let folder = tempfile::tempdir().expect("a folder");
     let key = rcgen::KeyPair::generate().expect("a key");

@@ -74,6 +74,7 @@ const EXPECTED_LISTING: &str = "a/stays\nb/new\nc/new\nd/new\ntmp/new\n1777\n";
 const LIST_SCRIPT: &str = "find * -type f | sort; stat -c %a tmp";
 
 #[tokio::test]
+#[ignore = "verify: needs root"]
 async fn overlayfs_shows_what_the_image_means() {
     if !is_root() {
         skip!(Machine, "only root can mount");
@@ -86,6 +87,7 @@ async fn overlayfs_shows_what_the_image_means() {
 }
 
 #[tokio::test]
+#[ignore = "verify: needs root"]
 async fn a_user_without_rights_sees_the_same_in_a_user_namespace() {
     if !is_root() {
         skip!(Machine, "only root can become another user");

@@ -116,6 +116,7 @@ fn clients_of_a_reservation_that_is_given_up_are_reset() {
 }
 
 #[test]
+#[ignore = "verify: needs IPv6"]
 fn one_socket_serves_both_families() {
     let reservation = Reservation::bind(None).expect("a free port");
     let port = reservation.port();

@@ -155,6 +155,7 @@ fn torchrun_meets_here(python: &Path, version: &str) {
 }
 
 #[test]
+#[ignore = "long: installs each version of torch separately"]
 fn every_version_of_torch_finds_what_it_expects() {
     for version in versions() {
         let Some(python) = python(&version) else { continue };

@@ -23,6 +23,7 @@ fn remove_all(cgroups: &Cgroups) {
 }
 
 #[test]
+#[ignore = "verify: needs control groups"]
 fn limits_arrive_in_the_kernel_and_groups_go_when_removed() {
     let Some(cgroups) = cgroups("limits") else {
         return;
@@ -41,6 +42,7 @@ fn limits_arrive_in_the_kernel_and_groups_go_when_removed() {
 }
 
 #[test]
+#[ignore = "verify: needs control groups"]
 fn a_kill_reaches_every_member() {
     let Some(cgroups) = cgroups("kill") else {
         return;
