@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 use super::Kubernetes;
 use super::components::{BRIDGE, POD_RANGE};
 use crate::binary::Outcome;
-use crate::cache::environments;
-use crate::conda::cache;
+use crate::cache::{cache, environments};
 
 /// Where Debian installs the CNI plugins.
 pub(super) const CNI_PLUGINS: &str = "/usr/lib/cni";
