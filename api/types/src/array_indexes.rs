@@ -67,7 +67,7 @@ impl IndexRange {
         let syntax = || ArrayIndexesError::Syntax(text.to_owned());
         let number = |digits: &str| {
             let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit());
-            digits.parse::<u32>().ok().filter(|_| is_plain).ok_or_else(syntax)
+            if is_plain { digits.parse::<u32>().map_err(|_| syntax()) } else { Err(syntax()) }
         };
         let (first, rest) = text.split_once('-').unwrap_or((text, text));
         let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));

@@ -23,7 +23,8 @@ pub struct Elastic {
 impl GangSpec {
     /// The limits of a role whose size may change.
     pub fn elastic_of(&self, role: RoleIndex) -> Option<&Elastic> {
-        self.elastic.as_ref().filter(|_| role.0 + 1 == self.roles.len())
+        let is_last = role.0 + 1 == self.roles.len();
+        if is_last { self.elastic.as_ref() } else { None }
     }
 
     /// The sizes that the whole gang may have.

@@ -118,7 +118,7 @@ impl ErrorCode {
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.strip_prefix('M')?;
         let is_code = digits.len() == 4 && digits.bytes().all(|digit| digit.is_ascii_digit());
-        digits.parse().ok().filter(|_| is_code).map(Self)
+        if is_code { digits.parse().ok().map(Self) } else { None }
     }
 }
 

@@ -103,10 +103,8 @@ pub(super) fn list(view: View<'_>) -> Value {
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let experiment = parse_object(object);
-    let owned = view
-        .state
-        .owned_index(&object.uid)
-        .filter(|_| is_allowed(view.caller, "list", "Trial", Some(&subject.namespace)));
+    let may_list = is_allowed(view.caller, "list", "Trial", Some(&subject.namespace));
+    let owned = if may_list { view.state.owned_index(&object.uid) } else { None };
     let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());

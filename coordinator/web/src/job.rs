@@ -42,8 +42,8 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let job = subject.job(view.state)?;
     let gang = view.state.gang(job.id).ok_or_else(|| subject.missing())?;
     let may_list = |kind| is_allowed(view.caller, "list", kind, Some(&subject.namespace));
-    let events = if may_list("Event") { view.state.events_of(job.id) } else { None };
-    let event_rows = events.map(|event| {
+    let events = may_list("Event").then(|| view.state.events_of(job.id));
+    let event_rows = events.into_iter().flatten().map(|event| {
         json!({
             "at": event.last,
             "warns": event.severity == Severity::Warning,
@@ -66,7 +66,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "training": training::summary(view.state, job),
         "curves": training::curves(view, job),
         "comparable": training::comparable(view, job),
-        "utilization": utilization(view, job).filter(|_| may_list("Pod")),
+        "utilization": if may_list("Pod") { utilization(view, job) } else { None },
         "seesLogs": subject.require_logs(view.caller).is_ok(),
     }))
 }

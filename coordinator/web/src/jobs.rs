@@ -90,11 +90,18 @@ pub(super) fn row(view: View<'_>, id: JobId) -> Option<JobRow<'_>> {
         ranks: job.gang.size(),
         restarts: summary.restarts,
         since: status.completed.unwrap_or(gang.since),
-        started: status.started.filter(|_| gang.opened.is_some() || status.completed.is_some()),
+        started: if gang.opened.is_some() || status.completed.is_some() {
+            status.started
+        } else {
+            None
+        },
         ended: status.completed,
-        command: job.gang.roles.first().filter(|_| !job.gang.has_outputs()).map(|role| {
-            command_line(role.pod.main_container()).chars().take(MAX_COMMAND_CHARS).collect()
-        }),
+        command: match job.gang.roles.first() {
+            Some(role) if !job.gang.has_outputs() => Some(
+                command_line(role.pod.main_container()).chars().take(MAX_COMMAND_CHARS).collect(),
+            ),
+            _ => None,
+        },
         busy,
         deadline: deadline.map(|timer| timer.at),
         user: summary.user,

@@ -247,7 +247,7 @@ fn schedule_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Valu
         "detail": truncate_text(&status.error),
         "cron": spec.cron,
         "interval": spec.interval_seconds,
-        "next": next.filter(|_| !spec.disabled),
+        "next": if spec.disabled { None } else { next },
         "until": timestamp(&spec.end_time),
         "concurrency": spec.max_concurrency.max(1),
         "catchesUp": !spec.no_catchup,

@@ -75,7 +75,7 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "pipeline": truncate_text(spec.compiled_name()),
         "created": object.created,
         "started": timestamp(&status.start_time),
-        "ended": timestamp(&status.completion_time).filter(|_| state::is_final(phase)),
+        "ended": if state::is_final(phase) { timestamp(&status.completion_time) } else { None },
         "phase": phase,
         "detail": summarize_error(&status.error),
         "warnings": status.warnings,

@@ -87,8 +87,7 @@ impl Definition for RoleBinding {
 pub(crate) fn show(binding: &mut Value) {
     let name_group = |reference: &mut Value| {
         let is_account = reference["kind"] == "ServiceAccount";
-        let reference = reference.as_object_mut().filter(|_| !is_account);
-        if let Some(reference) = reference {
+        if !is_account && let Some(reference) = reference.as_object_mut() {
             reference.entry("apiGroup").or_insert_with(|| role::GROUP.into());
         }
     };

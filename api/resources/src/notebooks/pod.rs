@@ -171,7 +171,7 @@ fn use_built_in_server(template: &mut Value) -> bool {
             .any(|word| Some(word) == name)
     };
 
-    let clients = CLIENT_PACKAGES.into_iter().filter(|_| has_clients);
+    let clients = if has_clients { CLIENT_PACKAGES.to_vec() } else { Vec::new() };
     let added = [SERVER_PACKAGE].into_iter().chain(clients).filter(|package| !is_listed(package));
     let packages: Vec<&str> = added.chain([own.as_str()]).filter(|part| !part.is_empty()).collect();
     annotations[PACKAGES] = packages.join(", ").into();

@@ -232,8 +232,12 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
         }
     };
     let (pairs, rest) = bytes.as_chunks::<2>();
+    if !rest.is_empty() {
+        return Err(Error::NotUtf16);
+    }
+
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| rest.is_empty()).map(Cow::Owned).ok_or(Error::NotUtf16)
+    text.map(Cow::Owned).map_err(|_| Error::NotUtf16)
 }
 
 fn not_utf8(bytes: &[u8], valid: usize) -> Error {

@@ -135,7 +135,7 @@ fn next_run(recurring: &Value, now: u64) -> Value {
             .or_else(|| time(&recurring["metadata"]["creationTimestamp"]))?;
         let next = schedule.next(schedule.latest(last, i64::try_from(now).ok()?))?;
         let is_in_time = time(&spec["endTime"]).is_none_or(|end| next <= end);
-        u64::try_from(next).ok().filter(|_| is_in_time)
+        if is_in_time { u64::try_from(next).ok() } else { None }
     };
     find().map_or_else(|| "never".to_owned(), rfc3339).into()
 }

@@ -179,9 +179,8 @@ fn amount(limited: &QuotaResource, value: &Value) -> Option<u64> {
             resource.amount(quantity)
         }
         // Counts must be whole numbers.
-        QuotaResource::Pods | QuotaResource::Jobs(_) => {
-            quantity.units().filter(|_| !text.contains('.'))
-        }
+        QuotaResource::Pods | QuotaResource::Jobs(_) if text.contains('.') => None,
+        QuotaResource::Pods | QuotaResource::Jobs(_) => quantity.units(),
     }
 }
 

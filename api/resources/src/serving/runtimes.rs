@@ -213,11 +213,10 @@ fn choose_named<'r>(
     }
 
     let protocol = wanted.protocols().into_iter().find(|protocol| runtime.speaks(protocol));
-    match protocol
-        .filter(|_| name == stock::UNIVERSAL_RUNTIME || !runtime.matching(wanted).is_empty())
-    {
-        Some(protocol) => Ok(runtime.chosen(protocol)),
-        None => {
+    let serves_format = name == stock::UNIVERSAL_RUNTIME || !runtime.matching(wanted).is_empty();
+    match protocol {
+        Some(protocol) if serves_format => Ok(runtime.chosen(protocol)),
+        _ => {
             let problem = format!("does not serve {}", wanted.describe());
             Err(refusal(FailureReason::NoSupportingRuntime, &problem))
         }

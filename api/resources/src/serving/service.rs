@@ -83,7 +83,8 @@ impl Definition for InferenceService {
         // model.
         let [old_text, new_text] =
             [stored, new].map(|it| it["metadata"]["annotations"][LAST_APPLIED].as_str());
-        let applied = new_text.filter(|_| new_text != old_text).map(serde_json::from_str::<Value>);
+        let changed_text = if new_text == old_text { None } else { new_text };
+        let applied = changed_text.map(serde_json::from_str::<Value>);
         let is_custom = applied.and_then(Result::ok).is_some_and(|applied| {
             let predictor = &applied["spec"]["predictor"];
             predictor["model"].is_null() && !items(&predictor["containers"]).is_empty()

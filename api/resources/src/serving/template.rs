@@ -280,7 +280,8 @@ impl Draft {
             let image = container::with_tag(server["image"].as_str().unwrap_or_default(), version);
             merge(server, &json!({"image": image}));
         }
-        let hub_model = option(server, "--model_id").filter(|_| is_built_in(server)).map(|id| {
+        let model_id = if is_built_in(server) { option(server, "--model_id") } else { None };
+        let hub_model = model_id.map(|id| {
             format!("hf://{id}:{}", option(server, "--model_revision").unwrap_or("main"))
         });
         let uri = model.field("storageUri").nonempty().map(str::to_owned);
@@ -415,7 +416,7 @@ impl Draft {
             ("--http_port", Some(if is_http { http_port } else { HTTP_PORT }.to_string())),
             (
                 "--workers",
-                backend.concurrency.filter(|_| !is_built_in(server)).map(|n| n.to_string()),
+                if is_built_in(server) { None } else { backend.concurrency.map(|n| n.to_string()) },
             ),
         ];
 

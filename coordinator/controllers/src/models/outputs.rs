@@ -45,15 +45,15 @@ pub(super) fn checkpoint(
     let found = found.ok_or_else(none)?;
     let inside = join(&found.id.to_string(), path);
     let upload = training.settings.upload.as_deref();
-    match upload.filter(|_| found.durability == Durability::Uploaded) {
-        Some(upload) => {
+    match upload {
+        Some(upload) if found.durability == Durability::Uploaded => {
             let uploaded = join(&join(upload, &job.uid.0), &inside);
             if in_bucket(&uploaded) {
                 return Ok(bucket_of_job(job, uploaded).into());
             }
             Ok(locate(scope, job, &uploaded)?.location.into())
         }
-        None => locate(scope, job, &join(&training.settings.folder, &inside)),
+        _ => locate(scope, job, &join(&training.settings.folder, &inside)),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::serving::{
-    Canary, CanaryStatus, Component, ComponentSpec, ComponentStatus, FailureReason, ModelCopies,
+    CanaryStatus, Component, ComponentSpec, ComponentStatus, FailureReason, ModelCopies,
     ModelState, ModelStates, ModelStatus, RUNTIMES, RevisionStatus, RuntimeName, Service,
     ServingRuntimes, Template, TrafficTarget, TransitionStatus, Unavailable,
 };
@@ -60,11 +60,8 @@ fn author(view: &View<'_>, template: Option<&Template>) -> Option<UserName> {
         let RuntimeName::Namespaced(name) = template?.replica.runtime.clone()? else { return None };
         let key =
             ObjectKey { resource: RUNTIMES.into(), namespace: view.key.namespace.clone(), name };
-        objects
-            .get(&key)
-            .filter(|_| objects.version(&key) > objects.version(view.key))?
-            .owner
-            .clone()
+        let is_newer = objects.version(&key) > objects.version(view.key);
+        if is_newer { objects.get(&key)?.owner.clone() } else { None }
     };
     editor().or_else(|| view.object.owner.clone())
 }
@@ -80,20 +77,31 @@ impl<'v> Deployment<'v> {
         rollout: Rollout,
     ) -> Self {
         let mut unrendered = BTreeMap::new();
-        let mut render = |spec: &ComponentSpec<'_>, canary: Option<String>| {
-            spec.template(runtimes)
-                .map_err(|error| unrendered.insert(canary, Verdict::from(error)))
-                .ok()
+        let template = match spec.template(runtimes) {
+            Ok(template) => Some(template),
+            Err(error) => {
+                unrendered.insert(None, Verdict::from(error));
+                None
+            }
         };
 
-        let template = render(spec, None);
         let canaries =
             if spec.kind == Component::Predictor { service.canaries() } else { Vec::new() };
-        let canary_goal = |canary: &Canary| CanaryGoal {
-            name: canary.name.clone(),
-            template: render(&canary.component(service), Some(canary.name.clone())),
-            percent: canary.percent,
-        };
+        let mut canary_goals = Vec::new();
+        for canary in &canaries {
+            let template = match canary.component(service).template(runtimes) {
+                Ok(template) => Some(template),
+                Err(error) => {
+                    unrendered.insert(Some(canary.name.clone()), Verdict::from(error));
+                    None
+                }
+            };
+            canary_goals.push(CanaryGoal {
+                name: canary.name.clone(),
+                template,
+                percent: canary.percent,
+            });
+        }
 
         let author = author(view, template.as_ref());
         let goal = Goal {
@@ -101,7 +109,7 @@ impl<'v> Deployment<'v> {
             prefix: component_route(&view.key.name, spec.kind),
             template,
             percent: spec.percent(),
-            canaries: canaries.iter().map(canary_goal).collect(),
+            canaries: canary_goals,
             tags_latest: service.tags_latest(),
         };
 

@@ -160,12 +160,14 @@ fn trial_parameters(
         findings.invalid(entries.path(), name.as_str(), advice);
     }
 
-    for parameter in spec.field("parameters").items().filter(|_| entries.is_set()) {
-        let name = parameter.field("name");
-        if let Some(text) = name.nonempty().filter(|text| !references.contains(text)) {
-            let advice = "no entry of spec.trialTemplate.trialParameters refers to it, so that no \
+    if entries.is_set() {
+        for parameter in spec.field("parameters").items() {
+            let name = parameter.field("name");
+            if let Some(text) = name.nonempty().filter(|text| !references.contains(text)) {
+                let advice = "no entry of spec.trialTemplate.trialParameters refers to it, so that no \
                 trial would see its value";
-            findings.invalid(name.path(), text, advice);
+                findings.invalid(name.path(), text, advice);
+            }
         }
     }
 

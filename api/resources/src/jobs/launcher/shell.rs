@@ -7,7 +7,8 @@ pub(super) fn script_of<'a>(arguments: &[&'a str]) -> Option<&'a str> {
     let mut words = arguments.iter();
     while let Some(word) = words.next() {
         match *word {
-            "--" => return words.next().copied().filter(|_| has_script),
+            "--" if has_script => return words.next().copied(),
+            "--" => return None,
             "--rcfile" | "--init-file" => {
                 words.next();
             }

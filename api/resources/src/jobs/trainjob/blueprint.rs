@@ -153,7 +153,7 @@ fn step(replicated: &Value) -> Step {
     let ancestor = job["metadata"]["labels"][STEP].as_str().unwrap_or_default();
     let pods = job["spec"]["parallelism"].as_i64().unwrap_or(1);
     // A job with a step label always has one replica.
-    let jobs = replicated["replicas"].as_i64().filter(|_| ancestor.is_empty()).unwrap_or(1);
+    let jobs = if ancestor.is_empty() { replicated["replicas"].as_i64().unwrap_or(1) } else { 1 };
     Step {
         name: replicated["name"].as_str().unwrap_or_default().to_owned(),
         ancestor: ancestor.to_owned(),

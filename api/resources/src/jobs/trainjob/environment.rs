@@ -41,7 +41,8 @@ impl Sizes {
     ) -> Self {
         let policy = &blueprint.policy;
         let field = trainer.field("numProcPerNode");
-        let given = field.value().filter(|_| check(&field, findings));
+        let is_valid = field.value().is_some() && check(&field, findings);
+        let given = if is_valid { field.value() } else { None };
         let requested = |wanted: fn(&ResourceName) -> bool| {
             replica_specs.first().map_or(0, |replica_spec| amount(replica_spec, wanted))
         };

@@ -51,10 +51,11 @@ fn explain_bad_whitespace(text: &str, error: Error) -> Error {
         let is_suspect = move |(column, c): &(usize, char)| {
             *c == NO_BREAK_SPACE || (*c == '\t' && *column < indentation)
         };
-        let found = line.chars().enumerate().find(is_suspect);
-        found
-            .filter(|_| !line.trim().is_empty())
-            .map(|(column, suspect)| (index + 1, column + 1, suspect))
+        if line.trim().is_empty() {
+            return None;
+        }
+        let (column, suspect) = line.chars().enumerate().find(is_suspect)?;
+        Some((index + 1, column + 1, suspect))
     });
     let Some((line, column, suspect)) = suspect.next() else { return error };
     let message = match suspect {

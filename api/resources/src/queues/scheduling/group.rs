@@ -107,8 +107,8 @@ pub(crate) fn find<'m>(
     findings: &mut Findings,
 ) -> JsonCursor<'m> {
     let own = spec.field("scheduling");
-    let own =
-        JsonCursor::new(own.value().filter(|_| kind.spec().has("scheduling")), own.path().clone());
+    let value = if kind.spec().has("scheduling") { own.value() } else { None };
+    let own = JsonCursor::new(value, own.path().clone());
     check(&own, findings);
     let Some(reference) = find_field(spec, "schedulingGroup") else { return own };
     let name = reference.field("podGroupName").text().unwrap_or_default();
