@@ -7,14 +7,17 @@ mod changes;
 mod client;
 mod error;
 mod leader_channel;
+mod phases;
 mod retry;
 mod stream;
 
 pub use client::Client;
 pub use error::Error;
+pub use muster_model::{GangStage, JobPhase};
 pub use muster_proto::SESSION_PROTOCOL;
 pub use muster_proto::v1 as api;
 pub use muster_trust::Credentials;
+pub use phases::JobPhases;
 pub use retry::{RetryCallback, RetryPolicy};
 pub use stream::{
     BackupStream, ExecStream, FilesStream, LogStream, PipelineRunStream, ServerStream, WatchStream,

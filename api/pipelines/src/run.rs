@@ -133,6 +133,34 @@ pub enum TaskState {
 }
 
 impl TaskState {
+    const ALL: [Self; 7] = [
+        Self::Pending,
+        Self::Running,
+        Self::Succeeded,
+        Self::Cached,
+        Self::Skipped,
+        Self::Failed,
+        Self::Canceled,
+    ];
+
+    /// Returns the state with this name, or `None` if this version has no such state.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|state| state.as_str() == name)
+    }
+
+    /// Returns the name of the state in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pending => "PENDING",
+            Self::Running => "RUNNING",
+            Self::Succeeded => "SUCCEEDED",
+            Self::Cached => "CACHED",
+            Self::Skipped => "SKIPPED",
+            Self::Failed => "FAILED",
+            Self::Canceled => "CANCELED",
+        }
+    }
+
     /// Returns whether the state can no longer change.
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Pending | Self::Running)

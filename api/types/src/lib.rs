@@ -16,6 +16,7 @@ mod content;
 pub mod copies;
 mod curve;
 mod dependency;
+mod duration;
 mod early_signal;
 mod elastic;
 mod error_code;
@@ -76,6 +77,7 @@ pub use curve::Curves;
 pub use dependency::{
     Dependency, DependencyState, InvalidDependency, RequiredOutcome, UnmetDependency,
 };
+pub use duration::{BareNumber, DurationError, parse_duration};
 pub use early_signal::{EarlySignal, EarlySignalError};
 pub use elastic::Elastic;
 pub use error_code::ErrorCode;
@@ -106,7 +108,7 @@ pub use node_rules::{
 };
 pub use origin::JobOrigin;
 pub use outputs::StepOutputs;
-pub use phase::{AfterStop, GangPhase, JobPhase, ReplicaPhase};
+pub use phase::{AfterStop, GangPhase, GangStage, JobPhase, ReplicaPhase};
 pub use plan::{Action, Admission, Pending, Placement, PreemptionCause, Slot, Victim};
 pub use policy::{CleanPodPolicy, RestartPolicy, RunPolicy, Verdict};
 pub use probe::{Check, Probe, ProbeKind, Probes};

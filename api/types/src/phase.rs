@@ -1,6 +1,8 @@
 //! The phases of jobs, gangs and replicas, and their transitions. `can_become` implements the
 //! diagrams; an invariant of the replicated state checks every change against it.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Exit;
@@ -35,6 +37,22 @@ pub enum JobPhase {
 }
 
 impl JobPhase {
+    /// All phases.
+    pub const ALL: [Self; 7] = [
+        Self::Suspended,
+        Self::Queued,
+        Self::Starting,
+        Self::Running,
+        Self::Restarting,
+        Self::Succeeded,
+        Self::Failed,
+    ];
+
+    /// Returns the phase with this name, or `None` if this version has no such phase.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|phase| phase.as_str() == name)
+    }
+
     /// Whether the job has ended.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed)
@@ -68,6 +86,12 @@ impl JobPhase {
             Self::Succeeded => "Succeeded",
             Self::Failed => "Failed",
         }
+    }
+}
+
+impl fmt::Display for JobPhase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
     }
 }
 
@@ -113,6 +137,48 @@ pub enum GangPhase {
     Released,
 }
 
+/// A [`GangPhase`] without its details, as the API reports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GangStage {
+    Waiting,
+    Preparing,
+    Running,
+    Draining,
+    Stopping,
+    Backoff,
+    Released,
+}
+
+impl GangStage {
+    const ALL: [Self; 7] = [
+        Self::Waiting,
+        Self::Preparing,
+        Self::Running,
+        Self::Draining,
+        Self::Stopping,
+        Self::Backoff,
+        Self::Released,
+    ];
+
+    /// Returns the stage with this name, or `None` if this version has no such stage.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|stage| stage.as_str() == name)
+    }
+
+    /// Returns the name of the stage in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Waiting => "Waiting",
+            Self::Preparing => "Preparing",
+            Self::Running => "Running",
+            Self::Draining => "Draining",
+            Self::Stopping => "Stopping",
+            Self::Backoff => "Backoff",
+            Self::Released => "Released",
+        }
+    }
+}
+
 /// What happens to a gang once all its ranks have stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AfterStop {
@@ -129,6 +195,19 @@ pub enum AfterStop {
 }
 
 impl GangPhase {
+    /// Returns the phase without its details.
+    pub fn stage(self) -> GangStage {
+        match self {
+            Self::Waiting => GangStage::Waiting,
+            Self::Preparing => GangStage::Preparing,
+            Self::Running => GangStage::Running,
+            Self::Draining { .. } => GangStage::Draining,
+            Self::Stopping { .. } => GangStage::Stopping,
+            Self::Backoff { .. } => GangStage::Backoff,
+            Self::Released => GangStage::Released,
+        }
+    }
+
     /// Whether the gang has a placement with reserved resources.
     pub fn is_placed(self) -> bool {
         !matches!(self, Self::Waiting | Self::Released)

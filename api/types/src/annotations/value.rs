@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use super::registry::{KEYS, LIGHTHOUSE};
 use crate::array_indexes::ArrayIndexes;
+use crate::duration::{BareNumber, parse_duration};
 use crate::early_signal::{EarlySignal, EarlySignalError};
 use crate::names::is_dns1123_subdomain;
 use crate::time::Millis;
@@ -126,7 +127,7 @@ impl fmt::Display for ValueType {
             Self::CountOrInput => {
                 f.write_str("a whole number, at least 1, or the name of an input")
             }
-            Self::Duration => f.write_str("a time with a unit, such as 90s, 30m, 4h or 2d"),
+            Self::Duration => f.write_str("a time with a unit, such as 90s, 1h30m or 2d"),
             Self::Environment => f.write_str("host, none or the name of a rule"),
             Self::FlagOrModules => {
                 f.write_str("true, false or Python modules, separated by commas")
@@ -156,12 +157,10 @@ pub(super) fn count(text: &str) -> Option<u32> {
     text.parse().ok().filter(|number| *number > 0)
 }
 
-/// Parses a value of the type [`ValueType::Duration`].
+/// Parses a value of the type [`ValueType::Duration`], which is at least a second.
 pub fn duration(text: &str) -> Option<Millis> {
-    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
-    UNITS.into_iter().find_map(|(unit, seconds)| {
-        Some(Millis::from_secs(u64::from(count(text.strip_suffix(unit)?)?) * seconds))
-    })
+    let span = parse_duration(text, BareNumber::Refused).ok()?;
+    (span.as_secs() > 0).then(|| span.into())
 }
 
 fn is_identifier(text: &str) -> bool {

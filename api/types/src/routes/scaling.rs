@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::duration::{BareNumber, parse_duration};
 use crate::time::Millis;
 
 const ANNOTATION_PREFIX: &str = "autoscaling.knative.dev/";
@@ -113,8 +114,8 @@ impl Scaling {
             number.ok_or(Value(expected))
         };
         let duration = |min, expected| {
-            let duration = parse_duration(value).filter(|span| (min..=MAX_WINDOW).contains(span));
-            duration.ok_or(Value(expected))
+            let span = parse_duration(value, BareNumber::Refused).ok().map(Millis::from);
+            span.filter(|span| (min..=MAX_WINDOW).contains(span)).ok_or(Value(expected))
         };
 
         let percentage = || number(1.0, 100.0, "a number from 1 to 100").map(|share| share as u32);
@@ -162,35 +163,8 @@ impl Scaling {
     }
 }
 
-/// Parses a duration in Go's notation, such as `90s` or `1m30s`.
-fn parse_duration(text: &str) -> Option<Millis> {
-    if text == "0" {
-        return Some(Millis(0));
-    }
-    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
-    let mut rest = text;
-    let mut total = 0.0;
-    loop {
-        let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let unit_millis = match unit {
-            "ms" => 1.0,
-            "s" => 1e3,
-            "m" => 60e3,
-            "h" => 3600e3,
-            _ => return None,
-        };
-        total += number.parse::<f64>().ok()? * unit_millis;
-        if tail.is_empty() {
-            return Some(Millis(total as u64));
-        }
-        rest = tail;
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
 
     use super::*;
 
@@ -216,19 +190,5 @@ mod tests {
         let scaling = Scaling { min: 0, max: Some(3), ..Scaling::default() };
         assert_eq!([None, Some(0), Some(9)].map(|count| scaling.replicas(count)), [1, 0, 3]);
         assert_eq!(Scaling { min: 2, ..scaling }.replicas(Some(0)), 2);
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig {
-            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-            ..ProptestConfig::default()
-        })]
-
-        #[test]
-        fn durations_add_up(minutes in 0..100_u64, seconds in 0..100_u64, other in "[0-9.msh é]{0,8}") {
-            let expected = Millis::from_secs(minutes * 60 + seconds);
-            prop_assert_eq!(parse_duration(&format!("{minutes}m{seconds}s")), Some(expected));
-            prop_assert_eq!(parse_duration(&format!("{other}x")), None);
-        }
     }
 }
