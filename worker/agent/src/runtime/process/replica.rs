@@ -350,7 +350,7 @@ impl Replica {
                 && sent_lease != Some(until)
             {
                 sent_lease = Some(until);
-                link.send(&Order::CacheLock(until)).await;
+                link.send(&Order::Lease(until)).await;
             }
 
             if let Some(order) = orders.training
