@@ -40,9 +40,16 @@ def _layout(name: str, type_name: Any, shape: Any) -> tuple[np.dtype[Any], int]:
     return _TYPES[type_name], math.prod(shape)
 
 
+def _to_text(name: str, items: Any) -> Array:
+    """Keeps nulls, which tables take as missing values. Other models refuse them."""
+    array = np.array(items, dtype=object)
+    to_array(name, np.where(np.equal(array, np.array(None)), "", array), array.dtype)
+    return array
+
+
 def from_items(name: str, type_name: Any, shape: Any, items: Any) -> Array:
     dtype, count = _layout(name, type_name, shape)
-    array = to_array(name, items, dtype)
+    array = _to_text(name, items) if dtype.kind == "O" else to_array(name, items, dtype)
     if array.size != count:
         raise RequestError(f"input {name} has {array.size} values, but its shape is {shape}")
     return array.reshape(shape)

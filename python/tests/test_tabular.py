@@ -1,0 +1,281 @@
+"""The model server's predictions for tables, compared with those of the libraries."""
+
+import json
+from argparse import Namespace
+
+import joblib
+import lightgbm
+import numpy as np
+import pandas as pd
+import pytest
+import xgboost
+from sklearn.compose import make_column_transformer
+from sklearn.impute import SimpleImputer
+from sklearn.linear_model import Ridge
+from sklearn.model_selection import GridSearchCV
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import OneHotEncoder, StandardScaler
+
+from muster_serving import tabular, v1, v2
+from muster_serving.model import Options, RequestError, Spec, conform
+
+STORES, PLANS = [40, 10, 30, 20], ["team", "free", "pro"]
+LIGHTGBM = ["lightgbm", "lightgbm-pickle", "lightgbm-booster-pickle", "lightgbm-search"]
+XGBOOST = ["xgboost-json", "xgboost-ubj", "xgboost-pickle", "xgboost-booster-pickle"]
+
+
+def table(stores=STORES, plans=PLANS):
+    """Returns features whose categories are not in sorted order, and a target."""
+    random = np.random.default_rng(0)
+    store = random.integers(len(stores), size=200)
+    plan = random.integers(len(plans), size=200)
+    features = pd.DataFrame(
+        {
+            "age": random.normal(40, 10, 200).round(2),
+            "store": pd.Categorical.from_codes(store, stores),
+            "plan": pd.Categorical.from_codes(plan, plans),
+        }
+    )
+    return features, features.age / 10 + store * 37 % 50 + plan * 20
+
+
+def codes(features):
+    return features.assign(store=features.store.cat.codes, plan=features.plan.cat.codes)
+
+
+def objects(features):
+    return json.loads(features.to_json(orient="records"))
+
+
+def lists(features):
+    return json.loads(features.to_json(orient="values"))
+
+
+def v2_columns(features):
+    inputs = []
+    for name, column in features.items():
+        is_text = name == "plan"
+        tensor = {"name": name, "shape": [len(column)], "datatype": "BYTES" if is_text else "FP64"}
+        inputs.append({**tensor, "data": lists(column)})
+    return v2.read(json.dumps({"inputs": inputs}).encode(), None).inputs
+
+
+def predict(server, request):
+    """Sends V1's instances, or the inputs of a V2 request."""
+    if isinstance(request, list):
+        request = v1.read_inputs({"instances": request}, False)
+    return server.predict(request, Options())["output-0"]
+
+
+def assert_predicts(server, request, expected):
+    np.testing.assert_allclose(predict(server, request), expected, rtol=1e-6)
+
+
+def load(path, kind):
+    return tabular.load(Namespace(format=kind, model_dir=path))
+
+
+@pytest.fixture
+def pickled(tmp_path):
+    def serve(model):
+        joblib.dump(model, tmp_path / "model.pkl")
+        return load(tmp_path / "model.pkl", "sklearn")
+
+    return serve
+
+
+@pytest.fixture
+def trained(tmp_path, pickled):
+    """Trains and saves a model. Returns the library's model and the server's."""
+
+    def train(kind, features, target, **arguments):
+        if kind.startswith("lightgbm"):
+            model = lightgbm.LGBMRegressor(n_estimators=10, n_jobs=1, verbose=-1)
+        else:
+            model = xgboost.XGBRegressor(n_estimators=10, n_jobs=1, enable_categorical=True)
+        if kind.endswith("search"):
+            model = GridSearchCV(model, {"max_depth": [3]}, cv=2)
+        model.fit(features, target, **arguments)
+
+        if kind == "lightgbm":
+            model.booster_.save_model(tmp_path / "model.txt")
+            return model, load(tmp_path / "model.txt", "lightgbm")
+        if kind in ("xgboost-json", "xgboost-ubj"):
+            path = tmp_path / kind.replace("-", ".")
+            model.save_model(path)
+            return model, load(path, "xgboost")
+        if kind == "lightgbm-booster-pickle":
+            return model, pickled(model.booster_)
+        if kind == "xgboost-booster-pickle":
+            return model, pickled(model.get_booster())
+        return model, pickled(model)
+
+    return train
+
+
+@pytest.mark.parametrize("kind", LIGHTGBM + XGBOOST)
+def test_categories_give_the_librarys_predictions(trained, kind):
+    features, target = table()
+    features.loc[0, "plan"] = None
+    features.loc[1, "store"] = None
+    model, server = trained(kind, features, target)
+    expected = model.predict(features)
+
+    assert_predicts(server, objects(features[features.columns[::-1]]), expected)
+    assert_predicts(server, lists(features), expected)
+    assert_predicts(server, v2_columns(features), expected)
+    for row in range(3):
+        assert_predicts(server, objects(features.iloc[[row]]), expected[[row]])
+    assert len(predict(server, server.example())) == 1
+
+
+def test_a_pickled_classifier_returns_its_labels(pickled):
+    features, target = table()
+    labels = np.where(target > 50, "stays", "leaves")
+    model = lightgbm.LGBMClassifier(n_estimators=10, n_jobs=1, verbose=-1).fit(features, labels)
+    assert list(predict(pickled(model), objects(features))) == list(model.predict(features))
+
+
+@pytest.mark.parametrize("kind", ["lightgbm", "xgboost-json"])
+def test_codes_keep_their_predictions_where_they_cannot_be_categories(trained, kind):
+    features, target = table()
+    model, server = trained(kind, features, target)
+    expected = model.predict(features)
+
+    assert_predicts(server, lists(codes(features)), expected)
+    assert_predicts(server, objects(features.assign(plan=features.plan.cat.codes)), expected)
+
+
+@pytest.mark.parametrize("kind", ["lightgbm", "xgboost-json"])
+def test_a_number_that_is_a_category_and_a_code_needs_a_name(trained, kind, monkeypatch):
+    features, target = table(stores=[1, 2, 3, 4])
+    model, server = trained(kind, features, target)
+    expected = model.predict(features)
+
+    assert_predicts(server, objects(features), expected)
+    assert_predicts(server, lists(features), expected)
+    with pytest.raises(RequestError, match="category of store and also the code of another"):
+        predict(server, lists(codes(features)))
+
+    monkeypatch.setenv("MODEL_CATEGORIES", "codes")
+    assert_predicts(trained(kind, features, target)[1], lists(codes(features)), expected)
+
+
+def test_an_unseen_category_is_missing_for_lightgbm_and_refused_for_xgboost(trained):
+    features, target = table()
+    unseen = pd.DataFrame({"age": [40.0], "store": [2], "plan": ["gold"]})
+    model, server = trained("lightgbm", features, target)
+    expected = model.predict(unseen.astype({"store": "category", "plan": "category"}))
+    assert_predicts(server, objects(unseen), expected)
+
+    with pytest.raises(RequestError, match="is not a category of store"):
+        predict(trained("xgboost-json", features, target)[1], objects(unseen))
+
+
+def test_a_number_for_a_text_category_is_refused(trained):
+    server = trained("lightgbm", *table(plans=["10115", "20095", "1"]))[1]
+    for number in (10115, 1):
+        with pytest.raises(RequestError, match="the categories of plan are text"):
+            predict(server, [{"age": 40, "store": 10, "plan": number}])
+
+
+def test_lightgbm_finds_the_column_of_ordered_categories_or_asks_for_it(trained, monkeypatch):
+    features, target = table()
+    features["store"] = features.store.cat.as_ordered()
+    model, server = trained("lightgbm", features, target)
+    assert_predicts(server, objects(features), model.predict(features))
+
+    # The codes of `store` cannot be told from this column.
+    features.insert(0, "children", np.arange(len(features)) % 4)
+    model, server = trained("lightgbm", features, target)
+    with pytest.raises(RequestError, match="which columns.*set the variable MODEL_CATEGORIES"):
+        predict(server, objects(features))
+
+    monkeypatch.setenv("MODEL_CATEGORIES", json.dumps({"store": STORES, "plan": PLANS}))
+    server = trained("lightgbm", features, target)[1]
+    assert_predicts(server, objects(features), model.predict(features))
+
+
+def test_an_xgboost_file_without_categories_needs_the_variable(trained, tmp_path, monkeypatch):
+    features, target = table()
+    model = trained("xgboost-json", features, target)[0]
+    # This is what XGBoost wrote before version 3.1.
+    path = tmp_path / "xgboost.json"
+    saved = json.loads(path.read_text())
+    del saved["learner"]["gradient_booster"]["model"]["cats"]
+    path.write_text(json.dumps(saved))
+
+    with pytest.raises(RequestError, match="categories of store, plan.*MODEL_CATEGORIES"):
+        predict(load(path, "xgboost"), objects(features))
+
+    for value, problem in [
+        ('{"store": [10]}', "must also list the categories of plan"),
+        ('{"shop": [10]}', "names shop, but the model has age, store, plan"),
+        ("store=10", "is not valid"),
+    ]:
+        monkeypatch.setenv("MODEL_CATEGORIES", value)
+        with pytest.raises(ValueError, match=problem):
+            load(path, "xgboost")
+
+    monkeypatch.setenv("MODEL_CATEGORIES", json.dumps({"store": STORES, "plan": PLANS}))
+    assert_predicts(load(path, "xgboost"), objects(features), model.predict(features))
+
+
+def test_text_that_xgboost_has_cut_short_is_not_used(trained, monkeypatch):
+    plans = ["öl", "gas", "holz"]
+    features, target = table(plans=plans)
+    model, server = trained("xgboost-json", features, target)
+    with pytest.raises(RequestError, match="categories of plan.*not ASCII"):
+        predict(server, objects(features))
+
+    monkeypatch.setenv("MODEL_CATEGORIES", json.dumps({"plan": plans}))
+    server = trained("xgboost-json", features, target)[1]
+    assert_predicts(server, objects(features), model.predict(features))
+
+
+@pytest.mark.parametrize("kind", LIGHTGBM + XGBOOST)
+def test_a_model_without_categories_takes_numbers_as_they_are(trained, kind):
+    features, target = table()
+    features = codes(features).astype(float)
+    features.loc[0, "age"] = None
+    model, server = trained(kind, features, target)
+    for request in (objects, lists):
+        assert_predicts(server, request(features), model.predict(features))
+
+
+def test_xgboost_that_was_trained_on_codes_takes_codes(pickled):
+    features, target = table()
+    matrix = codes(features).to_numpy()
+    model = xgboost.XGBRegressor(
+        n_estimators=10, n_jobs=1, enable_categorical=True, feature_types=["q", "c", "c"]
+    )
+    model.fit(matrix, target)
+    assert_predicts(pickled(model), matrix.tolist(), model.predict(matrix))
+
+
+@pytest.mark.parametrize("plans", [PLANS, ["10115", "20095", "80331"]])
+@pytest.mark.parametrize("has_names", [True, False])
+@pytest.mark.parametrize("encoding", ["imputed", "nan-category", "none-category"])
+def test_a_rows_result_does_not_depend_on_nulls_in_other_rows(pickled, plans, has_names, encoding):
+    features, target = table(plans=plans)
+    features = features.astype({"store": int, "plan": object})
+    features.loc[[0, 2], "plan"] = None if encoding == "none-category" else np.nan
+    features.loc[[1, 2], "age"] = np.nan
+    text = [SimpleImputer(strategy="most_frequent")] if encoding == "imputed" else []
+    columns = make_column_transformer(
+        (make_pipeline(SimpleImputer(), StandardScaler()), [0]),
+        (make_pipeline(*text, OneHotEncoder(handle_unknown="ignore")), [2]),
+    )
+    given = features if has_names else features.to_numpy()
+    model = make_pipeline(columns, Ridge()).fit(given, target)
+    server, expected = pickled(model), model.predict(given)
+
+    for rows in ([0], [1], [2], [3], [0, 2], [0, 1, 2, 3], [3, 2, 1, 0]):
+        for request in (objects, lists, v2_columns):
+            assert_predicts(server, request(features.iloc[rows]), expected[rows])
+
+
+def test_a_model_of_text_still_refuses_null():
+    values = v2_columns(pd.DataFrame({"plan": ["free", None]}))
+    with pytest.raises(RequestError, match="must be text"):
+        conform(values, [Spec("plan", np.dtype(object), None)])
