@@ -28,6 +28,20 @@ def prepare(home: Path, runtime: Path) -> None:
     # The server does not import the user's packages, but it finds their widgets and kernels.
     _prepend("JUPYTER_PATH", prefix / "share" / "jupyter")
     _prepend("JUPYTER_PATH", runtime)
+    # Jupyter looks only below `sys.prefix`, but packages put the files that enable their
+    # extensions, templates and widgets below the prefix that they are installed in.
+    for layer in _layers(version):
+        _append("JUPYTER_PATH", layer / "share" / "jupyter")
+        _append("JUPYTER_CONFIG_PATH", layer / "etc" / "jupyter")
+
+
+def _layers(version: str) -> list[Path]:
+    """Returns the prefixes of the virtual environments that this Python imports from, in order."""
+    folders = (Path(folder) for folder in sys.path)
+    prefixes = (
+        folder.parents[2] for folder in folders if folder.match(f"lib*/{version}/site-packages")
+    )
+    return [prefix for prefix in dict.fromkeys(prefixes) if (prefix / "pyvenv.cfg").exists()]
 
 
 def _link_environment(prefix: Path, packages: Path) -> None:
@@ -78,3 +92,7 @@ def _link(path: Path, target: str) -> None:
 
 def _prepend(variable: str, path: Path) -> None:
     os.environ[variable] = os.pathsep.join(filter(None, [str(path), os.environ.get(variable)]))
+
+
+def _append(variable: str, path: Path) -> None:
+    os.environ[variable] = os.pathsep.join(filter(None, [os.environ.get(variable), str(path)]))
