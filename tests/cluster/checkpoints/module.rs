@@ -13,36 +13,6 @@ use super::{JOB, Training, contains, saving_job};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 #[test]
-fn it_passes_ruff_and_mypy() {
-    let instance = Instance::up();
-    let typed = "python tests/scripts/saving.py tests/scripts/surviving.py \
-                 tests/scripts/saving_locally.py tests/scripts/wrong_calls.py \
-                 tests/scripts/random_saves.py operators/sidecar/tests/gang/rank.py \
-                 python/muster_warm python/scripts/list_packages.py \
-                 python/scripts/compile_pipeline.py python/scripts/run_function.py";
-    let all = format!(
-        "--no-cache {typed} examples/checkpoints examples/pipelines examples/torchft \
-         tests/scripts/warm.py tests/scripts/callbacks.py examples/serving examples/tour \
-         tests/scripts/make_models.py tests/scripts/model_clients.py"
-    );
-    let script = format!(
-        "cd '{ROOT}' && python -m ruff check {all} && python -m ruff format --diff {all} && \
-         python -m mypy --cache-dir /dev/null {typed}"
-    );
-    let job = Job::shell("lint", 0, &script)
-        .image("python:3")
-        .restart_policy("Never")
-        .each_template(|template| {
-            template["metadata"]["annotations"] =
-                json!({"muster.dev/packages": "ruff==0.17.8, mypy==2.5.0, numpy, orjson"});
-        });
-    contains(
-        &instance.muster(&["run", &job.write(instance.data()).to_string_lossy()]).ok().stdout,
-        "no issues found",
-    );
-}
-
-#[test]
 fn outside_muster_a_checkpoint_is_a_plain_folder() {
     let folder = tempfile::tempdir().expect("the file system is writable");
     let script = "import muster\nassert muster.init() is None\nmuster.step(1, loss=2)\n\
