@@ -2,15 +2,13 @@
 
 use std::process::Command;
 
-use muster_tests::{Instance, KubeApiserver, Outcome, Role, is_long_run, skip};
+use muster_tests::{Instance, KubeApiserver, Outcome, Role, skip};
 
 use crate::kubernetes::{programs, script};
 
 #[test]
+#[ignore = "long: a comparison with a real kube-apiserver"]
 fn kubectl_and_the_python_client_are_answered_as_by_a_kube_apiserver() {
-    if !is_long_run("a comparison with a real kube-apiserver") {
-        return;
-    }
     let mut kubernetes = match KubeApiserver::start() {
         Ok(started) => started,
         Err(reason) => return skip!(Package, "{reason}"),

@@ -14,7 +14,7 @@ use muster_proto::v1::change_request::Change;
 use muster_proto::v1::coordinator_message::Body as ToAgent;
 use muster_proto::v1::muster_client::MusterClient;
 use muster_proto::{MAX_MESSAGE_BYTES, SESSION_PROTOCOL, v1 as wire};
-use muster_tests::{Instance, Job, Role, is_long_run, resident_bytes, until};
+use muster_tests::{Instance, Job, Role, resident_bytes, until};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -63,6 +63,7 @@ fn is_closed(mut stream: &TcpStream) -> bool {
 }
 
 #[test]
+#[ignore = "long: waits for the timeouts of connections"]
 fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
     const CONNECTIONS_PER_KIND: usize = 900;
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
@@ -111,6 +112,7 @@ fn thousands_of_silent_and_slow_connections_are_closed_and_harm_nobody() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn frames_and_messages_without_measure_end_only_what_sent_them() {
     let instance = Instance::up();
     let grpc = instance.server().replace("http://", "");
@@ -148,6 +150,7 @@ fn session(instance: &Instance, hello: wire::Hello) -> Result<Option<ToAgent>, S
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_agent_of_an_older_version_is_welcome_and_one_of_another_protocol_is_told_what_to_do() {
     let instance = Instance::up();
     // Only the fields that the first version sent.
@@ -171,6 +174,7 @@ fn an_agent_of_an_older_version_is_welcome_and_one_of_another_protocol_is_told_w
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_agent_that_is_gone_before_it_is_answered_leaves_no_node_that_counts_as_ready() {
     let mut instance = Instance::up();
     let shown = |instance: &Instance, name: &str| {
@@ -212,10 +216,8 @@ fn an_agent_that_is_gone_before_it_is_answered_leaves_no_node_that_counts_as_rea
 }
 
 #[test]
+#[ignore = "long: a quarter of a gigabyte of changes"]
 fn watchers_that_do_not_read_are_told_to_begin_anew_and_cost_little_memory() {
-    if !is_long_run("a quarter of a gigabyte of changes") {
-        return;
-    }
     let Some(mut clients) = Clients::of(Instance::up()) else { return };
     clients.python("slow");
     let used = resident_bytes(clients.instance.daemon(Role::Up).pid()) >> 20;
@@ -230,6 +232,7 @@ fn label_change(number: u64, node: &str, key: &str) -> wire::ChangeRequest {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn changes_on_one_stream_are_judged_one_by_one_and_end_for_whoever_is_not_known_any_more() {
     let instance = Instance::up();
     let nodes = instance.muster(&["nodes", "-o", "json"]).ok().json();

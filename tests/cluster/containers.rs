@@ -6,6 +6,7 @@ use std::process::Stdio;
 use muster_tests::{Instance, Job, PODMAN_IMAGE, Podman, Role, until};
 
 #[test]
+#[ignore = "verify: needs root and Podman"]
 fn a_gang_in_containers_survives_its_agent() {
     let Some(podman) = Podman::start() else { return };
     let mut instance = Instance::new();
@@ -63,11 +64,8 @@ fn a_gang_in_containers_survives_its_agent() {
 }
 
 #[test]
+#[ignore = "long: MPI in containers"]
 fn the_launcher_of_an_mpijob_reaches_the_containers_of_its_workers() {
-    if !muster_tests::is_long_run("MPI in containers") {
-        return;
-    }
-
     let Some(podman) = Podman::start() else { return };
     let mut instance = Instance::new();
     let socket = podman.socket().to_string_lossy().into_owned();

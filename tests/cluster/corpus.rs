@@ -15,9 +15,10 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "long: needs MUSTER_CORPUS"]
 fn upstream_manifests_are_accepted() {
     let Some(corpus) = std::env::var_os("MUSTER_CORPUS").map(PathBuf::from) else {
-        skip!(LongRun, "MUSTER_CORPUS names no folder with upstream manifests");
+        skip!(Machine, "MUSTER_CORPUS names no folder with upstream manifests");
         return;
     };
     let mut instance = Instance::new();

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use muster_client::{Client, Credentials, RetryPolicy, api};
-use muster_tests::{Job, Members, Role, is_long_run, until};
+use muster_tests::{Job, Members, Role, until};
 
 fn term(members: &Members) -> u64 {
     let list = members.muster(&["members", "-o", "json"]).ok().json();
@@ -13,10 +13,19 @@ fn term(members: &Members) -> u64 {
 }
 
 #[test]
-fn clients_that_share_a_connection_write_on_through_the_death_of_leaders_and_each_change_is_done_once()
- {
+#[ignore = "verify: starts daemons"]
+fn each_write_on_a_shared_connection_is_done_once_while_two_leaders_die() {
+    write_while_leaders_die(2);
+}
+
+#[test]
+#[ignore = "long: injects a series of faults"]
+fn each_write_on_a_shared_connection_is_done_once_while_five_leaders_die() {
+    write_while_leaders_die(5);
+}
+
+fn write_while_leaders_die(kills: u64) {
     const WRITER_COUNT: usize = 32;
-    let kills: u64 = if is_long_run("more than two dead leaders in a row") { 5 } else { 2 };
     let mut members = Members::start(3);
     let token =
         std::fs::read_to_string(members.instances[0].data().join("token")).expect("a token");

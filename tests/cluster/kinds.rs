@@ -23,6 +23,7 @@ fn assert_example_prints(file: &str, lines: &[&str]) {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn all_tasks_of_a_tfjob_reach_each_other() {
     let stdout = run_example("tfjob/tfjob.yaml");
     for task in ["chief 0 at", "worker 0 at", "worker 1 at", "ps 0 at"] {
@@ -32,41 +33,34 @@ fn all_tasks_of_a_tfjob_reach_each_other() {
 }
 
 #[test]
+#[ignore = "long: a training with TensorFlow"]
 fn two_workers_of_tensorflow_train_together() {
-    if !muster_tests::is_long_run("a training with TensorFlow") {
-        return;
-    }
     let line = |worker| format!("worker {worker} of 2: y = 3.00 x + 1.00");
     assert_example_prints("tfjob/strategy.yaml", &[&line(0), &line(1)]);
 }
 
 #[test]
+#[ignore = "long: a training with PaddlePaddle"]
 fn two_launchers_of_paddle_train_together() {
-    if !muster_tests::is_long_run("a training with PaddlePaddle") {
-        return;
-    }
     assert_example_prints("paddlejob/paddlejob.yaml", &["rank 0 of 2: y = 3.00 x + 1.00"]);
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn servers_and_workers_of_an_mxjob_register_with_its_scheduler() {
     assert_example_prints("mxjob/mxjob.yaml", &["registered: server 0, worker 0, worker 1"]);
 }
 
 #[test]
+#[ignore = "long: a training with JAX"]
 fn a_jaxjob_fits_a_line_in_two_processes() {
-    if !muster_tests::is_long_run("a training with JAX") {
-        return;
-    }
     let line = |process| format!("process {process} of 2: y = 3.00 x + 1.00");
     assert_example_prints("jaxjob/jaxjob.yaml", &[&line(0), &line(1)]);
 }
 
 #[test]
+#[ignore = "long: a training with XGBoost"]
 fn an_xgboostjob_trains_one_model_in_all_replicas() {
-    if !muster_tests::is_long_run("a training with XGBoost") {
-        return;
-    }
     let stdout = run_example("xgboostjob/xgboostjob.yaml");
     let loss = |rank: usize| {
         let begins = format!("rank {rank} of 3: loss ");
@@ -77,12 +71,14 @@ fn an_xgboostjob_trains_one_model_in_all_replicas() {
 }
 
 #[test]
+#[ignore = "long: a further job with torch"]
 fn a_trainjob_sums_over_all_ranks() {
     let line = |rank| format!("rank {rank} of 4: the sum is 10");
     assert_example_prints("trainjob/trainjob.yaml", &[&line(0), &line(1), &line(2), &line(3)]);
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_indexed_job_and_a_bare_pod_run_to_their_ends() {
     assert_example_prints("job/job.yaml", &["0 0", "1 1", "2 4"]);
     assert_example_prints("pod/pod.yaml", &["hello"]);

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Instance, Outcome, free_port, is_long_run, muster_binary};
+use muster_tests::{Instance, Outcome, free_port, muster_binary};
 
 use crate::kubernetes::{clients, programs, script};
 use crate::pipelines::Minio;
@@ -40,23 +40,21 @@ fn run_with_bucket(scenario: &str, more: &[&str]) {
 }
 
 #[test]
+#[ignore = "verify: needs kubectl and the SDKs"]
 fn kubectl_rolls_a_service_out_without_losing_a_request() {
     let Some(programs) = programs() else { return };
     run(&programs, &["rollouts"]);
 }
 
 #[test]
+#[ignore = "long: KServeClient and scikit-learn"]
 fn a_scikit_learn_model_is_served_from_a_bucket() {
-    if is_long_run("KServeClient and scikit-learn") {
-        run_with_bucket("scikit_learn", &[]);
-    }
+    run_with_bucket("scikit_learn", &[]);
 }
 
 #[test]
+#[ignore = "long: TensorFlow and a transformer's image"]
 fn a_tensorflow_model_behind_a_transformer_gets_a_canary() {
-    if !is_long_run("TensorFlow and a transformer's image") {
-        return;
-    }
     let Some(tensorflow) = clients("tensorflow-2.13") else { return };
     run_with_bucket("tensorflow", &[&tensorflow.join("python").to_string_lossy()]);
 }

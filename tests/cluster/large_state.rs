@@ -43,11 +43,8 @@ fn term(members: &Members) -> u64 {
 }
 
 #[test]
+#[ignore = "long: keeps all cores busy, so it runs alone"]
 fn a_leader_with_a_large_state_keeps_its_leadership_on_a_busy_machine() {
-    if !muster_tests::is_long_run("a leader with a large state") {
-        return;
-    }
-
     // `cargo xtask verify --all` raises this to 115,000 replicas.
     let jobs = std::env::var("MUSTER_WAITING_JOBS").ok().and_then(|text| text.parse().ok());
     let jobs = jobs.unwrap_or(150);

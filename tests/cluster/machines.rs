@@ -76,6 +76,7 @@ fn submit_from(machines: &Machines, from: usize, name: &str) {
 }
 
 #[test]
+#[ignore = "long: needs root, and injects a series of faults"]
 fn a_job_trains_through_everything_that_happens_to_leaders() {
     let Some(mut machines) = Machines::start(3, 4) else { return };
     let counting = CountingJob::submit(&machines, 3);
@@ -141,6 +142,7 @@ fn a_job_trains_through_everything_that_happens_to_leaders() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn an_agent_that_nobody_hears_keeps_its_ranks_and_tells_of_them_afterwards() {
     let lease = ["--lease", "2"];
     let Some(machines) = Machines::start_with(3, &lease, 4, &[]) else { return };
@@ -173,6 +175,7 @@ fn machines_of(machines: &Machines, job: &str) -> BTreeSet<usize> {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
     let lease = ["--lease", "2"];
     let cut_off = ["--cut-off-after", "10s"];
@@ -203,10 +206,8 @@ fn a_gang_of_a_node_that_is_cut_off_starts_elsewhere_once_nothing_runs_there() {
 }
 
 #[test]
+#[ignore = "long: a training without any coordinator"]
 fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_off() {
-    if !muster_tests::is_long_run("a training without any coordinator") {
-        return;
-    }
     let lease = ["--lease", "2"];
     let cut_off = ["--cut-off-after", "10s"];
     let Some(mut machines) = Machines::start_with(3, &lease, 4, &cut_off) else { return };
@@ -224,10 +225,8 @@ fn without_any_coordinator_training_goes_on_for_longer_than_an_agent_may_be_cut_
 }
 
 #[test]
+#[ignore = "long: a training with packet loss"]
 fn torch_trains_across_machines_while_packets_are_lost_and_the_leader_dies() {
-    if !muster_tests::is_long_run("a training with packet loss") {
-        return;
-    }
     let Some(mut machines) = Machines::start(3, 4) else { return };
     // The simulated machines have no package access, so build the environment first.
     Instance::new().muster(&["env", "build", "pytorch/pytorch:latest"]).ok();
@@ -247,6 +246,7 @@ fn torch_trains_across_machines_while_packets_are_lost_and_the_leader_dies() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_silent_machine_is_replaced_early_and_a_stopped_agent_is_not() {
     let Some(machines) = Machines::start(1, 3) else { return };
     let counting = CountingJob::submit(&machines, 1);

@@ -6,10 +6,8 @@ use std::time::Duration;
 const JOB_COUNT: usize = 200;
 
 #[test]
+#[ignore = "long: 200 jobs at once"]
 fn two_hundred_jobs_submitted_at_once_all_finish() {
-    if !muster_tests::is_long_run("200 jobs at once") {
-        return;
-    }
     let instance = Instance::up();
     let mut documents = String::new();
     for number in 0..JOB_COUNT {

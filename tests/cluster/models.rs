@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use muster_tests::{
-    Instance, Job, Machines, Net, Outcome, Role, free_port, has_programs, is_long_run, script_path,
-    until,
+    Instance, Job, Machines, Net, Outcome, Role, free_port, has_programs, script_path, until,
 };
 use serde_json::{Value, json};
 
@@ -111,6 +110,7 @@ fn shell(script: &str) -> String {
 }
 
 #[test]
+#[ignore = "verify: needs MinIO and curl"]
 fn models_come_from_every_source_and_private_ones_need_their_secret() {
     let folder = tempfile::tempdir().expect("a directory");
     let bucket = format!("127.0.0.1:{}", free_port());
@@ -195,6 +195,7 @@ fn models_come_from_every_source_and_private_ones_need_their_secret() {
 }
 
 #[test]
+#[ignore = "verify: needs scikit-learn and curl"]
 fn the_readme_leads_from_a_training_to_a_prediction() {
     if !has_programs(&["curl"]) {
         return;
@@ -247,8 +248,9 @@ fn serve(instance: &Instance, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "long: installs eight frameworks"]
 fn real_clients_call_every_format() {
-    if !is_long_run("it installs eight frameworks") || !has_programs(&["curl"]) {
+    if !has_programs(&["curl"]) {
         return;
     }
 
@@ -291,8 +293,9 @@ fn real_clients_call_every_format() {
 }
 
 #[test]
+#[ignore = "long: downloads a language model"]
 fn the_openai_package_streams_from_a_language_model() {
-    if !is_long_run("it downloads a language model") || !has_programs(&["curl"]) {
+    if !has_programs(&["curl"]) {
         return;
     }
     let Some(clients) = clients("model-clients") else { return };
@@ -306,8 +309,9 @@ fn the_openai_package_streams_from_a_language_model() {
 }
 
 #[test]
+#[ignore = "long: starts three machines"]
 fn nodes_share_a_download_and_a_remote_user_gets_a_working_command() {
-    if !is_long_run("it starts three machines") || !has_programs(&["curl"]) {
+    if !has_programs(&["curl"]) {
         return;
     }
     // The machines reach no package index, so the environments are built outside.

@@ -4,7 +4,7 @@ mod nccl;
 
 use std::process::Command;
 
-use muster_tests::{Instance, Job, Machines, Role, is_long_run, skip, until};
+use muster_tests::{Instance, Job, Machines, Role, skip, until};
 use serde_json::json;
 
 /// Returns a job with a preflight check and three replicas on three nodes.
@@ -16,6 +16,7 @@ fn with_preflight() -> Job {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn healthy_nodes_pass_and_a_fault_that_all_have_blames_none() {
     let instance = Instance::up();
     let _others = ["second", "third"].map(|name| {
@@ -44,10 +45,8 @@ fn healthy_nodes_pass_and_a_fault_that_all_have_blames_none() {
 }
 
 #[test]
+#[ignore = "long: checks of a node that is cut off"]
 fn a_node_that_its_peers_cannot_reach_is_cordoned_and_the_gang_starts_without_it() {
-    if !is_long_run("checks of a node that is cut off") {
-        return;
-    }
     let Some(machines) = Machines::start(1, 4) else { return };
     machines.net.partition(&[2], &[1, 3, 4]);
     let found = machines.muster(&["nodes", "check", "--timeout", "5", "-o", "json"]).json();
@@ -67,10 +66,8 @@ fn a_node_that_its_peers_cannot_reach_is_cordoned_and_the_gang_starts_without_it
 }
 
 #[test]
+#[ignore = "long: needs root, and measures bandwidth"]
 fn a_node_that_is_slower_than_it_used_to_be_fails_the_preflight() {
-    if !is_long_run("checks of a node that has become slow") {
-        return;
-    }
     let Some(machines) = Machines::start(1, 3) else { return };
     let limit = |machine: usize, rate: &str| {
         let words = format!("qdisc replace dev eth0 root tbf rate {rate} burst 128k latency 1s");

@@ -1,6 +1,6 @@
 //! Notebooks: their life with kubectl, and JupyterLab in a browser.
 
-use muster_tests::{Browser, Instance, Role, Tab, is_long_run, until};
+use muster_tests::{Browser, Instance, Role, Tab, until};
 use serde_json::{Value, json};
 
 use crate::kubernetes::Clients;
@@ -149,10 +149,8 @@ fn browser() -> Option<Browser> {
 }
 
 #[test]
+#[ignore = "long: JupyterLab in a browser"]
 fn kernels_survive_restarts_and_packages_survive_a_stop() {
-    if !is_long_run("JupyterLab in a browser") {
-        return;
-    }
     let Some(browser) = browser() else { return };
     let mut instance = Instance::up_separately();
     let mut lab = Lab::open(&browser, &instance, &["create", "--image", MINIMAL_IMAGE]);
@@ -193,10 +191,8 @@ fn kernels_survive_restarts_and_packages_survive_a_stop() {
 }
 
 #[test]
+#[ignore = "long: JupyterLab with Kubeflow's clients"]
 fn clients_work_in_a_cell_without_arguments() {
-    if !is_long_run("JupyterLab with Kubeflow's clients") {
-        return;
-    }
     let Some(browser) = browser() else { return };
     let instance = Instance::up();
     let packages = "kfp, kubeflow, kubeflow-training";
@@ -214,10 +210,8 @@ fn clients_work_in_a_cell_without_arguments() {
 }
 
 #[test]
+#[ignore = "long: JupyterLab with Katib's client"]
 fn katibs_client_tunes_a_function_from_a_cell() {
-    if !is_long_run("JupyterLab with Katib's client") {
-        return;
-    }
     let Some(browser) = browser() else { return };
     let instance = Instance::up();
     let create =
@@ -240,10 +234,8 @@ fn katibs_client_tunes_a_function_from_a_cell() {
 }
 
 #[test]
+#[ignore = "long: JupyterLab with SciPy, PyTorch and TensorFlow"]
 fn the_default_images_and_that_of_tensorflow_have_their_libraries() {
-    if !is_long_run("JupyterLab with SciPy, PyTorch and TensorFlow") {
-        return;
-    }
     let Some(browser) = browser() else { return };
     let instance = Instance::up_with(&["--capacity", "nvidia.com/gpu=1"]);
     let tensorflow = format!("--image={}", MINIMAL_IMAGE.replace(':', "-tensorflow:"));

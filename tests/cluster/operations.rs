@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use muster_tests::{Instance, Job, Role, is_long_run, until, until_within};
+use muster_tests::{Instance, Job, Role, until, until_within};
 use serde_json::{Value, json};
 
 use crate::kubernetes::Clients;
@@ -34,6 +34,7 @@ fn names(instance: &Instance, arguments: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_job_that_ended_after_the_backup_succeeds_again_and_up_takes_over_its_node() {
     let mut instance = Instance::up();
     let gate = instance.data().join("gate");
@@ -57,6 +58,7 @@ fn a_job_that_ended_after_the_backup_succeeds_again_and_up_takes_over_its_node()
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn finished_jobs_are_listed_briefly_deleted_in_bulk_and_expire_on_request() {
     let instance = Instance::up_with(&["--log-limit", "1MB"]);
     let chatty = Job::shell("chatty", 0, "echo FIRST; seq 1 100000; echo LAST");
@@ -103,11 +105,9 @@ fn finished_jobs_are_listed_briefly_deleted_in_bulk_and_expire_on_request() {
 }
 
 #[test]
+#[ignore = "long: runs 1,200 jobs"]
 fn archived_jobs_are_served_like_others() {
     const JOBS: usize = 1_200;
-    if !is_long_run("runs 1,200 jobs") {
-        return;
-    }
     let Some(mut clients) = Clients::of(Instance::up_with(&["--capacity", "cpu=1"])) else {
         return;
     };

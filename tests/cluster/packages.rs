@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Outcome, Podman, environments, is_long_run, muster_binary};
+use muster_tests::{Outcome, Podman, environments, muster_binary};
 
 /// Returns the file in `folder` whose name has this ending.
 fn with_ending(folder: &Path, ending: &str) -> PathBuf {
@@ -50,10 +50,8 @@ fn assert_runs_in_container(dist: &Path, program: &str) {
 }
 
 #[test]
+#[ignore = "long: packages are made and installed"]
 fn a_wheel_and_a_deb_are_all_that_training_needs() {
-    if !is_long_run("packages are made and installed") {
-        return;
-    }
     let profile = if cfg!(debug_assertions) { &["--debug"][..] } else { &[] };
     // maturin moves the binary while packing, so use a separate target directory. The build cache
     // is shared.

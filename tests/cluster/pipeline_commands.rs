@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Instance, Outcome, Role, free_port, image_archive, is_long_run, skip, until};
+use muster_tests::{Instance, Outcome, Role, free_port, image_archive, skip, until};
 use serde_json::{Value, json};
 
 pub(crate) fn example(name: &str) -> String {
@@ -51,6 +51,7 @@ fn loop_pipeline(instance: &Instance, items: &str, image: &str, script: &str) ->
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn results_are_taken_again_as_long_as_their_files_are_there() {
     let instance = Instance::up();
     let file = example("preprocess_train");
@@ -124,6 +125,7 @@ fn a_failure_is_told_and_only_what_has_failed_runs_again() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_coordinator_that_is_killed_on_the_way_loses_no_step_and_runs_none_twice() {
     let mut instance = Instance::up_separately();
     let file = instance.data().join("ran");
@@ -144,6 +146,7 @@ fn a_coordinator_that_is_killed_on_the_way_loses_no_step_and_runs_none_twice() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn the_user_of_an_image_can_write_what_its_step_gives() {
     let folder = tempfile::tempdir().expect("the file system is writable");
     let image = image_archive(folder.path(), json!({"Env": ["PATH=/bin"], "User": "1001"}));
@@ -162,10 +165,8 @@ fn the_user_of_an_image_can_write_what_its_step_gives() {
 }
 
 #[test]
+#[ignore = "long: pipelines with scikit-learn, torch and MLflow"]
 fn the_other_examples_give_their_results() {
-    if !is_long_run("pipelines with scikit-learn, torch and MLflow") {
-        return;
-    }
     let instance = Instance::up();
     let run = |name: &str| {
         instance.muster(&["pipeline", "run", &example(name), "--name", &name[..3]]).ok().stdout

@@ -1,9 +1,11 @@
 //! Pipelines, compiled and started by the real SDK of Kubeflow Pipelines.
 
+mod missing_inputs;
+
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Instance, Job, Outcome, conda_programs, free_port, is_long_run, skip, until};
+use muster_tests::{Instance, Job, Outcome, conda_programs, free_port, skip, until};
 use serde_json::{Value, json};
 
 use crate::kubernetes::{clients, script};
@@ -49,6 +51,7 @@ fn sdk(file: &str, arguments: &[&str], home: &Path) -> Option<Outcome> {
 }
 
 #[test]
+#[ignore = "verify: needs the SDK"]
 fn the_client_of_kubeflow_pipelines_works_unmodified() {
     let instance = Instance::up();
     if let Some(done) = sdk("pipelines_client.py", &[&address(&instance)], instance.data()) {
@@ -57,20 +60,20 @@ fn the_client_of_kubeflow_pipelines_works_unmodified() {
 }
 
 #[test]
+#[ignore = "long: runs many pipelines with the SDK"]
 fn every_construct_of_the_sdk_gives_what_it_should() {
     let instance = Instance::up();
     secret(&instance, "login", &json!({"word": "sesame"}));
     if let Some(done) = sdk("pipelines_constructs.py", &[&address(&instance)], instance.data()) {
         done.ok();
     }
-    if is_long_run("kfp.local beside it")
-        && let Some(done) = sdk("pipelines_constructs.py", &["local"], instance.data())
-    {
+    if let Some(done) = sdk("pipelines_constructs.py", &["local"], instance.data()) {
         done.ok();
     }
 }
 
 #[test]
+#[ignore = "verify: needs the SDK"]
 fn runs_are_compiled_explained_compared_and_scheduled_on_the_command_line() {
     let Some(bin) = clients("pipelines-clients") else { return };
     let instance = Instance::up();
@@ -114,10 +117,8 @@ fn runs_are_compiled_explained_compared_and_scheduled_on_the_command_line() {
 }
 
 #[test]
+#[ignore = "long: a step with TensorFlow 2.13"]
 fn a_step_runs_on_a_tensorflow_that_conflicts_with_the_dependencies_of_kfp() {
-    if !is_long_run("a step with TensorFlow 2.13") {
-        return;
-    }
     let instance = Instance::up();
     let source = script("pipelines_source.py");
     let mut command = instance.command(&["pipeline", "run", "--function=old_tensorflow"]);
@@ -126,9 +127,10 @@ fn a_step_runs_on_a_tensorflow_that_conflicts_with_the_dependencies_of_kfp() {
 }
 
 #[test]
+#[ignore = "long: needs MUSTER_CORPUS"]
 fn pipelines_of_upstream_succeed() {
     let Some(corpus) = std::env::var_os("MUSTER_CORPUS").map(PathBuf::from) else {
-        skip!(LongRun, "MUSTER_CORPUS names no folder with pipelines");
+        skip!(Machine, "MUSTER_CORPUS names no folder with pipelines");
         return;
     };
     let files = std::fs::read_dir(corpus.join("pipelines")).expect("the folder is there");
@@ -151,6 +153,7 @@ fn pipelines_of_upstream_succeed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn without_a_token_only_the_owners_own_programs_get_in() {
     let instance = Instance::up();
     let client_script = "import http.client, sys; link = http.client.HTTPConnection(sys.argv[1]); \
@@ -205,6 +208,7 @@ impl Drop for Minio {
 }
 
 #[test]
+#[ignore = "verify: needs MinIO and the SDK"]
 fn artifacts_travel_through_a_bucket() {
     let folder = tempfile::tempdir().expect("the file system is writable");
     let server = format!("127.0.0.1:{}", free_port());

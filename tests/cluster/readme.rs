@@ -118,6 +118,7 @@ pub(crate) fn block(text: &str) -> String {
 }
 
 #[test]
+#[ignore = "long: needs root, and builds the environments of a pipeline"]
 fn the_pipeline() {
     let Some(machines) = Machines::new(1) else { return };
     // The machine reaches no package index, so the environments of the compiler and the steps are
@@ -138,6 +139,7 @@ fn the_pipeline() {
 }
 
 #[test]
+#[ignore = "verify: needs root and torch"]
 fn the_first_training() {
     let Some(machines) = Machines::new(1) else { return };
     let commands = block("cargo install --locked --path cli\nmuster run");
@@ -151,6 +153,7 @@ fn the_first_training() {
 }
 
 #[test]
+#[ignore = "verify: needs root, kubectl and torch"]
 fn the_session_with_kubectl() {
     let Some(machines) = Machines::new(1) else { return };
     let mut shell = machines.shell(0, &block("muster kubeconfig")).spawn().expect("a shell");
@@ -161,6 +164,7 @@ fn the_session_with_kubectl() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn three_machines_and_a_workstation() {
     let Some(mut machines) = Machines::new(4) else { return };
     let mut text = block("--role member");

@@ -97,6 +97,7 @@ fn data_of_0_1_opens_whole_and_can_be_used() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn data_of_0_2_opens_whole_and_its_work_continues() {
     let instance = open_data_of("0.2", &["--node-name", "vm"]);
     let muster =
@@ -162,6 +163,7 @@ fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
 }
 
 #[test]
+#[ignore = "long: needs the binary of the last release"]
 fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
     let Some(earlier) = released_binary() else { return };
     let mut members = Members::start_with_binary(3, Some(&earlier));
@@ -220,6 +222,7 @@ fn members_are_upgraded_one_by_one_while_a_job_trains_and_clients_write() {
 }
 
 #[test]
+#[ignore = "long: needs the binary of the last release"]
 fn jobs_are_placed_and_repaired_during_an_upgrade_and_preempted_after_it() {
     let Some(earlier) = released_binary() else { return };
     let mut members = Members::start_with_binary(3, Some(&earlier));
@@ -278,6 +281,7 @@ fn jobs_are_placed_and_repaired_during_an_upgrade_and_preempted_after_it() {
 }
 
 #[test]
+#[ignore = "long: needs the binary of the last release"]
 fn logs_and_programs_work_when_only_the_agent_or_only_the_coordinator_is_upgraded() {
     let Some(earlier) = released_binary() else { return };
     for is_agent_upgraded in [true, false] {

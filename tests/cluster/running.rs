@@ -33,6 +33,7 @@ impl Project {
 }
 
 #[test]
+#[ignore = "verify: needs torch"]
 fn a_script_for_torchrun_trains_with_one_command_and_its_manifest_does_the_same() {
     let script = "import os, sys, torch, torch.distributed as dist\n\
                   dist.init_process_group('gloo')\n\
@@ -82,6 +83,7 @@ fn a_run_makes_room_for_the_next_one_and_keeps_its_output() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_last_runs_are_shown_also_when_their_jobs_are_gone() {
     let project = Project::new("fit.sh", "echo $1; exit $2");
     let run = |options: &[&str], words: &[&str]| {
@@ -113,6 +115,7 @@ fn the_last_runs_are_shown_also_when_their_jobs_are_gone() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn what_ranks_use_is_shown() {
     let project = Project::new("work.sh", "while :; do :; done");
     project.run(&["--image", "busybox", "--detach", "--", "sh", "work.sh"]).ok();
@@ -130,6 +133,7 @@ fn what_ranks_use_is_shown() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_program_is_told_before_its_time_is_up() {
     let project = Project::new(
         "save.sh",
@@ -146,6 +150,7 @@ fn a_program_is_told_before_its_time_is_up() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn failures_name_flags_for_a_command_line_and_fields_for_its_manifest() {
     let project = Project::new("job.yaml", "");
     let fails = ["--", "false"];
@@ -184,6 +189,7 @@ fn failures_name_flags_for_a_command_line_and_fields_for_its_manifest() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_python_that_is_named_and_not_there_is_a_failure_at_once() {
     let project = Project::new("a.py", "print('with another Python')\n");
     let outcome = project.run(&["--python", "3.99", "--", "python", "a.py"]);
@@ -192,6 +198,7 @@ fn a_python_that_is_named_and_not_there_is_a_failure_at_once() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn mistakes_are_told_at_once_with_what_to_type() {
     let project = Project::new("a.env", "GOOD=1\nis broken\n");
     let refused = |words: &[&str], expected: &[&str]| {
@@ -220,10 +227,8 @@ fn mistakes_are_told_at_once_with_what_to_type() {
 }
 
 #[test]
+#[ignore = "long: FSDP, Hugging Face's Trainer and DeepSpeed"]
 fn fsdp_the_trainer_of_transformers_and_deepspeed_train_one_model_together() {
-    if !muster_tests::is_long_run("FSDP, Hugging Face's Trainer and DeepSpeed") {
-        return;
-    }
     let project = Project::new("train.py", include_str!("../scripts/sharded.py"));
     let options =
         "--nproc-per-node 2 --packages transformers,accelerate,deepspeed -- python train.py";

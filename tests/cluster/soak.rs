@@ -9,8 +9,7 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use muster_tests::{
-    Job, Machines, has_programs, muster_binary, released_binary, script_path, skip, until,
-    until_within,
+    Job, Machines, has_programs, muster_binary, released_binary, script_path, until, until_within,
 };
 
 use self::faults::Faults;
@@ -91,11 +90,12 @@ fn upgrade(machines: &mut Machines) {
 }
 
 #[test]
+#[ignore = "long: takes half an hour, and runs alone because its faults are timed"]
 fn work_is_done_once_and_the_footprint_levels_off_through_an_upgrade_and_faults() {
-    let Ok(seconds) = std::env::var("MUSTER_SOAK_SECONDS") else {
-        return skip!(LongRun, "the soak test runs alone: cargo xtask verify soak");
+    let duration = match std::env::var("MUSTER_SOAK_SECONDS") {
+        Ok(text) => Duration::from_secs(text.parse().expect("MUSTER_SOAK_SECONDS is a number")),
+        Err(_) => FULL_DURATION,
     };
-    let duration = Duration::from_secs(seconds.parse().expect("MUSTER_SOAK_SECONDS is a number"));
     let Some(earlier) = released_binary() else { return };
     if !has_programs(&["flock"]) {
         return;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Instance, Job, Outcome, Role, is_long_run, script_path, until};
+use muster_tests::{Instance, Job, Outcome, Role, script_path, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 const FIRST_PACKAGE: &str = "import os, time, __main__ as MAIN
@@ -92,6 +92,7 @@ impl Project {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_restart_in_the_users_environment_is_warm_until_a_package_changes() {
     let instance = start_instance("0");
     let project = Project::create(&instance);
@@ -122,6 +123,7 @@ fn a_restart_in_the_users_environment_is_warm_until_a_package_changes() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_command_that_is_run_again_starts_warm_until_a_package_changes() {
     let instance = start_instance("3600");
     let project = Project::create(&instance);
@@ -161,6 +163,7 @@ fn a_command_that_is_run_again_starts_warm_until_a_package_changes() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn only_imports_that_precede_all_effects_and_survive_a_fork_are_preloaded() {
     let server = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/muster_warm");
     let output = Command::new("python3").args([&script_path("standby_rules.py"), server]).output();
@@ -168,10 +171,8 @@ fn only_imports_that_precede_all_effects_and_survive_a_fork_are_preloaded() {
 }
 
 #[test]
+#[ignore = "long: torch from a standby"]
 fn torch_restarts_with_its_lazy_imports_in_a_shared_environment() {
-    if !is_long_run("torch from a standby") {
-        return;
-    }
     let instance = start_instance("0");
     let program = "import os, sys, time, torch
 lazy = 'torch._dynamo' in sys.modules

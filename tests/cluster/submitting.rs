@@ -32,10 +32,8 @@ fn assert_contains(text: &str, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "long: building a project and its packages on a node"]
 fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
-    if !muster_tests::is_long_run("building a project and its packages on a node") {
-        return;
-    }
     if !Command::new("unshare").args(["-m", "true"]).status().is_ok_and(|status| status.success()) {
         skip!(Machine, "mount namespaces cannot be created");
         return;
@@ -89,6 +87,7 @@ fn a_node_that_shares_no_files_gets_the_project_and_its_packages() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn settings_of_the_shell_arrive_and_secrets_stay_out_of_the_job() {
     let instance = Instance::up();
     let script = "export NCCL_DEBUG=INFO HF_TOKEN=first-secret WANDB_API_KEY=second-secret SEED=7
@@ -109,6 +108,7 @@ fn settings_of_the_shell_arrive_and_secrets_stay_out_of_the_job() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn volumes_are_mounted_on_the_selected_nodes() {
     let instance = Instance::up();
     write(instance.data(), "sets/a", "sample\n");
@@ -128,6 +128,7 @@ fn volumes_are_mounted_on_the_selected_nodes() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_batch_script_gets_hints_and_its_exit_code_is_final() {
     let instance = Instance::up();
     write(
@@ -149,10 +150,8 @@ fn a_batch_script_gets_hints_and_its_exit_code_is_final() {
 }
 
 #[test]
+#[ignore = "long: a DataLoader of torch"]
 fn workers_of_a_data_loader_outlive_the_signal_to_save() {
-    if !muster_tests::is_long_run("a DataLoader of torch") {
-        return;
-    }
     let instance = Instance::up();
     let program = "import signal, time, torch\n\
                    loader = iter(torch.utils.data.DataLoader(range(10**6), num_workers=1))\n\

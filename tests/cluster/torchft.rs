@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use muster_proto::torchft::lighthouse_service_client::LighthouseServiceClient;
 use muster_proto::torchft::{HeartbeatRequest, Member, Quorum, QuorumRequest};
-use muster_tests::{
-    Instance, Job, Machines, Members, Net, Outcome, Role, is_long_run, skip, until,
-};
+use muster_tests::{Instance, Job, Machines, Members, Net, Outcome, Role, skip, until};
 use prost::Message as _;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -84,6 +82,7 @@ fn group(name: &str, packages: &str, wrapper: &[&str]) -> Job {
 }
 
 #[test]
+#[ignore = "long: installs torchft and trains through faults"]
 fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
     let mut members = Members::start(3);
     let packages = install(&members.agent);
@@ -114,11 +113,8 @@ fn a_training_survives_its_leader_its_agent_and_one_of_its_groups() {
 }
 
 #[test]
+#[ignore = "long: torchft on separate machines"]
 fn groups_on_machines_of_their_own_go_on_when_the_leader_or_a_node_falls_silent() {
-    if !is_long_run("torchft on separate machines") {
-        return;
-    }
-
     let Some(machines) = Machines::start(3, 2) else { return };
     // The simulated machines have no package access, so install the packages first.
     let outside = Instance::up();
@@ -208,6 +204,7 @@ impl LighthouseCaller {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
     let mut instance = Instance::up_with(&["--node-name", "near"]);
     let mut other = Instance::new();
@@ -245,6 +242,7 @@ fn an_answer_that_a_dead_leader_gave_to_one_group_reaches_the_other() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn only_changes_are_committed_ids_never_repeat_and_namespaces_are_apart() {
     let instance = Instance::up();
     submit(&instance, idle("first", &json!({})));
@@ -274,6 +272,7 @@ fn only_changes_are_committed_ids_never_repeat_and_namespaces_are_apart() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn bad_annotations_bad_calls_and_other_users_are_refused() {
     let instance = Instance::up();
     for key in ["muster.dev/lighthouse-join-timeout", "muster.dev/lighthouse-minimum"] {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Instance, Outcome, free_port, is_long_run, muster_binary};
+use muster_tests::{Instance, Outcome, free_port, muster_binary};
 use serde_json::{Value, json};
 
 /// Runs the tutorial's shell block that contains `text`, with `options` after that text.
@@ -52,10 +52,8 @@ fn counts(counter: &str) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "long: the tutorial"]
 fn a_notebook_trains_and_serves_a_model_and_rolls_out_a_canary() {
-    if !is_long_run("the tutorial") {
-        return;
-    }
     let instance = Instance::up();
     let mlflow_port = free_port();
     run_block(&instance, "muster pipeline mlflow", &format!("--port {mlflow_port}"));
@@ -100,6 +98,7 @@ print(request.urlopen(search).read().decode())"#;
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_step_restarts_when_a_rank_is_killed_and_its_run_is_found_by_display_name() {
     let instance = Instance::up();
     let script = "[ $RANK$MUSTER_GENERATION = 11 ] && exit 137; [ $MUSTER_GENERATION = 1 ] && \

@@ -1,6 +1,6 @@
 //! Real torch.distributed trainings.
 
-use muster_tests::{Instance, Job, is_long_run, replica_processes, script_path, until};
+use muster_tests::{Instance, Job, replica_processes, script_path, until};
 use serde_json::json;
 
 const EXAMPLE: &str =
@@ -12,6 +12,7 @@ fn torch_job(name: &str, workers: u32, command: &[&str]) -> Job {
 }
 
 #[test]
+#[ignore = "verify: needs torch"]
 fn the_example_trains_and_its_result_is_the_exit_code() {
     let instance = Instance::up();
     let outcome = instance.muster(&["run", EXAMPLE, "-o", "json"]);
@@ -35,12 +36,9 @@ fn the_example_trains_and_its_result_is_the_exit_code() {
     assert_eq!(replica_processes(instance.data()), Vec::<i32>::new());
 }
 
-/// A long run, because the environment is slow to build.
 #[test]
+#[ignore = "long: Lightning and accelerate"]
 fn lightning_and_accelerate_find_their_ranks() {
-    if !is_long_run("Lightning and accelerate") {
-        return;
-    }
     let instance = Instance::up();
     let job = torch_job("trainers", 1, &["python", &script_path("trainers.py")]);
     let job = job.each_template(|template| {
@@ -57,6 +55,7 @@ fn lightning_and_accelerate_find_their_ranks() {
 }
 
 #[test]
+#[ignore = "verify: needs torch"]
 fn torchrun_finds_its_rendezvous_through_muster() {
     let instance = Instance::up();
     let folder = instance.data().to_string_lossy().into_owned();
@@ -72,6 +71,7 @@ fn torchrun_finds_its_rendezvous_through_muster() {
 }
 
 #[test]
+#[ignore = "long: a further job with torch"]
 fn muster_can_be_the_launcher_of_several_processes_per_replica() {
     let instance = Instance::up();
     let folder = instance.data().to_string_lossy().into_owned();
@@ -90,6 +90,7 @@ fn muster_can_be_the_launcher_of_several_processes_per_replica() {
 }
 
 #[test]
+#[ignore = "long: a further job with torch"]
 fn a_job_without_a_master_gets_its_ranks_all_the_same() {
     let instance = Instance::up();
     let folder = instance.data().to_string_lossy().into_owned();
@@ -102,6 +103,7 @@ fn a_job_without_a_master_gets_its_ranks_all_the_same() {
 }
 
 #[test]
+#[ignore = "long: a further job with torch"]
 fn a_killed_rank_restarts_the_gang_and_the_training_ends_well() {
     let instance = Instance::up();
     let folder = instance.data().to_string_lossy().into_owned();
@@ -123,10 +125,8 @@ fn a_killed_rank_restarts_the_gang_and_the_training_ends_well() {
 }
 
 #[test]
+#[ignore = "long: an elastic job under torchrun"]
 fn an_elastic_job_goes_on_when_torchrun_has_lost_a_process() {
-    if !muster_tests::is_long_run("an elastic job under torchrun") {
-        return;
-    }
     let instance = Instance::up();
     let folder = instance.data().to_string_lossy().into_owned();
     let script = script_path("steps.py");

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Job, Machines, is_long_run, skip, until};
+use muster_tests::{Job, Machines, skip, until};
 
 /// Applies a job through any coordinator, retrying until it is accepted.
 fn apply_with_retry(machines: &Machines, job: &Job) {
@@ -62,7 +62,7 @@ impl Drop for SmallDisk {
 }
 
 /// Returns the path of Debian's libfaketime.
-fn faketime() -> Option<String> {
+pub(crate) fn faketime() -> Option<String> {
     let folders = fs::read_dir("/usr/lib").ok()?.flatten();
     let mut all = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
     all.find(|library| library.exists()).map(|library| library.to_string_lossy().into_owned())
@@ -189,11 +189,8 @@ fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
 }
 
 #[test]
+#[ignore = "long: slow networks, slow and full disks, clocks that are set"]
 fn a_job_trains_through_slow_networks_slow_and_full_disks_and_clocks_that_are_set() {
-    if !is_long_run("slow networks, slow and full disks, clocks that are set") {
-        return;
-    }
-
     let Some(mut machines) = Machines::start(3, 2) else { return };
     let count = machines.shared().join("count");
     let gate = machines.shared().join("gate");

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{Instance, Outcome, Role, cache, is_long_run, skip};
+use muster_tests::{Instance, Outcome, Role, cache, skip};
 use serde_json::{Value, json};
 
 use crate::images::Registry;
@@ -21,9 +21,6 @@ struct Upstream {
 impl Upstream {
     /// Records a skip and returns `None` if the images cannot be built.
     fn start() -> Option<Self> {
-        if !is_long_run("jobs from upstream's images") {
-            return None;
-        }
         let images = cache().join("upstream-images");
         fs::create_dir_all(&images).expect("the file system is writable");
         let registry = Registry::of(&images)?;
@@ -105,6 +102,7 @@ fn assert_contains_all(stdout: &str, lines: &[&str]) {
 }
 
 #[test]
+#[ignore = "long: needs root, and builds upstream's images"]
 fn examples_run_from_images_built_after_upstreams_dockerfiles() {
     let Some(upstream) = Upstream::start() else { return };
 
@@ -165,6 +163,7 @@ fn examples_run_from_images_built_after_upstreams_dockerfiles() {
 }
 
 #[test]
+#[ignore = "long: needs root, and builds upstream's images"]
 fn the_training_sdk_runs_the_jobs_of_its_end_to_end_tests() {
     let Some(Upstream { instance, _registry }) = Upstream::start() else { return };
     let Some(clients) = Clients::of(instance) else { return };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{Instance, Job, Outcome, Role, is_long_run, script_path, until};
+use muster_tests::{Instance, Job, Outcome, Role, script_path, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -40,6 +40,7 @@ fn wait_until_gone(pids: &[i32]) {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn what_a_program_sees_and_how_it_ends_is_the_same() {
     let instance = Instance::up();
     let script =
@@ -72,6 +73,7 @@ fn what_a_program_sees_and_how_it_ends_is_the_same() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn stops_and_kills_reach_all_of_its_processes() {
     let mut instance = Instance::up();
     let pids = start(&instance, "stopped");
@@ -93,10 +95,8 @@ fn stops_and_kills_reach_all_of_its_processes() {
 }
 
 #[test]
+#[ignore = "long: torch from a fork server"]
 fn ranks_of_torch_meet_and_draw_numbers_of_their_own() {
-    if !is_long_run("torch from a fork server") {
-        return;
-    }
     let instance = Instance::up();
     let job = Job::new("ranks", 1, &["python", &script_path("warm.py"), "torch"])
         .image("pytorch/pytorch:latest");

@@ -35,7 +35,7 @@ fn named_binary() -> Option<PathBuf> {
 pub fn released_binary() -> Option<PathBuf> {
     let binary = std::env::var_os("MUSTER_RELEASED").map(PathBuf::from);
     if binary.is_none() {
-        crate::skip!(LongRun, "MUSTER_RELEASED names no binary of an earlier version");
+        crate::skip!(Machine, "MUSTER_RELEASED names no binary of an earlier version");
     }
     binary
 }
@@ -69,9 +69,9 @@ fn build<const N: usize>(names: [&str; N]) -> [PathBuf; N] {
     let mut build = Command::new(cargo);
     build.args(["build", "--quiet", "--message-format", "json-render-diagnostics"]);
     if cfg!(debug_assertions) {
-        // The selected packages decide the features of dependencies. With the selection of
-        // `cargo xtask verify`, nothing is compiled twice.
-        build.arg("--workspace").args(names.map(|name| format!("--bin={name}")));
+        // The selected packages decide the features of dependencies. With the default members, as
+        // for `cargo run` and `cargo test`, nothing is compiled twice.
+        build.args(names.map(|name| format!("--bin={name}")));
     } else {
         build.arg("--release").args(names.map(|name| format!("--package={name}")));
     }
@@ -87,7 +87,7 @@ fn build<const N: usize>(names: [&str; N]) -> [PathBuf; N] {
     }
 
     let built = build
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .stderr(Stdio::inherit())
         .output()
         .expect("cargo runs");

@@ -1,7 +1,7 @@
 //! Installs programs from conda-forge into the tests' cache.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cache::{cache, download_cache};
@@ -29,8 +29,7 @@ pub fn conda_programs(name: &str, packages: &[&str]) -> Result<PathBuf, String> 
     let mut create = Command::new("micromamba");
     create.args(["create", "--quiet", "--yes", "--channel=conda-forge", "--prefix"]).arg(&prefix);
     create.envs([download_cache()]).env("MAMBA_ROOT_PREFIX", cache.join("micromamba"));
-    // micromamba lists every environment in a file in the home directory.
-    create.env("CONDA_REGISTER_ENVS", "false").env("MAMBA_REGISTER_ENVS", "false");
+    replace_home(&mut create, &cache);
     let created = create.args(packages).output();
     let created = created.map_err(|error| format!("micromamba, which installs {name}: {error}"))?;
     if !created.status.success() {
@@ -39,4 +38,16 @@ pub fn conda_programs(name: &str, packages: &[&str]) -> Result<PathBuf, String> 
     }
     fs::write(record, wanted).expect("the cache is writable");
     Ok(prefix.join("bin"))
+}
+
+/// Gives micromamba another home, because it lists every environment in a file there. It still
+/// reads the user's settings, which may name a mirror.
+fn replace_home(micromamba: &mut Command, new_home: &Path) {
+    micromamba.env("HOME", new_home);
+    let Some(home) = std::env::home_dir() else { return };
+    for (variable, name) in [("CONDARC", ".condarc"), ("MAMBARC", ".mambarc")] {
+        if std::env::var_os(variable).is_none() && home.join(name).is_file() {
+            micromamba.env(variable, home.join(name));
+        }
+    }
 }

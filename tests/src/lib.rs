@@ -22,6 +22,7 @@ mod port;
 mod process;
 mod random;
 mod skip;
+mod team_cluster;
 mod wait;
 
 pub use binary::{
@@ -47,5 +48,6 @@ pub use podman::{PODMAN_IMAGE, Podman};
 pub use port::free_port;
 pub use process::{command_line, resident_bytes};
 pub use random::SeededRng;
-pub use skip::{SkipCause, has_programs, is_long_run, record_skip};
-pub use wait::{until, until_within};
+pub use skip::{SkipCause, has_programs, record_skip};
+pub use team_cluster::TeamCluster;
+pub use wait::{default_timeout, until, until_within};

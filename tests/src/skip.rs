@@ -10,30 +10,40 @@ use std::path::Path;
 pub enum SkipCause {
     /// A package from a registry is missing or could not be installed. This fails a CI run.
     Package,
-    /// The machine lacks something that no package provides: root, a kernel feature, a GPU.
+    /// The machine lacks something that no package provides, such as root or a GPU.
     Machine,
-    /// The test only runs with `cargo xtask verify --all`.
-    LongRun,
 }
 
 /// Records that the current test, or a part of it, is skipped:
 /// `return skip!(Machine, "needs root")`.
+///
+/// Only `cargo xtask verify` can report that, and only for tests that are ignored by default.
+/// Anywhere else the test fails with the reason, because it would otherwise count as passed.
 #[macro_export]
 macro_rules! skip {
     ($cause:ident, $($reason:tt)+) => {
-        $crate::record_skip($crate::SkipCause::$cause, module_path!(), format_args!($($reason)+))
+        $crate::record_skip($crate::SkipCause::$cause, format_args!($($reason)+))
     };
 }
 
 /// Prints a skip, and appends it to the file that `MUSTER_TEST_SKIPS` names. Use [`skip!`].
-pub fn record_skip(cause: SkipCause, module: &str, reason: Arguments<'_>) {
+#[track_caller]
+pub fn record_skip(cause: SkipCause, reason: Arguments<'_>) {
     let reason = reason.to_string().replace(['\t', '\n'], " ");
     eprintln!("skipped: {reason}");
-    let Some(path) = std::env::var_os("MUSTER_TEST_SKIPS") else { return };
-    // The harness names each thread after its test.
-    let thread = std::thread::current();
-    let line = format!("{cause:?}\t{}\t{reason}\n", thread.name().unwrap_or(module));
-    // A single append keeps the lines of concurrent tests apart.
+
+    let Some(path) = std::env::var_os("MUSTER_TEST_SKIPS") else {
+        // Benchmarks are optimized, and report no result for what they leave out.
+        if cfg!(debug_assertions) {
+            panic!(
+                "this test cannot run here: {reason}. `cargo xtask verify` reports that as a skip \
+                 if the test has #[ignore]"
+            );
+        }
+        return;
+    };
+
+    let line = format!("{cause:?}\t{reason}\n");
     let file = File::options().create(true).append(true).open(path);
     file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the skip can be recorded");
 }
@@ -48,13 +58,4 @@ pub fn has_programs(programs: &[&str]) -> bool {
         skip!(Package, "{program} is not installed");
     }
     missing.is_none()
-}
-
-/// Returns whether tests that take minutes should run, and records a skip if not.
-pub fn is_long_run(description: &str) -> bool {
-    let is_long = std::env::var_os("MUSTER_TEST_LONG").is_some();
-    if !is_long {
-        skip!(LongRun, "{description}");
-    }
-    is_long
 }

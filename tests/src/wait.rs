@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-/// The default timeout. Four torch ranks on two busy cores need more than two minutes.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Long enough for shell jobs, and short enough that a broken wait is reported soon.
+const QUICK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Four torch ranks on two busy cores need more than two minutes.
+const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Most polls start a client. Without longer pauses after slow polls, the tests that wait would
 /// take the cores from those that work. Benchmarks are optimized, and keep the precision of short
@@ -13,13 +15,27 @@ const MAX_POLL_INTERVAL: Duration =
 /// The length of a pause, as a multiple of the time that the poll took.
 const PAUSE_PER_POLL: u32 = 4;
 
+/// Returns how long a wait may take: 30 s under plain `cargo test`, and five minutes in runs that
+/// include the slower tiers and in benchmarks. `MUSTER_TEST_TIMEOUT` overrides it, in seconds.
+///
+/// # Panics
+/// Panics if that variable is not a number.
+pub fn default_timeout() -> Duration {
+    if let Ok(seconds) = std::env::var("MUSTER_TEST_TIMEOUT") {
+        return Duration::from_secs(seconds.parse().expect("MUSTER_TEST_TIMEOUT is a number"));
+    }
+    let includes_slow_tests = std::env::args_os()
+        .any(|argument| argument == "--ignored" || argument == "--include-ignored");
+    if cfg!(debug_assertions) && !includes_slow_tests { QUICK_TIMEOUT } else { LONG_TIMEOUT }
+}
+
 /// Polls until `poll` returns a value.
 ///
 /// # Panics
-/// Panics after five minutes.
+/// Panics after [`default_timeout`].
 #[track_caller]
 pub fn until<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
-    until_within(DEFAULT_TIMEOUT, description, poll)
+    until_within(default_timeout(), description, poll)
 }
 
 /// Polls until `poll` returns a value.

@@ -5,8 +5,10 @@ mod dist;
 mod features;
 mod layers;
 mod proto;
+mod scripts;
 mod sim;
 mod skips;
+mod suite;
 mod tree;
 mod verify;
 
@@ -15,7 +17,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask <task>
-  verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, clippy, build, tests;
+  verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, generated-code, python, javascript, clippy, build, tests;
            --all runs long-tests in place of tests, then soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
   lint     check layers, features, copies of clippy.toml, file sizes, names and leftover debug code
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
@@ -32,8 +34,9 @@ fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let task = arguments.next().unwrap_or_default();
     let arguments: Vec<String> = arguments.collect();
+    let mut results = suite::Results::default();
     let findings = match &*task {
-        "verify" => verify::verify(&root(), &arguments),
+        "verify" => verify::verify(&root(), &arguments, &mut results),
         "lint" => lint(),
         "dist" => dist::dist(&root(), &arguments),
         "operator-image" => dist::operator_image(&root(), &arguments),
@@ -46,14 +49,17 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     if findings.is_empty() {
         println!("xtask {task}: nothing wrong");
-        return ExitCode::SUCCESS;
     }
     for finding in &findings {
         eprintln!("xtask {task}: {finding}");
     }
-    ExitCode::FAILURE
+    if !results.is_empty() {
+        println!("{results}");
+    }
+    if findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn lint() -> Findings {

@@ -166,6 +166,8 @@ fn run_with_bug(root: &Path, bug: &str) -> Result<Option<String>, String> {
 fn simulate(root: &Path) -> Command {
     let mut command = super::command("cargo");
     command.args(["test", "--quiet"]).args(SIMULATOR_ARGS);
-    command.args(["--", "--exact", SEEDS_TEST, "--nocapture"]).current_dir(root);
+    command
+        .args(["--", "--exact", SEEDS_TEST, "--include-ignored", "--nocapture"])
+        .current_dir(root);
     command
 }

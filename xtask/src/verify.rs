@@ -5,19 +5,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use crate::skips::Skips;
+use crate::skips::SKIPS_VARIABLE;
+use crate::suite::{self, Results, Run, Selection, Tier};
 use crate::{Findings, sim};
 
 /// The latest release, whose data, commands and members must keep working.
-const RELEASED_COMMIT: &str = "9398f92";
+const RELEASED_COMMIT: &str = "4942485";
 /// The number of waiting jobs, of 100 replicas each, under which leadership must stay stable. Runs
 /// without `--all` use fewer.
 const WAITING_JOBS: &str = "1150";
 /// The torch versions whose clients are tested against our store: the last with the old protocol,
 /// the first with the current one, one in between, and the newest.
 const TORCH_VERSIONS: &str = "2.1.2,2.2.2,2.6.0,2.15.0";
-/// The length of the soak test, unless `MUSTER_SOAK_SECONDS` is set.
-const SOAK_SECONDS: &str = "1800";
 /// The seeds that the optimised simulator runs.
 const SEED_RANGE: &str = "0..3000";
 
@@ -26,7 +25,7 @@ const SEED_RANGE: &str = "0..3000";
 enum Runs {
     Every,
     /// Only runs without `--all`, because a slow part covers it.
-    Quick,
+    Default,
     /// Only runs with `--all`.
     All,
 }
@@ -34,12 +33,8 @@ enum Runs {
 enum Action {
     /// Runs cargo with these arguments, which are separated by spaces.
     Cargo(&'static str),
-    /// Like `Cargo`, for tests that record skips and accept filters.
-    Tests(&'static str),
-    /// Like `Tests`, with the settings that enable the long tests.
-    LongTests(&'static str),
-    /// Like `LongTests`, with the variable that enables the soak test.
-    Soak(&'static str),
+    Tests(Selection),
+    Benches,
     Function(fn(&Path) -> Findings),
 }
 
@@ -53,30 +48,24 @@ const fn part(name: &'static str, runs: Runs, action: Action) -> Part {
     Part { name, runs, action }
 }
 
-/// Every build selects the whole workspace, as the tests do when they build a binary. A smaller
-/// selection would enable fewer features of shared dependencies, and compile everything again.
-/// The excluded package has only development dependencies, which add no features.
-const PARTS: [Part; 14] = [
+/// Builds the default members, as `cargo run` and `cargo test` do. In one build, the tests fill the
+/// cores that the binaries' chain of crates leaves idle. Some tests run an example.
+const BUILD: &str = "build --bins --examples --tests";
+/// Adds the packages that only the long tests need.
+const BUILD_WORKSPACE: &str = "build --workspace --bins --examples --tests";
+const BENCHES: &str = "test --no-fail-fast --workspace --exclude=muster-sim --bench=*";
+
+const PARTS: [Part; 16] = [
     part("lint", Runs::Every, Action::Function(|_| super::lint())),
     part("formatting", Runs::Every, Action::Cargo("fmt --all --check")),
     part("generated-code", Runs::Every, Action::Function(crate::proto::check)),
+    part("python", Runs::Every, Action::Function(crate::scripts::python)),
+    part("javascript", Runs::Every, Action::Function(crate::scripts::javascript)),
     part("clippy", Runs::Every, Action::Cargo("clippy --workspace --all-targets -- -Dwarnings")),
-    // In one build, the tests fill the cores that the binaries' chain of crates leaves idle.
-    part(
-        "build",
-        Runs::Every,
-        Action::Cargo(
-            "build --workspace --exclude=muster-kube-client-tests --bins --examples --tests",
-        ),
-    ),
-    part(
-        "tests",
-        Runs::Quick,
-        Action::Tests("test --no-fail-fast --workspace --exclude=muster-kube-client-tests --tests"),
-    ),
-    part("long-tests", Runs::All, Action::LongTests("test --no-fail-fast --workspace --tests")),
-    // It runs alone, because its faults are timed.
-    part("soak", Runs::All, Action::Soak("test --workspace --test=cluster -- --nocapture soak::")),
+    part("build", Runs::Every, Action::Cargo(BUILD)),
+    part("tests", Runs::Default, Action::Tests(Selection::UpTo(Tier::Verify))),
+    part("long-tests", Runs::All, Action::Tests(Selection::UpTo(Tier::Long))),
+    part("soak", Runs::All, Action::Tests(Selection::Soak)),
     part("seeded-bugs", Runs::All, Action::Function(|root| sim::mutations(root, &[]))),
     part(
         "seeds",
@@ -89,11 +78,7 @@ const PARTS: [Part; 14] = [
         Action::Cargo("doc --workspace --no-deps --document-private-items"),
     ),
     part("doc-tests", Runs::All, Action::Cargo("test --workspace --doc")),
-    part(
-        "benches",
-        Runs::All,
-        Action::LongTests("test --no-fail-fast --workspace --exclude=muster-sim --bench=*"),
-    ),
+    part("benches", Runs::All, Action::Benches),
     part("burn-in", Runs::All, Action::Function(burn_in)),
 ];
 
@@ -101,55 +86,67 @@ const FIX_COMMANDS: [&str; 2] =
     ["clippy --workspace --all-targets --fix --allow-dirty", "fmt --all"];
 
 /// Runs the selected parts until one fails. Arguments after `--` go to the tests.
-pub(crate) fn verify(root: &Path, arguments: &[String]) -> Findings {
-    let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
-    let (names, filters) = arguments.split_at(end);
+pub(crate) fn verify(root: &Path, arguments: &[String], results: &mut Results) -> Findings {
+    let (names, filters) = match arguments.iter().position(|argument| argument == "--") {
+        Some(end) => (&arguments[..end], &arguments[end + 1..]),
+        None => (arguments, &[][..]),
+    };
     let parts = match select(names) {
         Ok(parts) => parts,
         Err(findings) => return findings,
     };
 
-    let skips = std::env::temp_dir().join(format!("muster-skips-{}", std::process::id()));
-    let tests = |line: &str| {
-        let mut command = cargo(root, line);
-        command.args(filters).env("MUSTER_TEST_SKIPS", &skips);
-        // Use more threads than cores, because most tests spend their time waiting for processes.
-        if std::env::var_os("RUST_TEST_THREADS").is_none() {
-            let threads = std::thread::available_parallelism().map_or(4, |cores| cores.get() * 2);
-            command.env("RUST_TEST_THREADS", threads.to_string());
-        }
-        command
-    };
-
-    let run_long = |command: &mut Command| match long_settings(root) {
-        Ok(settings) => run(command.envs(settings)),
-        Err(error) => vec![error],
-    };
-
-    let mut findings = Vec::new();
-    for part in parts {
-        findings = timed(part.name, || match part.action {
-            Action::Cargo(line) => run(&mut cargo(root, line)),
-            Action::Tests(line) => run(&mut tests(line)),
-            Action::LongTests(line) => run_long(&mut tests(line)),
-            Action::Soak(line) => {
-                let seconds = std::env::var_os("MUSTER_SOAK_SECONDS");
-                run_long(
-                    tests(line).env("MUSTER_SOAK_SECONDS", seconds.unwrap_or(SOAK_SECONDS.into())),
-                )
-            }
-            Action::Function(check) => check(root),
+    for part in &parts {
+        let findings = timed(part.name, || {
+            let outcome = match part.action {
+                Action::Cargo(line) => Ok(run(&mut cargo(root, line))),
+                Action::Tests(selection) => run_tests(root, selection, filters, results),
+                Action::Benches => run_benches(root, filters, results),
+                Action::Function(check) => Ok(check(root)),
+            };
+            outcome.unwrap_or_else(|error| vec![error])
         });
         if !findings.is_empty() {
-            break;
+            print!("{}", results.skips.report());
+            return findings;
         }
     }
 
-    // The file does not exist if no test was skipped.
-    let records = std::fs::read_to_string(&skips).unwrap_or_default();
-    let _ = std::fs::remove_file(&skips);
-    // After a failure, the long list of skips would push its cause out of sight.
-    if findings.is_empty() { report_skips(&records) } else { findings }
+    print!("{}", results.skips.report());
+    let has_tests = parts.iter().any(|part| matches!(part.action, Action::Tests(_)));
+    if has_tests && results.is_empty() {
+        return vec![format!("no test of the selected parts matches {}", filters.join(" "))];
+    }
+    let is_ci = std::env::var("CI").is_ok_and(|value| !matches!(&*value, "" | "0" | "false"));
+    if is_ci { results.skips.preventable() } else { Vec::new() }
+}
+
+fn run_tests(
+    root: &Path,
+    selection: Selection,
+    filters: &[String],
+    results: &mut Results,
+) -> Result<Findings, String> {
+    let run = if selection == Selection::UpTo(Tier::Verify) {
+        Run { build: BUILD, selection, filters, variables: Vec::new() }
+    } else {
+        Run { build: BUILD_WORKSPACE, selection, filters, variables: long_settings(root)? }
+    };
+    suite::run(root, run, results)
+}
+
+/// Runs every benchmark once, unoptimized.
+fn run_benches(root: &Path, filters: &[String], results: &mut Results) -> Result<Findings, String> {
+    let skips = root.join("target/bench-skips.tsv");
+    let describe = |error| format!("{}: {error}", skips.display());
+    std::fs::write(&skips, "").map_err(describe)?;
+
+    let mut command = cargo(root, BENCHES);
+    command.arg("--").args(filters).envs(long_settings(root)?);
+    let findings = run(command.env(SKIPS_VARIABLE, &skips).env("MUSTER_TEST_TIMEOUT", "300"));
+
+    results.skips.add("benches", &std::fs::read_to_string(&skips).map_err(describe)?);
+    Ok(findings)
 }
 
 /// Returns the parts that the command line names.
@@ -158,7 +155,7 @@ fn select(names: &[String]) -> Result<Vec<&'static Part>, Findings> {
     let except = |runs: Runs| parts.iter().filter(|part| part.runs != runs).collect();
     match names {
         [] => return Ok(except(Runs::All)),
-        [all] if all == "--all" => return Ok(except(Runs::Quick)),
+        [all] if all == "--all" => return Ok(except(Runs::Default)),
         _ => {}
     }
     let known: Vec<&str> = parts.iter().map(|part| part.name).collect();
@@ -170,34 +167,23 @@ fn select(names: &[String]) -> Result<Vec<&'static Part>, Findings> {
     if !unknown.is_empty() {
         return Err(unknown);
     }
-    let is_named = |wanted: &str| names.iter().any(|name| name == wanted);
-    // Some tests run an example, which `cargo test --tests` does not build.
-    let needs_build = is_named("tests") || is_named("long-tests");
-    let is_selected = |part: &&Part| is_named(part.name) || (part.name == "build" && needs_build);
-    Ok(parts.iter().filter(is_selected).collect())
+    Ok(parts.iter().filter(|part| names.iter().any(|name| name == part.name)).collect())
 }
 
-/// Returns the variables that enable the long tests.
+/// Returns the variables that the long tests need, and those that make tests more thorough.
 fn long_settings(root: &Path) -> Result<Vec<(&'static str, OsString)>, String> {
-    let mut settings = vec![
-        ("MUSTER_RELEASED", released_binary(root)?.into_os_string()),
+    let released = match std::env::var_os("MUSTER_RELEASED") {
+        // Each test runs in the directory of its package.
+        Some(path) => std::fs::canonicalize(&path)
+            .map_err(|error| format!("MUSTER_RELEASED names {}: {error}", path.display()))?,
+        None => released_binary(root)?,
+    };
+    Ok(vec![
+        ("MUSTER_RELEASED", released.into_os_string()),
         ("MUSTER_WAITING_JOBS", WAITING_JOBS.into()),
         ("MUSTER_TEST_TORCH", TORCH_VERSIONS.into()),
         ("MUSTER_TEST_LONG", "1".into()),
-    ];
-    let corpus = root.join("../shared/corpus");
-    if corpus.is_dir() {
-        settings.push(("MUSTER_CORPUS", corpus.into_os_string()));
-    }
-    Ok(settings)
-}
-
-/// Lists the skipped tests. In CI, a skip caused by a missing package is a finding.
-fn report_skips(records: &str) -> Findings {
-    let skips = Skips::parse(records);
-    print!("xtask verify: {}", skips.report());
-    let is_ci = std::env::var("CI").is_ok_and(|value| !matches!(&*value, "" | "0" | "false"));
-    if is_ci { skips.preventable() } else { Vec::new() }
+    ])
 }
 
 /// Checks the burn-in crate, which needs libtorch and so has its own script.
@@ -269,12 +255,20 @@ mod tests {
     fn parts_are_selected_by_name_and_run_in_their_order() {
         assert_eq!(
             names(&[]).unwrap(),
-            ["lint", "formatting", "generated-code", "clippy", "build", "tests"]
+            [
+                "lint",
+                "formatting",
+                "generated-code",
+                "python",
+                "javascript",
+                "clippy",
+                "build",
+                "tests"
+            ]
         );
         let all = names(&["--all"]).unwrap();
         assert!(all.contains(&"long-tests") && !all.contains(&"tests"));
         assert_eq!(names(&["seeds", "clippy"]).unwrap(), ["clippy", "seeds"]);
-        assert_eq!(names(&["long-tests"]).unwrap(), ["build", "long-tests"]);
         assert_eq!(names(&["seed", "lint", "--al"]).unwrap_err().len(), 2);
     }
 }

@@ -1,11 +1,12 @@
 //! Checkpoints that are finished while the training continues.
 
-use muster_tests::{Instance, Job, is_long_run, until};
+use muster_tests::{Instance, Job, until};
 
 use super::endings::{in_one_replica, python, read, run};
 use super::{JOB, Training, contains};
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn all_ranks_train_on_while_one_waits_for_its_future() {
     // The future completes only after both ranks have made another step.
     let script = "
@@ -34,6 +35,7 @@ assert ckpt.committed
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_future_that_fails_or_never_completes_aborts_its_checkpoint_and_deletes_nothing() {
     let script = "
 import concurrent.futures, muster
@@ -63,6 +65,7 @@ for step in [1, 2, 3]:
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_large_checkpoint_is_committed_however_the_script_ends() {
     let instance = Instance::up();
     for ending in ["pass", "os._exit(0)", "raise KeyError"] {
@@ -82,6 +85,7 @@ with muster.checkpoint(1) as ckpt:
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_process_that_is_killed_after_its_block_leaves_the_previous_checkpoint_and_its_files() {
     let script = "
 import concurrent.futures, os, muster
@@ -100,6 +104,7 @@ os.kill(os.getpid(), 9)
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_suspension_waits_for_the_future_and_loses_no_step() {
     let script = "
 import concurrent.futures, itertools, time, muster
@@ -131,11 +136,8 @@ for step in itertools.count(1):
 }
 
 #[test]
+#[ignore = "long: two ranks import torch"]
 fn the_futures_of_torch_commit_their_checkpoints() {
-    if !is_long_run("two ranks import torch") {
-        return;
-    }
-
     let script = "
 import torch, torch.distributed as dist, torch.distributed.checkpoint as dcp, muster
 dist.init_process_group('gloo')

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Instance, Job, Machines, is_long_run, until};
+use muster_tests::{Instance, Job, Machines, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -75,10 +75,8 @@ impl Drop for Ddp {
 }
 
 #[test]
+#[ignore = "long: a DDP training through one fault after the other"]
 fn after_each_fault_the_loss_goes_on_from_the_committed_step() {
-    if !is_long_run("a DDP training through one fault after the other") {
-        return;
-    }
     let Some(disk) = Disk::new() else { return };
     let Some(machines) = Machines::start(3, 3) else { return };
     // The simulated machines have no package access, so build the environment first.

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use muster_tests::{Instance, Job, is_long_run, script_path, until};
+use muster_tests::{Instance, Job, script_path, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -27,6 +27,7 @@ fn kill_second_rank(instance: &Instance) {
 }
 
 #[test]
+#[ignore = "verify: needs torch"]
 fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
     let instance = Instance::up();
     let job = Job::new(
@@ -63,12 +64,8 @@ fn after_a_kill_the_loss_of_ddp_goes_on_exactly_from_the_committed_step() {
 }
 
 #[test]
+#[ignore = "long: checkpoints of four frameworks"]
 fn the_other_examples_save_when_they_are_asked_and_resume_after_a_kill() {
-    if !is_long_run(
-        "checkpoints of torch.distributed.checkpoint, Lightning, transformers and Keras",
-    ) {
-        return;
-    }
     for (launcher, script) in [
         ("torchrun", "sharded.py"),
         ("python", "with_keras.py"),
@@ -94,10 +91,8 @@ fn the_other_examples_save_when_they_are_asked_and_resume_after_a_kill() {
 }
 
 #[test]
+#[ignore = "long: torch.distributed.checkpoint on the nodes' own disks"]
 fn torch_distributed_checkpoint_resumes_from_the_disks_of_two_nodes() {
-    if !is_long_run("torch.distributed.checkpoint on the nodes' own disks") {
-        return;
-    }
     let nodes = Nodes::start(2);
     let script = format!(
         "mkdir -p $MUSTER_NODE && cd $MUSTER_NODE && exec torchrun '{}'",
@@ -159,25 +154,22 @@ fn check_callback(framework: &str, ranks: usize) {
 }
 
 #[test]
+#[ignore = "long: the callback for Hugging Face's Trainer"]
 fn the_transformers_callback_resumes_exactly_in_every_save_mode() {
-    if is_long_run("the callback for Hugging Face's Trainer") {
-        check_callback("transformers", 1);
-        check_callback("transformers", 2);
-    }
+    check_callback("transformers", 1);
+    check_callback("transformers", 2);
 }
 
 #[test]
+#[ignore = "long: the callback for Lightning"]
 fn the_lightning_callback_resumes_exactly_in_every_save_mode() {
-    if is_long_run("the callback for Lightning") {
-        check_callback("lightning", 1);
-        check_callback("lightning", 2);
-    }
+    check_callback("lightning", 1);
+    check_callback("lightning", 2);
 }
 
 #[test]
+#[ignore = "long: the callback for Keras"]
 fn the_keras_callback_resumes_exactly_in_every_save_mode() {
-    if is_long_run("the callback for Keras") {
-        check_callback("keras", 1);
-        check_callback("keras", 2);
-    }
+    check_callback("keras", 1);
+    check_callback("keras", 2);
 }

@@ -28,6 +28,7 @@ fn outside_muster_a_checkpoint_is_a_plain_folder() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn wrong_calls_are_refused_and_harm_no_checkpoint() {
     let instance = Instance::up();
     let job =
@@ -39,6 +40,7 @@ fn wrong_calls_are_refused_and_harm_no_checkpoint() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_first_step_that_goes_backwards_is_warned_about() {
     let instance = Instance::up();
     let script = "import muster\nmuster.init()\nfor step in [1, 2, 2, 1, 2, 1]: muster.step(step)";
@@ -48,6 +50,7 @@ fn the_first_step_that_goes_backwards_is_warned_about() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_folder_that_is_deleted_with_the_replica_is_warned_about() {
     let instance = Instance::up();
     let log = |folder: &str| {
@@ -65,6 +68,7 @@ fn a_folder_that_is_deleted_with_the_replica_is_warned_about() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_restartable_function_turns_off_the_error_handling_of_nccl() {
     let script = "import os, muster\n\
                   muster.restartable(lambda: print('handling', \
@@ -73,6 +77,7 @@ fn a_restartable_function_turns_off_the_error_handling_of_nccl() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_file_that_two_ranks_write_is_never_committed() {
     let instance = Instance::up();
     let script = "import muster\nmuster.init()\nwith muster.checkpoint(1) as ckpt: \
@@ -91,6 +96,7 @@ fn a_file_that_two_ranks_write_is_never_committed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_folder_that_cannot_be_made_fails_the_job_before_its_first_step() {
     let instance = Instance::up();
     fs::write(instance.data().join("file"), "").expect("the file system is writable");
@@ -103,6 +109,7 @@ fn a_folder_that_cannot_be_made_fails_the_job_before_its_first_step() {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn the_user_of_an_image_reaches_module_socket_and_copier() {
     let folder = tempfile::tempdir().expect("the file system is writable");
     let config = json!({"Env": ["PATH=/bin", "PYTHONPATH=/app"], "User": "1234"});

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Instance, Job, Members, Role, is_long_run, until};
+use muster_tests::{Instance, Job, Members, Role, until};
 use serde_json::json;
 
 use super::frameworks::example;
@@ -17,6 +17,7 @@ fn members_with_slots(slots: u32) -> Members {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_victim_saves_and_resumes_although_the_leader_is_killed_during_the_preemption() {
     let mut members = members_with_slots(3);
     let agent = &members.agent;
@@ -45,6 +46,7 @@ fn a_victim_saves_and_resumes_although_the_leader_is_killed_during_the_preemptio
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_victim_without_the_module_gets_its_signal_and_then_sigterm() {
     let instance = Instance::up_with(&["--capacity", "example.com/slot=1"]);
     allow_preemption(&instance);
@@ -83,11 +85,9 @@ runpy.run_path(sys.argv.pop(1), run_name='__main__')
 ";
 
 #[test]
+#[ignore = "long: two DDP trainings, one of which is preempted twice"]
 fn a_preempted_ddp_training_reaches_the_loss_of_an_undisturbed_one() {
     const STEPS: u32 = 1000;
-    if !is_long_run("two DDP trainings, one of which is preempted twice") {
-        return;
-    }
     let mut members = members_with_slots(2);
     let agent = &members.agent;
     let slow = agent.data().join("slow");

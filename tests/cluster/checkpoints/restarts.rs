@@ -75,10 +75,8 @@ fn lose_node(instance: &Instance, mut node: Instance, ranks: &[RankStart]) {
 }
 
 #[test]
+#[ignore = "long: survivors under repeated kills"]
 fn survivors_go_on_while_ranks_agent_and_coordinator_are_killed() {
-    if !muster_tests::is_long_run("survivors under repeated kills") {
-        return;
-    }
     let mut instance = Instance::up_separately();
     Training::submit(&instance, surviving());
     let first = ranks(&instance, 1, 3);
@@ -107,6 +105,7 @@ fn survivors_go_on_while_ranks_agent_and_coordinator_are_killed() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn an_exception_costs_its_process_and_ends_the_job_when_it_repeats() {
     let instance = Instance::up();
     Training(&instance).set_marker("raise-1");
@@ -119,6 +118,7 @@ fn an_exception_costs_its_process_and_ends_the_job_when_it_repeats() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_survivor_that_hangs_on_its_way_back_is_named_and_started_anew() {
     let instance = Instance::up();
     let training = Training::submit(&instance, surviving().env("TIMEOUT", "8"));
@@ -130,6 +130,7 @@ fn a_survivor_that_hangs_on_its_way_back_is_named_and_started_anew() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_gang_gives_up_no_disk_before_a_new_checkpoint_is_uploaded() {
     let instance = Instance::up();
     let storage = instance.data().join("storage");
@@ -152,6 +153,7 @@ fn a_gang_gives_up_no_disk_before_a_new_checkpoint_is_uploaded() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_spare_replaces_a_lost_node_beside_the_survivor() {
     let instance = Instance::up();
     let doomed = add_node(&instance, "doomed");
@@ -167,10 +169,8 @@ fn a_spare_replaces_a_lost_node_beside_the_survivor() {
 }
 
 #[test]
+#[ignore = "long: an elastic training"]
 fn an_elastic_training_grows_is_scaled_and_shrinks_at_checkpoints() {
-    if !muster_tests::is_long_run("an elastic training") {
-        return;
-    }
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let instance = &clients.instance;
     let job = format!("pytorchjob/{JOB}");
@@ -193,10 +193,8 @@ fn an_elastic_training_grows_is_scaled_and_shrinks_at_checkpoints() {
 }
 
 #[test]
+#[ignore = "long: the loss curve of survivors"]
 fn the_survivors_of_ddp_repeat_the_loss_curve_from_the_committed_step() {
-    if !muster_tests::is_long_run("the loss curve of survivors") {
-        return;
-    }
     let instance = Instance::up();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/checkpoints/restartable.py");
     // In a ring of four, one rank is not a neighbour of the killed rank.

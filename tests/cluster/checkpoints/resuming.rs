@@ -39,6 +39,7 @@ impl<'a> Project<'a> {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_corrected_program_continues_from_the_checkpoint_of_a_failed_run() {
     let instance = Instance::up();
     let project = Project::new(&instance, "bug");
@@ -61,6 +62,7 @@ fn a_corrected_program_continues_from_the_checkpoint_of_a_failed_run() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_job_saves_at_its_time_limit_and_continues_later() {
     let instance = Instance::up();
     let project = Project::new(&instance, "stall");
@@ -89,6 +91,7 @@ fn a_job_saves_at_its_time_limit_and_continues_later() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn the_module_handles_the_signal_before_the_time_limit() {
     let instance = Instance::up();
     let project = Project::new(&instance, "stall");
@@ -105,6 +108,7 @@ fn the_module_handles_the_signal_before_the_time_limit() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn nodes_that_share_nothing_resume_without_an_upload() {
     let nodes = Nodes::start(2);
     let instance = &nodes.instance;
@@ -139,6 +143,7 @@ fn nodes_that_share_nothing_resume_without_an_upload() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_directory_for_fetching_is_checked_before_the_run() {
     let instance = Instance::up();
     let refused = Project::new(&instance, "bug").run(&["--fetch", "bug/results"]);

@@ -127,6 +127,7 @@ fn wait_for_entries(folder: &Path, expected: &[&str]) {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_node_is_lost_with_its_disk_before_the_upload_and_all_disks_after_it() {
     let mut nodes = Nodes::start(3);
     nodes.submit(local(&json!({"upload": "storage", "keep": 1}))).wait_for_resume(1, 0);
@@ -175,10 +176,8 @@ fn a_node_is_lost_with_its_disk_before_the_upload_and_all_disks_after_it() {
 }
 
 #[test]
+#[ignore = "long: a bucket that hangs"]
 fn a_bucket_that_hangs_holds_no_training_up_and_one_that_answers_replaces_disks() {
-    if !muster_tests::is_long_run("a bucket that hangs") {
-        return;
-    }
     let mut nodes = Nodes::start(3);
     let server = format!("127.0.0.1:{}", free_port());
     let Some(minio) = Minio::start(&nodes.path("storage"), &server) else { return };
@@ -218,6 +217,7 @@ fn a_bucket_that_hangs_holds_no_training_up_and_one_that_answers_replaces_disks(
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn damage_is_repaired_from_the_storage_and_passed_over_if_it_is_there_too() {
     let instance = Instance::up();
     fs::create_dir(instance.data().join("storage")).expect("the file system is writable");
@@ -249,6 +249,7 @@ fn damage_is_repaired_from_the_storage_and_passed_over_if_it_is_there_too() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_file_that_ranks_on_two_nodes_write_is_neither_overwritten_nor_taken_for_uploaded() {
     let nodes = Nodes::start(2);
     let script = "import muster, os\nnode = os.environ['MUSTER_NODE']\nmuster.init(node, \
@@ -266,6 +267,7 @@ fn a_file_that_ranks_on_two_nodes_write_is_neither_overwritten_nor_taken_for_upl
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_process_that_outlives_a_restart_serves_its_copy_and_uploads_again() {
     let nodes = Nodes::start(2);
     let script = format!(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{Instance, Outcome, Role, is_long_run, until};
+use muster_tests::{Instance, Outcome, Role, until};
 use serde_json::{Value, json};
 
 use super::{with_script, write};
@@ -24,6 +24,7 @@ fn best(run: &Outcome) -> &str {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_search_runs_a_program_and_runs_anew_when_repeated() {
     let instance = Instance::up();
     let folder = instance.data().join("project");
@@ -59,6 +60,7 @@ fn a_search_runs_a_program_and_runs_anew_when_repeated() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn a_manifest_without_a_result_fails_and_may_write_next_to_its_metrics() {
     let instance = Instance::up();
     let run = |script: &str| {
@@ -78,6 +80,7 @@ fn a_manifest_without_a_result_fails_and_may_write_next_to_its_metrics() {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
     let mut instance = Instance::new();
     instance.start(Role::Coordinator);
@@ -139,10 +142,8 @@ fn checkpoints_of_a_population_follow_their_trials_to_other_nodes() {
 }
 
 #[test]
+#[ignore = "long: searches with pbt, darts, enas and a custom collector"]
 fn the_examples_train_real_models() {
-    if !is_long_run("searches with pbt, darts, enas and a custom collector") {
-        return;
-    }
     let instance = Instance::up();
     let run = |name: &str| {
         let file = Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use muster_tests::{Job, is_long_run, skip, until};
+use muster_tests::{Job, skip, until};
 
 use super::{Node, annotate, assert_has, in_image};
 
@@ -69,6 +69,7 @@ fn with_package(job: Job) -> Job {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn shared_caches_cannot_be_changed() {
     let Some(node) = node_with_package() else { return };
     let Some(image) = node.image() else { return };
@@ -101,10 +102,8 @@ print('servers:', len(os.listdir(os.path.join(os.environ['MUSTER_AGENT_SOCKET'].
 }
 
 #[test]
+#[ignore = "long: a standby under an account"]
 fn a_standby_runs_as_its_job() {
-    if !is_long_run("a standby under an account") {
-        return;
-    }
     let Some(node) = node_with_package() else { return };
     let program = node.path("train.py");
     let stop = node.path("out/stop");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_tests::{Job, is_long_run, until};
+use muster_tests::{Job, until};
 use serde_json::{Value, json};
 
 use super::{EVE, Node, annotate, assert_has, set_mode, with_claim};
@@ -40,6 +40,7 @@ fn two_steps() -> Value {
 }
 
 #[test]
+#[ignore = "verify: needs root"]
 fn the_steps_of_a_pipeline_pass_artifacts_within_their_namespace() {
     let Some(node) = Node::start() else { return };
     let file = node.path("steps.json");
@@ -86,6 +87,7 @@ sys.exit(1)
 "#;
 
 #[test]
+#[ignore = "verify: needs root"]
 fn a_job_uploads_its_checkpoint_and_resumes_from_it() {
     let Some(node) = Node::start() else { return };
     node.create_claim("ada");
@@ -107,19 +109,15 @@ fn run_example(node: &Node, user: &str, folder: &str, files: &[&str]) -> String 
 }
 
 #[test]
+#[ignore = "long: an isolating node builds its own environment with MPI"]
 fn mpirun_starts_ranks_in_the_workers_of_its_account() {
-    if !is_long_run("an isolating node builds its own environment with MPI") {
-        return;
-    }
     let Some(node) = Node::start() else { return };
     assert_has(&run_example(&node, EVE, "mpijob", &["mpijob.yaml", "pi.py"]), &["say 4 ranks"]);
 }
 
 #[test]
+#[ignore = "long: an isolating node builds its own environment with torch"]
 fn two_accounts_train_in_one_environment() {
-    if !is_long_run("an isolating node builds its own environment with torch") {
-        return;
-    }
     let Some(node) = Node::start() else { return };
     for user in ["ada", EVE] {
         assert_has(

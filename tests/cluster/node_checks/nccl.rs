@@ -6,9 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use muster_tests::{
-    Gpus, Instance, Job, Outcome, Role, environments, is_long_run, released_binary, until,
-};
+use muster_tests::{Gpus, Instance, Job, Outcome, Role, environments, released_binary, until};
 use serde_json::{Value, json};
 
 const WHEEL_LIBRARY: &str = "site-packages/nvidia/nccl/lib/libnccl.so.2";
@@ -120,6 +118,7 @@ fn gpu_job(name: &str, nodes: u32, script: &str) -> Job {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn a_faulty_gpu_is_found_on_its_own_and_a_faulty_network_in_pairs() {
     let verbose = Node::new(1).env("NCCL_DEBUG", "INFO");
     let cluster = Cluster::start([Node::new(1), Node::new(2), verbose, Node::new(0)]);
@@ -149,6 +148,7 @@ fn a_faulty_gpu_is_found_on_its_own_and_a_faulty_network_in_pairs() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn differences_in_configuration_blame_no_node() {
     let cluster = Cluster::start([Node::new(1), Node::new(1), Node::new(2)]);
     let gpus = |node: usize| &cluster.nodes[node].gpus;
@@ -177,6 +177,7 @@ fn differences_in_configuration_blame_no_node() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn a_preflight_tests_what_the_job_uses_and_keeps_it_from_wrong_sums() {
     let cluster = Cluster::start([Node::new(2), Node::new(2)]);
     let gpus = |node: usize| &cluster.nodes[node].gpus;
@@ -211,6 +212,7 @@ fn a_preflight_tests_what_the_job_uses_and_keeps_it_from_wrong_sums() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn a_stall_during_the_measurement_does_not_lower_the_bandwidth() {
     const STALL_SECONDS: u64 = 3;
     let cluster = Cluster::start([Node::new(1), Node::new(1)]);
@@ -222,6 +224,7 @@ fn a_stall_during_the_measurement_does_not_lower_the_bandwidth() {
 }
 
 #[test]
+#[ignore = "verify: compiles a stand-in for the GPU driver"]
 fn nccl_is_found_in_environments_and_the_driver_is_preferred_to_a_stub() {
     let node = Node::without_nccl(1);
     let stub = Gpus::new(1);
@@ -272,12 +275,10 @@ fn nccl_functions(library: &Path) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "long: downloads NCCL's wheel"]
 fn the_real_nccl_loads_from_its_wheel_and_says_why_it_cannot_start() {
     let cluster = Cluster::start([Node::without_nccl(1).env("NCCL_SOCKET_IFNAME", "lo")]);
     if wheel_library().is_none() {
-        if !is_long_run("no environment has NCCL's wheel yet") {
-            return;
-        }
         let job = Job::shell("wheel", 0, "true").image("python:3.11").each_template(|template| {
             template["metadata"]["annotations"] =
                 json!({"muster.dev/packages": "nvidia-nccl-cu13"});
@@ -297,6 +298,7 @@ fn the_real_nccl_loads_from_its_wheel_and_says_why_it_cannot_start() {
 }
 
 #[test]
+#[ignore = "long: needs the binary of the last release"]
 fn nodes_are_checked_while_agents_and_the_leader_differ_in_version() {
     let Some(released) = released_binary() else { return };
     let old = || {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{Image, Kubernetes, OPERATOR_NAMESPACE, is_long_run, until};
+use muster_tests::{Image, Kubernetes, OPERATOR_NAMESPACE, until};
 use serde_json::{Value, json};
 
 use super::{
@@ -18,7 +18,7 @@ fn committed_step(volume: &Path, generation: u64) -> Option<u64> {
     let record = fs::read(job.join(format!(".commits/g{generation}/record.json"))).ok()?;
     let record: Value = serde_json::from_slice(&record).expect("the record is always whole");
     let latest = &record["kept"].as_array()?.last()?["id"];
-    latest["step"].as_u64().filter(|_| latest["generation"] == generation)
+    if latest["generation"] == generation { latest["step"].as_u64() } else { None }
 }
 
 /// Waits until a generation has started, and returns the step that it has resumed from.
@@ -29,10 +29,8 @@ fn resumed_step(cluster: &Kubernetes, number: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long: checkpoints on Kubernetes"]
 fn checkpoints_need_no_operator_and_pods_that_are_deleted_save_first() {
-    if !is_long_run("checkpoints on Kubernetes") {
-        return;
-    }
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.install_operator(&[]);
     cluster.load_image(&Image::python(TORCH_IMAGE, ""));

@@ -1,7 +1,7 @@
 //! The operator beside Kueue, gang schedulers and upstream's operator. None of them can be
 //! installed here, so the tests write their objects as they would.
 
-use muster_tests::{Job, Kubernetes, OPERATOR_NAMESPACE, is_long_run};
+use muster_tests::{Job, Kubernetes, OPERATOR_NAMESPACE};
 use serde_json::{Value, json};
 
 use super::{
@@ -13,9 +13,6 @@ const SLEEP: &str = "sleep 3600";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
 fn start() -> Option<Kubernetes> {
-    if !is_long_run("the Kubernetes operator beside other controllers") {
-        return None;
-    }
     let cluster = Kubernetes::start()?;
     cluster.load_operator_image();
     cluster.apply_generated(&["crds"]);
@@ -32,6 +29,7 @@ fn name(object: &Value) -> &str {
 }
 
 #[test]
+#[ignore = "long: needs root and a Kubernetes cluster"]
 fn kueue_and_gang_schedulers_decide_when_a_gang_starts() {
     let Some(cluster) = start() else { return };
     cluster.install_chart(&[]);
@@ -265,6 +263,7 @@ fn run_as_upstream(cluster: &Kubernetes, name: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long: needs root and a Kubernetes cluster"]
 fn running_jobs_are_taken_over_and_handed_back_without_a_restart() {
     let Some(cluster) = start() else { return };
     let adopted = run_as_upstream(&cluster, "adopted");

@@ -3,9 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_tests::{
-    Image, Kubernetes, Outcome, conda_programs, is_long_run, kubernetes_programs, skip,
-};
+use muster_tests::{Image, Kubernetes, Outcome, conda_programs, kubernetes_programs, skip};
 use serde_json::Value;
 
 use super::{PODS, TORCH_IMAGE, items, wait_for_condition};
@@ -13,9 +11,6 @@ use crate::kinds::example;
 use crate::kubernetes::{programs, script};
 
 fn start() -> Option<Kubernetes> {
-    if !is_long_run("examples and SDKs on Kubernetes") {
-        return None;
-    }
     let cluster = Kubernetes::start()?;
     cluster.install_operator(&[]);
     Some(cluster)
@@ -65,6 +60,7 @@ fn python(packages: &str) -> Image {
 }
 
 #[test]
+#[ignore = "long: runs examples on a Kubernetes cluster"]
 fn the_examples_of_torch_run() {
     let Some(cluster) = start() else { return };
     let torch = || Image::python(TORCH_IMAGE, "");
@@ -73,6 +69,7 @@ fn the_examples_of_torch_run() {
 }
 
 #[test]
+#[ignore = "long: runs examples on a Kubernetes cluster"]
 fn both_sdks_train_unmodified() {
     let Some(cluster) = start() else { return };
     let Some(programs) = programs() else { return };
@@ -88,6 +85,7 @@ fn both_sdks_train_unmodified() {
 }
 
 #[test]
+#[ignore = "long: runs examples on a Kubernetes cluster"]
 fn the_examples_of_the_other_frameworks_run() {
     let Some(cluster) = start() else { return };
     let line = "of 2: y = 3.00 x + 1.00";
@@ -121,6 +119,7 @@ fn mpi_image(ssh: &Path, kubectl: &Path) -> Image {
 }
 
 #[test]
+#[ignore = "long: runs examples on a Kubernetes cluster"]
 fn both_versions_of_the_mpi_example_run() {
     let Some(cluster) = start() else { return };
     let ssh = match conda_programs("openssh", &["openssh"]) {

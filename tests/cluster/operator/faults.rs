@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use muster_tests::{
-    Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, is_long_run,
-    script_path, until,
+    Fault, FaultProxy, Image, Kubernetes, OPERATOR_NAMESPACE, Process, Request, script_path, until,
 };
 use serde_json::{Value, json};
 
@@ -33,9 +32,6 @@ struct Lab {
 
 impl Lab {
     fn start() -> Option<Self> {
-        if !is_long_run("faults around the Kubernetes operator") {
-            return None;
-        }
         let cluster = Kubernetes::start()?;
         cluster.apply_generated(&["crds"]);
         cluster.install_chart(&["replicas=0"]);
@@ -91,6 +87,7 @@ fn is_for_lease(request: &Request) -> bool {
 }
 
 #[test]
+#[ignore = "long: injects faults into a Kubernetes cluster"]
 fn gangs_train_although_operators_are_killed_deposed_and_doubled() {
     let Some(lab) = Lab::start() else { return };
     let successor = killed_between_two_creations(&lab);
@@ -147,6 +144,7 @@ fn two_operators(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "long: injects faults into a Kubernetes cluster"]
 fn gangs_train_through_errors_quotas_deleted_pods_and_a_lost_node() {
     let Some(mut lab) = Lab::start() else { return };
     let _operator = lab.operator("operator");

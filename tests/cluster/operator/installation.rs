@@ -5,8 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use muster_tests::{
-    Image, Kubernetes, OPERATOR_NAMESPACE, Outcome, chart, is_long_run, kubernetes_programs, skip,
-    until,
+    Image, Kubernetes, OPERATOR_NAMESPACE, Outcome, chart, kubernetes_programs, skip, until,
 };
 use serde_json::{Value, json};
 
@@ -17,9 +16,10 @@ use super::{
 
 const KUSTOMIZE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kustomize");
 const REGENERATE: &str =
-    "UPDATE_DOCS=1 cargo test -p muster-tests --test cluster operator::installation";
+    "UPDATE_DOCS=1 cargo test -p muster-tests --test cluster -- --ignored the_kustomize_folder";
 
 #[test]
+#[ignore = "verify: needs Helm"]
 fn the_kustomize_folder_is_the_chart_with_its_defaults() {
     let programs = match kubernetes_programs() {
         Ok(programs) => programs,
@@ -116,10 +116,8 @@ pub(super) fn assert_bad_input_is_refused(cluster: &Kubernetes) {
 }
 
 #[test]
+#[ignore = "long: the README's commands for Kubernetes"]
 fn the_readme_leads_from_helm_to_a_training_that_resumes() {
-    if !is_long_run("the README's commands for Kubernetes") {
-        return;
-    }
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.load_operator_image();
     cluster.load_image(&Image::python(TORCH_IMAGE, ""));
@@ -134,10 +132,8 @@ fn the_readme_leads_from_helm_to_a_training_that_resumes() {
 }
 
 #[test]
+#[ignore = "long: installations of the Kubernetes operator"]
 fn kustomize_and_a_chart_for_one_namespace_need_few_rights() {
-    if !is_long_run("installations of the Kubernetes operator") {
-        return;
-    }
     let Some(cluster) = Kubernetes::start() else { return };
     cluster.load_operator_image();
     cluster.apply_generated(&["crds"]);

@@ -37,11 +37,8 @@ fn tab_to(tab: &Tab<'_>, text: &str) {
 }
 
 #[test]
+#[ignore = "long: every page at every width"]
 fn pages_fit_any_screen_and_work_by_keyboard() {
-    if !muster_tests::is_long_run("every page at every width") {
-        return;
-    }
-
     let Some(browser) = Browser::start() else { return };
     let instance = four_gpus();
     submit(&instance, with_gpus(Job::shell("pair", 1, "echo I am $RANK; exec sleep 3000"), 1));
@@ -78,10 +75,8 @@ fn pages_fit_any_screen_and_work_by_keyboard() {
 }
 
 #[test]
+#[ignore = "long: long lists in twelve tabs"]
 fn long_lists_come_in_pages_and_twelve_tabs_are_live() {
-    if !muster_tests::is_long_run("long lists in twelve tabs") {
-        return;
-    }
     let Some(browser) = Browser::start() else { return };
     let instance = Instance::up();
     let job = |number| {
@@ -106,6 +101,7 @@ fn long_lists_come_in_pages_and_twelve_tabs_are_live() {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn an_experiment_shows_its_best_trial_and_the_log_of_a_failed_one() {
     let Some(browser) = Browser::start() else { return };
     let instance = Instance::up();
@@ -135,6 +131,7 @@ fn an_experiment_shows_its_best_trial_and_the_log_of_a_failed_one() {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn a_run_shows_where_it_broke_and_is_retried_and_compared() {
     let Some(browser) = Browser::start() else { return };
     let instance = Instance::up();

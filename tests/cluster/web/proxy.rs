@@ -65,6 +65,7 @@ fn assert_read_only_view(tab: &Tab<'_>) {
 }
 
 #[test]
+#[ignore = "verify: needs Chromium"]
 fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
     let Some(browser) = Browser::start() else { return };
     let mut instance = Instance::new();
@@ -130,10 +131,8 @@ fn a_viewer_of_one_namespace_sees_no_other_names_and_no_buttons() {
 }
 
 #[test]
+#[ignore = "long: a browser during a failover"]
 fn a_page_goes_on_when_the_leader_dies_that_the_user_has_logged_in_at() {
-    if !muster_tests::is_long_run("a browser during a failover") {
-        return;
-    }
     let Some(browser) = Browser::start() else { return };
     browser.expect_errors(FAILED_REQUEST);
     let mut members = Members::start_secure(3);

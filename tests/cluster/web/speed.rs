@@ -5,7 +5,7 @@ use std::io::{BufRead as _, Read as _, Write as _};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use muster_tests::{Browser, Instance, Job, Role, Tab, is_long_run};
+use muster_tests::{Browser, Instance, Job, Role, Tab};
 use serde_json::{Value, json};
 
 use super::{apply, four_gpus, log_in, manifest, request, send, session, submit, with_gpus};
@@ -86,10 +86,8 @@ fn large_run() -> Value {
 }
 
 #[test]
+#[ignore = "long: measures time, so it runs alone"]
 fn the_page_stays_quick_with_ten_thousand_jobs() {
-    if !is_long_run("the web page with 10,000 jobs") {
-        return;
-    }
     let Some(browser) = Browser::start() else { return };
     let mut instance = four_gpus();
     let tab = log_in(&browser, &instance);
@@ -204,6 +202,7 @@ fn hundred_pages(instance: &mut Instance, session: &str) {
 }
 
 #[test]
+#[ignore = "verify: starts daemons"]
 fn large_answers_of_the_http_api_are_compressed_for_those_who_accept_it() {
     let instance = Instance::up();
     let mut run = large_run();

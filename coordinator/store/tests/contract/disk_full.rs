@@ -101,6 +101,7 @@ fn on_a_full_disk(disk: &Path) {
 
 /// In the child process, runs the scenario. In the parent, mounts the disk and starts the child.
 #[test]
+#[ignore = "verify: needs a mount namespace"]
 fn a_full_disk_is_a_retryable_error_and_votes_are_still_written() {
     if let Some(disk) = std::env::var_os(DISK_ENV) {
         return on_a_full_disk(Path::new(&disk));
@@ -128,7 +129,7 @@ fn a_full_disk_is_a_retryable_error_and_votes_are_still_written() {
     }
 
     let exe = std::env::current_exe().expect("this test");
-    let run = format!("{mount} && exec \"$1\" \"$2\" --exact --nocapture");
+    let run = format!("{mount} && exec \"$1\" \"$2\" --exact --ignored --nocapture");
     let output =
         unshare(&["sh", "-c", &run, disk_text, exe.to_str().expect("a plain path"), CHILD_TEST])
             .env(DISK_ENV, disk)

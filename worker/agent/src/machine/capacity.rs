@@ -208,13 +208,20 @@ mod tests {
         assert_eq!(machine.boot_id.len(), 36);
         assert_eq!(machine.labels["kubernetes.io/os"], "linux");
         if machine.gpus.is_empty() {
-            muster_tests::skip!(Machine, "what a GPU says of itself (this machine has none)");
             assert_eq!(machine.capacity.get(&"nvidia.com/gpu".into()), 0);
             assert!(!machine.labels.contains_key("nvidia.com/gpu.product"));
-        } else {
-            assert!(!machine.labels["nvidia.com/gpu.product"].is_empty());
-            assert!(machine.driver.is_some_and(|version| version.contains('.')));
         }
+    }
+
+    #[test]
+    #[ignore = "verify: needs a GPU"]
+    fn a_gpu_has_a_product_and_a_driver_version() {
+        let machine = detect(&std::env::temp_dir(), &Overrides::default()).unwrap();
+        if machine.gpus.is_empty() {
+            return muster_tests::skip!(Machine, "this machine has no GPU");
+        }
+        assert!(!machine.labels["nvidia.com/gpu.product"].is_empty());
+        assert!(machine.driver.is_some_and(|version| version.contains('.')));
     }
 
     #[test]

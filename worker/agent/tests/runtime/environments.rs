@@ -63,7 +63,9 @@ async fn what_a_replica_installs_is_its_own_and_the_environment_stays_as_it_was(
 
     let first = replica(&lab.job, python("main", "python -m pip --version"));
     assert!(node.run(&first).await.is_success());
-    let environment = store(&folder).list().expect("a list")[0].path.clone();
+    let stored = || store(&folder).list().expect("a list").remove(0);
+    until("the agent to compile the environment", || !stored().needs_bytecode).await;
+    let environment = stored().path;
     let before = files(&environment);
 
     // The init container and the main container share an image but get separate layers, as in
@@ -193,11 +195,8 @@ async fn an_environment_that_somebody_deleted_is_built_again() {
 
 /// Measures the cost of a layer as the time from the prepare call to `Ready`.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: measures time, so it runs alone"]
 async fn a_replica_in_an_environment_of_its_own_is_ready_as_soon_as_one_without() {
-    if !muster_tests::is_long_run("a limit on the time of a start") {
-        return;
-    }
-
     let (lab, _folder) = lab();
     let mut node = lab.open().await;
     let mut times = [Vec::new(), Vec::new()];

@@ -86,6 +86,7 @@ async fn assert_no_leftovers(cgroups: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs control groups"]
 async fn with_control_groups_nothing_outlives_the_main_process() {
     assert_no_leftovers(true).await;
 }
@@ -105,7 +106,9 @@ async fn shim_is_killed(cgroups: bool) {
         // Without control groups, a process that clears its environment cannot be attributed to the
         // replica.
         if !(cgroups && has_control_groups()) && what.contains("overwritten") {
-            skip!(Machine, "a leftover {what}, which needs control groups to be found");
+            if cgroups {
+                skip!(Machine, "a leftover {what}, which needs control groups to be found");
+            }
             continue;
         }
 
@@ -143,6 +146,7 @@ async fn shim_is_killed(cgroups: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs control groups"]
 async fn with_control_groups_a_killed_shim_is_noticed_and_cleaned_up_after() {
     shim_is_killed(true).await;
 }
@@ -239,6 +243,7 @@ done
 exit 77";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs control groups"]
 async fn control_groups_that_a_program_made_below_its_own_go_with_it() {
     let lab = Lab::new();
     let mut node = lab.open().await;
@@ -258,29 +263,38 @@ async fn control_groups_that_a_program_made_below_its_own_go_with_it() {
     assert!(started.elapsed() < Duration::from_secs(10), "nothing stood in the way of the removal");
 }
 
-/// A shell exits on SIGTERM without passing the signal to its children.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_stopped_shell_runs_has_the_whole_grace_period() {
+    assert_children_get_the_grace_period(Lab::new()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "verify: needs root"]
+async fn what_a_stopped_shell_runs_in_an_image_has_the_whole_grace_period() {
+    let Some(lab) = Lab::with_images(json!({})) else { return };
+    assert_children_get_the_grace_period(lab).await;
+}
+
+/// A shell exits on SIGTERM without passing the signal to its children.
+async fn assert_children_get_the_grace_period(lab: Lab) {
     let saves = "trap 'sleep 0.3; echo saved; exit' TERM; echo > $F; while :; do sleep 0.02; done";
-    for lab in [Some(Lab::new()), Lab::with_images(json!({}))].into_iter().flatten() {
-        let mut node = lab.open().await;
-        for (rank, way) in [
-            (1, "cd .; sh -c \"$SAVES\"; true"),
-            (2, "setsid sh -c \"$SAVES\"; true"),
-            (3, "sh -c \"$SAVES\" | { echo > $F.reader; exec cat; }"),
-            (4, "yes | sh -c \"$SAVES\""),
-        ] {
-            let mark = lab.path(&rank.to_string());
-            let saves = saves.replace('$', "\\$");
-            let text = format!("export F={} SAVES=\"{saves}\"; {way}", mark.display());
-            let spec = at_rank(replica(&lab.job, script("main", &text)), rank);
-            node.start(&spec).await;
-            let reader = mark.with_extension("reader");
-            until("the trap", || mark.exists() && (rank != 3 || reader.exists())).await;
-            node.stop(&spec, 600_000);
-            assert!(node.exit(&spec).await.after_stop, "{way}");
-            assert!(node.output(&spec).await.ends_with("saved\n"), "{way}");
-        }
-        node.finish(&lab).await;
+    let mut node = lab.open().await;
+    for (rank, way) in [
+        (1, "cd .; sh -c \"$SAVES\"; true"),
+        (2, "setsid sh -c \"$SAVES\"; true"),
+        (3, "sh -c \"$SAVES\" | { echo > $F.reader; exec cat; }"),
+        (4, "yes | sh -c \"$SAVES\""),
+    ] {
+        let mark = lab.path(&rank.to_string());
+        let saves = saves.replace('$', "\\$");
+        let text = format!("export F={} SAVES=\"{saves}\"; {way}", mark.display());
+        let spec = at_rank(replica(&lab.job, script("main", &text)), rank);
+        node.start(&spec).await;
+        let reader = mark.with_extension("reader");
+        until("the trap", || mark.exists() && (rank != 3 || reader.exists())).await;
+        node.stop(&spec, 600_000);
+        assert!(node.exit(&spec).await.after_stop, "{way}");
+        assert!(node.output(&spec).await.ends_with("saved\n"), "{way}");
     }
+    node.finish(&lab).await;
 }

@@ -12,10 +12,8 @@ use crate::replica::{at_rank, container, generation_context, replica};
 const REPLICA_COUNT: u32 = 200;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: measures time, so it runs alone"]
 async fn two_hundred_replicas_at_once_are_prepared_run_and_gone() {
-    if !muster_tests::is_long_run("200 replicas against a time limit") {
-        return;
-    }
     let lab = Lab::new();
     let mut node = lab.open().await;
     let specs: Vec<_> = (0..REPLICA_COUNT)
@@ -43,11 +41,8 @@ async fn two_hundred_replicas_at_once_are_prepared_run_and_gone() {
 
 /// On an idle machine, the kernel delays work that it would otherwise do alongside other activity.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: measures time, so it runs alone"]
 async fn a_start_after_a_pause_is_not_slower() {
-    if !muster_tests::is_long_run("a limit on the time of a start") {
-        return;
-    }
-
     let lab = Lab::new();
     let mut node = lab.open().await;
     for (limited, offset) in [(false, 0), (true, 100)] {
@@ -80,11 +75,8 @@ async fn a_start_after_a_pause_is_not_slower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: measures time, so it runs alone"]
 async fn one_replica_is_ready_and_runs_within_milliseconds() {
-    if !muster_tests::is_long_run("a limit on the time of a start") {
-        return;
-    }
-
     let lab = Lab::new();
     let mut node = lab.open().await;
     let mut ready = Vec::new();

@@ -4,13 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use muster_tests::is_long_run;
-
 use crate::support::{OtherProcess, TestStore, python};
 
 const PACKAGES: &str = "six, iniconfig, packaging, pygments";
 
-/// The output lines at which a builder is killed. Short runs use every second entry.
+/// The output lines at which a builder is killed.
 const KILL_POINTS: [&str; 6] = [
     "PHASE installing",
     "PHASE creating",
@@ -36,10 +34,10 @@ fn kill_at(process: &mut OtherProcess, moment: &str) -> bool {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn a_build_killed_in_any_phase_is_done_again_and_never_half_used() {
     let Some(fixture) = TestStore::new() else { return };
-    let all = is_long_run("builds are killed in half of their phases only");
-    for moment in KILL_POINTS.into_iter().step_by(if all { 1 } else { 2 }) {
+    for moment in KILL_POINTS {
         let mut process = fixture.process(PACKAGES);
         let seen = kill_at(&mut process, moment);
         // The "installing" phase depends on uv's output and may be too short to be reported.
@@ -65,6 +63,7 @@ fn a_build_killed_in_any_phase_is_done_again_and_never_half_used() {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn those_who_wait_take_over_when_their_builder_is_killed() {
     let Some(fixture) = TestStore::new() else { return };
     let mut builder = fixture.process(PACKAGES);
@@ -80,11 +79,8 @@ fn those_who_wait_take_over_when_their_builder_is_killed() {
 }
 
 #[test]
+#[ignore = "long: builds are killed again and again"]
 fn a_loop_of_kills_at_short_intervals_ends_with_a_whole_environment() {
-    if !is_long_run("builds are killed again and again") {
-        return;
-    }
-
     let Some(fixture) = TestStore::new() else { return };
     let mut kills = 0;
     // Kill each process later than the previous one, until one finishes.
@@ -117,6 +113,7 @@ fn a_loop_of_kills_at_short_intervals_ends_with_a_whole_environment() {
 }
 
 #[test]
+#[ignore = "verify: needs a package index"]
 fn what_killed_processes_left_is_cleared_by_a_prune() {
     let Some(fixture) = TestStore::new() else { return };
     let mut process = fixture.process(PACKAGES);

@@ -1,0 +1,106 @@
+//! Runs one test in a process of its own.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use super::list::{Test, Tier};
+use crate::skips::SKIPS_VARIABLE;
+
+/// libtest also exits with 0 if the name matches no test, or if the test calls `exit`.
+const PASSED: &str = "test result: ok. 1 passed;";
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Outcome {
+    Passed,
+    Failed,
+    /// The test called `skip!`, for all of its checks or for some.
+    Skipped {
+        records: String,
+    },
+}
+
+impl Outcome {
+    pub(super) fn label(&self) -> &'static str {
+        match self {
+            Self::Passed => "ok",
+            Self::Failed => "FAILED",
+            Self::Skipped { .. } => "skipped",
+        }
+    }
+}
+
+pub(super) struct Finished {
+    pub(super) outcome: Outcome,
+    pub(super) time: Duration,
+    /// Everything that the test and its children printed.
+    pub(super) output: String,
+}
+
+pub(super) struct Launcher {
+    variables: Vec<(&'static str, OsString)>,
+    /// A temporary directory for the output and the skips of each test.
+    directory: PathBuf,
+    next_id: AtomicUsize,
+}
+
+impl Launcher {
+    pub(super) fn new(variables: Vec<(&'static str, OsString)>) -> Result<Self, String> {
+        let directory = crate::root().join(format!("target/tmp/verify-{}", std::process::id()));
+        // An interrupted run with the same process id may have left it behind.
+        let _ = fs::remove_dir_all(&directory);
+        fs::create_dir_all(&directory)
+            .map_err(|error| format!("{}: {error}", directory.display()))?;
+        Ok(Self { variables, directory, next_id: AtomicUsize::new(0) })
+    }
+
+    pub(super) fn run(&self, test: &Test) -> Finished {
+        let started = Instant::now();
+        let (outcome, output) = match self.run_process(test) {
+            Ok(result) => result,
+            Err(error) => (Outcome::Failed, format!("the test cannot be run: {error}")),
+        };
+        Finished { outcome, time: started.elapsed(), output }
+    }
+
+    fn run_process(&self, test: &Test) -> io::Result<(Outcome, String)> {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let output_path = self.directory.join(format!("{id}.output"));
+        let skips_path = self.directory.join(format!("{id}.skips"));
+        // A pipe would stay open for as long as any daemon that the test has left behind.
+        let output_file = File::options().create(true).append(true).open(&output_path)?;
+        File::create(&skips_path)?;
+
+        let mut command = test.binary.command();
+        // `--include-ignored` also selects the harness's long timeout. Quick tests need it here,
+        // because they share the cores with trainings.
+        command.args(["--exact", &test.name, "--include-ignored", "--nocapture", "--color=never"]);
+        command.envs(self.variables.iter().map(|(name, value)| (name, value)));
+        command.stdout(output_file.try_clone()?).stderr(output_file);
+        // Without the variable a skip is a failure, as it is under `cargo test`.
+        if test.tier == Tier::Quick {
+            command.env_remove(SKIPS_VARIABLE);
+        } else {
+            command.env(SKIPS_VARIABLE, &skips_path);
+        }
+        let status = command.status()?;
+
+        let output = String::from_utf8_lossy(&fs::read(output_path)?).into_owned();
+        if !status.success() || !output.contains(PASSED) {
+            return Ok((Outcome::Failed, format!("{}\n{status}", output.trim_end())));
+        }
+        let records = fs::read_to_string(skips_path)?;
+        let outcome =
+            if records.is_empty() { Outcome::Passed } else { Outcome::Skipped { records } };
+        Ok((outcome, output))
+    }
+}
+
+impl Drop for Launcher {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.directory);
+    }
+}
