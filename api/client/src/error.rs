@@ -1,6 +1,7 @@
 //! The errors of calls to a coordinator.
 
 use muster_model::ErrorCode;
+use muster_service::root_cause;
 use muster_trust::{is_certificate_rejected, is_transport_error};
 use thiserror::Error;
 use tonic::{Code, Status};
@@ -133,15 +134,4 @@ impl Error {
 fn is_tls_alert(error: &(dyn std::error::Error + 'static)) -> bool {
     let reason = error.downcast_ref::<h2::Error>().and_then(h2::Error::reason);
     reason == Some(h2::Reason::FRAME_SIZE_ERROR) || error.source().is_some_and(is_tls_alert)
-}
-
-/// Returns the message of the innermost cause, which is the most specific one.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut innermost = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        innermost = error.to_string();
-        source = error.source();
-    }
-    innermost
 }

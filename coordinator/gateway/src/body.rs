@@ -12,6 +12,7 @@ use futures_util::stream;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, LengthLimitError, StreamBody};
 use hyper::body::{Frame, SizeHint};
+use muster_service::root_cause;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::refusal::Refusal;
@@ -175,11 +176,6 @@ pub(crate) fn read_failure(error: &(dyn Error + 'static)) -> Refusal {
 
 fn causes<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e (dyn Error + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
-}
-
-/// Returns the message of the innermost error, which those of HTTP libraries hide.
-pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    causes(error).last().unwrap_or(error).to_string()
 }
 
 impl hyper::body::Body for Body {

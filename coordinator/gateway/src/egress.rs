@@ -15,12 +15,13 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use ipnet::IpNet;
 use muster_apiserver::OPERATOR_USER;
 use muster_model::{ObjectKey, is_dns1123_subdomain};
+use muster_service::root_cause;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use thiserror::Error;
 
 use crate::address::{self, Address};
-use crate::body::{Body, BoxError, root_cause};
+use crate::body::{Body, BoxError};
 use crate::call::{Call, Lineage};
 use crate::gateway::Gateway;
 use crate::refusal::Refusal;

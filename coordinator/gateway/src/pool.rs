@@ -12,7 +12,7 @@ use http_body_util::StreamBody;
 use hyper::body::{Body as _, Frame, Incoming};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_service::{OnEnd, OnStop, TaskKind, Tasks, root_cause};
 use muster_sessions::{PeerDialer, Tunnel, Tunnels};
 use muster_state::ReadyReplica;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::body::{Body, Observer, SMALL_BODY_BYTES, read_failure, root_cause};
+use crate::body::{Body, Observer, SMALL_BODY_BYTES, read_failure};
 use crate::call::{Call, Purpose, remove_hop_headers};
 use crate::refusal::Refusal;
 use crate::relay;

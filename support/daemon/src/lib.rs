@@ -4,6 +4,7 @@
 //! and shuts down in order within one grace period. See [`Supervisor`].
 
 mod backoff;
+mod errors;
 mod limits;
 mod readiness;
 mod runtime;
@@ -13,6 +14,7 @@ mod telemetry;
 mod traces;
 
 pub use backoff::Backoff;
+pub use errors::root_cause;
 pub use limits::raise_open_files;
 pub use readiness::{Latch, Readiness};
 pub use runtime::{block_on, current_thread_runtime};

@@ -268,7 +268,7 @@ impl Endpoint {
             let builder = if local { builder.no_proxy() } else { builder };
             builder.build().map_err(|error| Error::Unreachable {
                 registry: host.to_owned(),
-                problem: root_cause(&error),
+                problem: describe_failure(&error),
             })
         };
 
@@ -400,7 +400,7 @@ impl Endpoint {
             let problem = problem.to_string();
             return Failure::Permanent(Error::Certificate { registry, problem });
         }
-        self.transient_failure(root_cause(error), made_progress)
+        self.transient_failure(describe_failure(error), made_progress)
     }
 }
 
@@ -427,15 +427,11 @@ fn find_tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'
 }
 
 /// Describes the innermost cause, because the outer ones only repeat the URL.
-fn root_cause(error: &reqwest::Error) -> String {
+fn describe_failure(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "the request timed out".to_owned();
     }
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
+    muster_service::root_cause(error)
 }
 
 fn is_loopback(host: &str) -> bool {

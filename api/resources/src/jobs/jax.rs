@@ -25,13 +25,12 @@ const SPECS: &str = "jaxReplicaSpecs";
 pub(crate) struct JaxJob;
 
 static KIND_INFO: KindInfo = KindInfo {
-    api_version: "kubeflow.org/v1",
     kind: "JAXJob",
     plural: "jaxjobs",
     singular: "jaxjob",
-    short_names: &[],
     operator_name: "jaxjob-controller",
     selector_in_status: true,
+    ..KindInfo::TRAINING
 };
 
 static SPEC: Object = Object {
@@ -63,10 +62,8 @@ impl Kind for JaxJob {
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
-        let specs = job.spec.field(SPECS);
-        let replica_specs = roles::read(&specs, &RULES, findings);
-        roles::check_not_empty(&specs, "describe the Workers", findings);
-        roles::check_counts(&specs, &replica_specs, findings);
+        let advice = "describe the Workers";
+        let replica_specs = roles::read_checked(&job.spec.field(SPECS), &RULES, advice, findings);
         let mut injection = Injection::new();
         injection
             .set("PYTHONUNBUFFERED", text(1))

@@ -41,6 +41,17 @@ pub(crate) struct KindInfo {
 }
 
 impl KindInfo {
+    /// What the kinds of the v1 training operator have in common. Each kind sets its names.
+    pub(crate) const TRAINING: Self = Self {
+        api_version: "kubeflow.org/v1",
+        kind: "",
+        plural: "",
+        singular: "",
+        short_names: &[],
+        operator_name: "",
+        selector_in_status: false,
+    };
+
     /// Returns the kind as a model type.
     pub(crate) fn job_kind(&self) -> JobKind {
         JobKind(self.kind.to_owned())

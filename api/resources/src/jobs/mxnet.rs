@@ -32,13 +32,11 @@ const SPECS: &str = "mxReplicaSpecs";
 pub(crate) struct MxJob;
 
 static KIND_INFO: KindInfo = KindInfo {
-    api_version: "kubeflow.org/v1",
     kind: "MXJob",
     plural: "mxjobs",
     singular: "mxjob",
-    short_names: &[],
     operator_name: "mxjob-controller",
-    selector_in_status: false,
+    ..KindInfo::TRAINING
 };
 
 static SPEC: Object = Object {
@@ -76,10 +74,8 @@ impl Kind for MxJob {
             "the training operator has no MXJob since v1.9, and MXNet is no longer developed",
         );
 
-        let specs = job.spec.field(SPECS);
-        let replica_specs = roles::read(&specs, &RULES, findings);
-        roles::check_not_empty(&specs, "describe a Scheduler, Servers and Workers", findings);
-        roles::check_counts(&specs, &replica_specs, findings);
+        let advice = "describe a Scheduler, Servers and Workers";
+        let replica_specs = roles::read_checked(&job.spec.field(SPECS), &RULES, advice, findings);
 
         let mode = job.spec.field("jobMode");
         match mode.nonempty() {
@@ -142,8 +138,8 @@ fn root_of(replica_specs: &[ReplicaSpec<'_>]) -> (Template, Template) {
 /// The job ends with the Tuner in a tuning job, else with the Scheduler, else with the Workers.
 /// Upstream never ends other jobs; here all replicas of their first type must succeed.
 fn success(replica_specs: &[ReplicaSpec<'_>], tunes: bool) -> Option<SuccessRule> {
-    let tuner = || roles::index_of(replica_specs, TUNER).filter(|_| tunes);
-    let deciding_role = tuner()
+    let tuner = if tunes { roles::index_of(replica_specs, TUNER) } else { None };
+    let deciding_role = tuner
         .or_else(|| roles::index_of(replica_specs, SCHEDULER))
         .or_else(|| roles::index_of(replica_specs, WORKER))
         .or_else(|| {

@@ -27,13 +27,12 @@ const SPECS: &str = "paddleReplicaSpecs";
 pub(crate) struct PaddleJob;
 
 static KIND_INFO: KindInfo = KindInfo {
-    api_version: "kubeflow.org/v1",
     kind: "PaddleJob",
     plural: "paddlejobs",
     singular: "paddlejob",
-    short_names: &[],
     operator_name: "paddlejob-controller",
     selector_in_status: true,
+    ..KindInfo::TRAINING
 };
 
 static SPEC: Object = Object {
@@ -79,10 +78,8 @@ impl Kind for PaddleJob {
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
-        let specs = job.spec.field(SPECS);
-        let replica_specs = roles::read(&specs, &RULES, findings);
-        roles::check_not_empty(&specs, "describe Workers, with or without a Master", findings);
-        roles::check_counts(&specs, &replica_specs, findings);
+        let advice = "describe Workers, with or without a Master";
+        let replica_specs = roles::read_checked(&job.spec.field(SPECS), &RULES, advice, findings);
 
         let master = roles::index_of(&replica_specs, MASTER);
         let worker = roles::index_of(&replica_specs, WORKER);

@@ -36,13 +36,12 @@ const SPECS: &str = "pytorchReplicaSpecs";
 pub(crate) struct PyTorchJob;
 
 static KIND_INFO: KindInfo = KindInfo {
-    api_version: "kubeflow.org/v1",
     kind: "PyTorchJob",
     plural: "pytorchjobs",
     singular: "pytorchjob",
-    short_names: &[],
     operator_name: "pytorchjob-controller",
     selector_in_status: true,
+    ..KindInfo::TRAINING
 };
 
 static SPEC: Object = Object {
@@ -109,7 +108,7 @@ impl Kind for PyTorchJob {
 
         // Only torchrun guarantees that no replica succeeds before the others.
         let ends_together = !matches!(launch, launch::Launch::Agent { .. });
-        let success = success(&replica_specs, elastic.as_ref().filter(|_| ends_together));
+        let success = success(&replica_specs, if ends_together { elastic.as_ref() } else { None });
         let elastic = elastic
             .as_ref()
             .and_then(|policy| policy.sizes(&replica_specs, env::size_dependent_variables(launch)));

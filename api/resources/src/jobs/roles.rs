@@ -119,6 +119,20 @@ pub(crate) fn read<'m>(
     replica_specs
 }
 
+/// Like [`read`], for kinds that need some replica but allow empty roles. `advice` says what to add
+/// to an empty map.
+pub(crate) fn read_checked<'m>(
+    map: &JsonCursor<'m>,
+    rules: &RoleRules,
+    advice: &str,
+    findings: &mut Findings,
+) -> Vec<ReplicaSpec<'m>> {
+    let replica_specs = read(map, rules, findings);
+    check_not_empty(map, advice, findings);
+    check_counts(map, &replica_specs, findings);
+    replica_specs
+}
+
 fn keys<'m>(map: &JsonCursor<'m>) -> impl Iterator<Item = &'m str> + use<'m> {
     let entries = map.value().and_then(serde_json::Value::as_object);
     entries.into_iter().flatten().map(|(key, _)| key.as_str())

@@ -34,13 +34,11 @@ const SPECS: &str = "tfReplicaSpecs";
 pub(crate) struct TfJob;
 
 static KIND_INFO: KindInfo = KindInfo {
-    api_version: "kubeflow.org/v1",
     kind: "TFJob",
     plural: "tfjobs",
     singular: "tfjob",
-    short_names: &[],
     operator_name: "tfjob-controller",
-    selector_in_status: false,
+    ..KindInfo::TRAINING
 };
 
 static SPEC: Object = Object {
@@ -83,15 +81,9 @@ impl Kind for TfJob {
     }
 
     fn expand(&self, job: &Job<'_>, findings: &mut Findings) -> Option<GangSpec> {
-        let specs = job.spec.field(SPECS);
-        let mut replica_specs = roles::read(&specs, &RULES, findings);
-        roles::check_not_empty(
-            &specs,
-            "describe Workers, with or without a Chief and PS",
-            findings,
-        );
-
-        roles::check_counts(&specs, &replica_specs, findings);
+        let advice = "describe Workers, with or without a Chief and PS";
+        let mut replica_specs =
+            roles::read_checked(&job.spec.field(SPECS), &RULES, advice, findings);
         check_chiefs(&replica_specs, findings);
         let dynamic = job.spec.field("enableDynamicWorker").flag();
         if dynamic {

@@ -28,13 +28,11 @@ const SPECS: &str = "xgbReplicaSpecs";
 pub(crate) struct XgBoostJob;
 
 static KIND_INFO: KindInfo = KindInfo {
-    api_version: "kubeflow.org/v1",
     kind: "XGBoostJob",
     plural: "xgboostjobs",
     singular: "xgboostjob",
-    short_names: &[],
     operator_name: "xgboostjob-controller",
-    selector_in_status: false,
+    ..KindInfo::TRAINING
 };
 
 static SPEC: Object = Object {

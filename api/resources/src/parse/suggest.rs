@@ -1,5 +1,7 @@
 //! Finds "did you mean" suggestions for mistyped words.
 
+use strsim::osa_distance;
+
 /// Limits on word length and number of candidates, which keep hostile manifests cheap.
 const MAX_WORD_LEN: usize = 64;
 const MAX_CANDIDATES: usize = 1000;
@@ -8,47 +10,28 @@ const MAX_CANDIDATES: usize = 1000;
 /// letters. An edit is a wrong, missing, extra or swapped letter.
 pub(crate) fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let letters = fold(word);
-    if letters.is_empty() || letters.len() > MAX_WORD_LEN {
+    let length = letters.chars().count();
+    if length == 0 || length > MAX_WORD_LEN {
         return None;
     }
-    let allowed = (letters.len() / 3).clamp(1, 3);
+    let allowed = (length / 3).clamp(1, 3);
     known
         .into_iter()
         .take(MAX_CANDIDATES)
         .filter(|candidate| candidate.len() <= MAX_WORD_LEN)
-        .map(|candidate| (distance(&letters, &fold(candidate)), candidate))
+        .map(|candidate| (osa_distance(&letters, &fold(candidate)), candidate))
         .filter(|(distance, _)| *distance <= allowed)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }
 
 /// Normalizes a word by ignoring case, `-` and `_`.
-fn fold(word: &str) -> Vec<char> {
+fn fold(word: &str) -> String {
     word.chars()
         .take(MAX_WORD_LEN + 1)
         .filter(|c| !matches!(c, '-' | '_'))
         .flat_map(char::to_lowercase)
         .collect()
-}
-
-/// The optimal string alignment distance.
-fn distance(left: &[char], right: &[char]) -> usize {
-    let mut before_last = Vec::new();
-    let mut last: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in right.iter().enumerate() {
-            let replaced = last[j] + usize::from(a != b);
-            let mut best = replaced.min(last[j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *a == right[j - 1] && left[i - 1] == *b {
-                let swapped: usize = before_last[j - 1];
-                best = best.min(swapped + 1);
-            }
-            row.push(best);
-        }
-        before_last = std::mem::replace(&mut last, row);
-    }
-    last[right.len()]
 }
 
 #[cfg(test)]
@@ -76,7 +59,7 @@ mod tests {
 
     #[test]
     fn distances_count_single_mistakes() {
-        let d = |a: &str, b: &str| distance(&fold(a), &fold(b));
+        let d = |a: &str, b: &str| osa_distance(&fold(a), &fold(b));
         assert_eq!(d("abc", "abc"), 0);
         assert_eq!(d("abc", "acb"), 1);
         assert_eq!(d("abc", "ab"), 1);

@@ -126,14 +126,8 @@ async fn call_leader<T>(
 }
 
 /// Returns the root cause of a connection failure, which the transport's own message hides.
-pub(super) fn root_cause(status: &Status) -> Option<String> {
-    let mut source = std::error::Error::source(status);
-    let mut deepest = None;
-    while let Some(error) = source {
-        deepest = Some(error.to_string());
-        source = error.source();
-    }
-    deepest
+pub(super) fn transport_cause(status: &Status) -> Option<String> {
+    std::error::Error::source(status).map(muster_service::root_cause)
 }
 
 /// Replaces the message of a connection failure with its root cause.
@@ -144,7 +138,7 @@ fn with_root_cause(status: Status) -> Status {
         _ if is_transport_error(&status) => Code::Unavailable,
         code => code,
     };
-    match root_cause(&status) {
+    match transport_cause(&status) {
         Some(cause) => Status::new(code, cause),
         None => status,
     }

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use super::disk_status::DiskStatus;
 use super::inbound::InboundStreams;
-use super::join::root_cause;
+use super::join::transport_cause;
 use super::snapshot;
 
 /// A stream that has lasted this long was healthy, so the first reconnect after it is immediate.
@@ -129,7 +129,8 @@ impl Sender {
             }
 
             if std::mem::replace(&mut last_logged, message) != message {
-                let reason = root_cause(&status).unwrap_or_else(|| status.message().to_owned());
+                let reason =
+                    transport_cause(&status).unwrap_or_else(|| status.message().to_owned());
                 info!(member = self.peer, address = %self.address, reason, "{message}");
             }
 

@@ -302,14 +302,11 @@ async fn send_event(
 
 /// Returns the root cause of a status, without the wrapping errors of the transport.
 pub(super) fn explain(status: &Status) -> String {
-    let mut source = std::error::Error::source(status);
-    let mut deepest = None;
-    while let Some(error) = source {
-        deepest = Some(error.to_string());
-        source = error.source();
-    }
+    let source = std::error::Error::source(status);
+    let deepest = source.map(muster_service::root_cause);
+
     // The status of a failed transport only repeats its outermost error, which says little.
-    let outermost = std::error::Error::source(status).map(ToString::to_string);
+    let outermost = source.map(ToString::to_string);
     let adds_nothing =
         status.message().is_empty() || outermost.as_deref() == Some(status.message());
     match deepest {

@@ -171,10 +171,5 @@ pub(super) fn connection(error: reqwest::Error) -> Error {
     if error.is_timeout() {
         return Error::Connection("the server does not answer".into());
     }
-    let error = error.without_url();
-    let mut cause: &dyn std::error::Error = &error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    Error::Connection(cause.to_string())
+    Error::Connection(muster_service::root_cause(&error.without_url()))
 }

@@ -21,7 +21,7 @@ static SPECS: Object = Object {
 
 fn warnings(specs: &Value) -> Vec<String> {
     let mut findings = Findings::default();
-    check_fields(&Node::root(specs), &mut findings);
+    check_fields(&JsonCursor::root(specs), &mut findings);
     findings.finish().unwrap().iter().map(ToString::to_string).collect()
 }
 
