@@ -39,6 +39,20 @@ fn wait_for_phase(instance: &Instance, name: &str, phase: &str) -> Value {
 }
 
 #[test]
+fn a_notebook_whose_server_exits_shows_its_output() {
+    let instance = Instance::up();
+    let file = instance.data().join("notebook.json");
+    let manifest = notebook("serverless", "echo no jupyter here; exit 3");
+    std::fs::write(&file, manifest.to_string()).unwrap();
+
+    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+
+    let status = wait_for_phase(&instance, "serverless", "Failing")["status"].take();
+    assert!(status["message"].as_str().unwrap().contains("no jupyter here"), "{status:#}");
+}
+
+#[test]
+#[ignore = "verify: needs kubectl"]
 fn a_notebook_keeps_its_home_and_says_why_it_is_not_ready() {
     let Some(clients) = Clients::of(Instance::up()) else { return };
     let instance = &clients.instance;

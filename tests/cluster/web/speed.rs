@@ -202,7 +202,6 @@ fn hundred_pages(instance: &mut Instance, session: &str) {
 }
 
 #[test]
-#[ignore = "verify: starts daemons"]
 fn large_answers_of_the_http_api_are_compressed_for_those_who_accept_it() {
     let instance = Instance::up();
     let mut run = large_run();
