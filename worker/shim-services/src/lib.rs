@@ -14,8 +14,6 @@ mod pushed_metrics;
 use std::path::Path;
 use std::process::ExitCode;
 
-pub use lighthouse::LIGHTHOUSE_SOCKET;
-
 /// Runs the shim of the replica in the directory `path`. Standard input must be its listening
 /// socket. If `path` is a file, runs a container monitor with the task in that file instead.
 ///

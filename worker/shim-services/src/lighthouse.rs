@@ -33,8 +33,6 @@ use tonic::{Request, Response, Status};
 
 use self::groups::Groups;
 
-/// The agent's socket for shims, in its data directory, which containers do not see.
-pub const LIGHTHOUSE_SOCKET: &str = "lighthouse.sock";
 /// The request size limit. Versions of torchft after 0.2.0 send about 100 bytes for each rank of
 /// the group.
 const MAX_REQUEST_BYTES: usize = 1 << 20;

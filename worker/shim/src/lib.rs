@@ -54,3 +54,6 @@ pub use remote_shell::{AGENT_SOCKET, BINARY_VARIABLE};
 pub use shim::{log_error, run};
 pub use signals::{Received, Signals};
 pub use training::{ModuleCopy, Training};
+
+/// The agent's socket for shims, in its data directory, which containers do not see.
+pub const LIGHTHOUSE_SOCKET: &str = "lighthouse.sock";

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use muster_proto::{MAX_MESSAGE_BYTES, v1 as wire};
 use muster_service::Backoff;
+use muster_shim::LIGHTHOUSE_SOCKET;
 use muster_shim::frame::{Frames, encode};
 use muster_shim::machine::socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::LIGHTHOUSE_SOCKET;
 use super::groups::Groups;
 
 /// The longest time between reports and between connection attempts: a quarter of the minimum
