@@ -130,10 +130,8 @@ impl Inquiry<'_> {
         let was_stable = lasted.is_some_and(|lasted| lasted >= limits.stable_after);
         let streaks = ledger.streaks.after(status.cause(), was_stable);
 
-        let last = LastFailure {
-            message: message.clone().filter(|_| status.cause() == Cause::Program),
-            lasted,
-        };
+        let program_message = if status.cause() == Cause::Program { message.clone() } else { None };
+        let last = LastFailure { message: program_message, lasted };
         let history = RestartHistory {
             restarts: ledger.restarts.saturating_sub(ledger.evictions),
             program_streak: streaks.program,

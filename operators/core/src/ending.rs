@@ -40,7 +40,7 @@ pub(crate) fn announce(seen: &Observation<'_>, end: &End) -> Action {
 /// Stops and removes what the job's end calls for, and writes its final status.
 pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Outcome) {
     let Phase::Ended { end, is_clean } = &ledger.phase else { return };
-    let plan = if is_clean { None } else { seen.plan.and_then(|plan| plan.as_ref().ok()) };
+    let plan = if *is_clean { None } else { seen.plan.and_then(|plan| plan.as_ref().ok()) };
     let policy = plan.map(|plan| plan.gang.run_policy.clean_pod_policy).unwrap_or_default();
     let has_succeeded = *end == End::Succeeded;
 
@@ -72,12 +72,16 @@ pub(crate) fn clean_up(seen: &Observation<'_>, ledger: &Ledger, outcome: &mut Ou
     outcome.delete(seen.pods.iter().filter(|pod| is_removed(pod)), grace);
 
     if !is_clean {
-        let services = plan
-            .filter(|_| policy != CleanPodPolicy::None)
-            .map(|plan| plan.services(Dependents::All));
-        let objects =
-            plan.and_then(Plan::pod_group).into_iter().chain(services.into_iter().flatten());
-        outcome.actions.extend(objects.map(|object| Action::DeleteObject { path: object.path() }));
+        if let Some(plan) = plan {
+            let mut objects = Vec::from_iter(plan.pod_group());
+            if policy != CleanPodPolicy::None {
+                objects.extend(plan.services(Dependents::All));
+            }
+            for object in objects {
+                outcome.actions.push(Action::DeleteObject { path: object.path() });
+            }
+        }
+
         let phase = Phase::Ended { end: end.clone(), is_clean: true };
         outcome.actions.push(Action::Record(Box::new(Ledger { phase, ..ledger.clone() })));
     }

@@ -33,9 +33,9 @@ impl<'a> Gang<'a> {
         let mut members = vec![None; plan.gang.size() as usize];
         let mut strays = Vec::new();
         for pod in pods {
-            match plan.rank_of(pod).filter(|_| is_current(pod, ledger)) {
-                Some(rank) => members[rank.0 as usize] = Some(pod),
-                None => strays.push(pod),
+            match plan.rank_of(pod) {
+                Some(rank) if is_current(pod, ledger) => members[rank.0 as usize] = Some(pod),
+                _ => strays.push(pod),
             }
         }
         let succeeded = RankSet::of_sorted(plan.gang.ranks().filter_map(|(rank, role, _)| {

@@ -206,13 +206,12 @@ fn exits(status: &Value) -> Vec<ContainerExit> {
                 }
                 let status = exit_status(ended);
                 let is_sidecar = is_init && container["name"] == sidecar::CONTAINER;
+                let message = if status.is_success() { None } else { nonempty(&ended["message"]) };
                 exits.push(ContainerExit {
                     container: container["name"].as_str().unwrap_or_default().to_owned(),
                     is_init,
                     is_previous,
-                    message: nonempty(&ended["message"])
-                        .filter(|_| !status.is_success())
-                        .map(if is_sidecar { first_lines } else { last_lines }),
+                    message: message.map(if is_sidecar { first_lines } else { last_lines }),
                     status,
                     at: time(&ended["finishedAt"]),
                 });

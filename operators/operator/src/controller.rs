@@ -173,12 +173,8 @@ impl<'a> Controller<'a> {
                     self.cache.borrow_mut().queue.finish(&uid, wake);
                 });
             }
-            let timer = self
-                .cache
-                .borrow()
-                .queue
-                .next_timer()
-                .filter(|_| running.len() < MAX_CONCURRENT_JOBS);
+            let has_room = running.len() < MAX_CONCURRENT_JOBS;
+            let timer = if has_room { self.cache.borrow().queue.next_timer() } else { None };
             tokio::select! {
                 Some(()) = running.next() => {}
                 () = self.cache_changed.notified() => {}

@@ -103,7 +103,11 @@ impl Port {
             if let Some(Stage::Greeted(link)) = next {
                 next = self.read_rank(link, &mut arrivals);
             }
-            self.callers.extend(next.filter(|_| now < until).map(|stage| Caller { stage, until }));
+            if let Some(stage) = next
+                && now < until
+            {
+                self.callers.push_back(Caller { stage, until });
+            }
         }
         self.hooks.retain_mut(|hook| {
             hook.lines.transfer();

@@ -188,13 +188,13 @@ impl Cluster {
         let current = self.current();
         let placed = current.pods.values().filter(|pod| pod.node.is_some() && !pod.is_over).count();
         let mut nodes = NODES.iter().cycle().skip(placed).take(NODES.len());
-        match nodes.find(|node| !current.nodes.contains_key(**node)).filter(|_| placed < self.capacity) {
-            Some(node) => self.edit_pod(&pod.name, |pod| {
+        match nodes.find(|node| !current.nodes.contains_key(**node)) {
+            Some(node) if placed < self.capacity => self.edit_pod(&pod.name, |pod| {
                 pod["spec"]["nodeName"] = json!(node);
                 pod["status"]["conditions"] = json!([]);
             }),
-            None if pod.is_unschedulable() => {}
-            None => self.edit_pod(&pod.name, |pod| {
+            _ if pod.is_unschedulable() => {}
+            _ => self.edit_pod(&pod.name, |pod| {
                 pod["status"]["conditions"] =
                     json!([{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]);
             }),

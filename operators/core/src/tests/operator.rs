@@ -75,17 +75,18 @@ impl Operator {
         let pods_of = |snapshot: &Snapshot| -> Vec<_> {
             snapshot.pods.values().filter(|pod| pod.owner == job.uid).cloned().collect()
         };
+        let has_predecessor = job.predecessor_path().is_some();
         let decide = |pods: &[Arc<Pod>], pods_are_current| {
             reconcile(&Observation {
                 job,
-                plan: self.plans.get(name).filter(|_| job.needs_plan()),
+                plan: if job.needs_plan() { self.plans.get(name) } else { None },
                 pods,
                 pods_are_current,
                 departed: &[],
                 nodes: &cluster.history[self.watches.nodes].nodes,
                 turns: &self.turns,
                 refusal: self.refusals.get(name),
-                predecessor: self.predecessor.as_ref().filter(|_| job.predecessor_path().is_some()),
+                predecessor: if has_predecessor { self.predecessor.as_ref() } else { None },
                 now: cluster.now,
                 random: (cluster.history.len() as u128)
                     .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
