@@ -1,4 +1,4 @@
-# Generated from the Helm chart: UPDATE_DOCS=1 cargo test -p muster-tests --test cluster operator::installation
+# Generated from the Helm chart: UPDATE_DOCS=1 cargo test -p muster-tests --test cluster -- --ignored the_kustomize_folder
 ---
 apiVersion: v1
 kind: ServiceAccount

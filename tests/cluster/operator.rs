@@ -5,6 +5,7 @@ mod ecosystem;
 mod examples;
 mod faults;
 mod installation;
+mod statuses;
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};

@@ -67,7 +67,6 @@ pub(crate) enum Patch {
     Merge,
     Strategic,
     Json,
-    Apply,
 }
 
 /// The body of an answer, which most callers do not need parsed.
@@ -169,13 +168,12 @@ impl Api {
         format: Patch,
         patch: &Value,
     ) -> Result<Answer, ApiError> {
-        let (content_type, force) = match format {
-            Patch::Merge => ("application/merge-patch+json", ""),
-            Patch::Strategic => ("application/strategic-merge-patch+json", ""),
-            Patch::Json => ("application/json-patch+json", ""),
-            Patch::Apply => ("application/apply-patch+yaml", "true"),
+        let content_type = match format {
+            Patch::Merge => "application/merge-patch+json",
+            Patch::Strategic => "application/strategic-merge-patch+json",
+            Patch::Json => "application/json-patch+json",
         };
-        let path = with_query(path, &[("fieldManager", FIELD_MANAGER), ("force", force)]);
+        let path = with_query(path, &[("fieldManager", FIELD_MANAGER)]);
         self.send(Method::PATCH, &path, content_type, Some(patch)).await
     }
 

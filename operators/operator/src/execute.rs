@@ -149,25 +149,17 @@ impl Execution<'_> {
             }
         }
 
-        let api = self.controller.api;
-        let info = self.job.resource.info();
+        // Server-side apply would keep what another operator wrote, and would turn a role that has
+        // no counts any more into null, which the API server refuses. The version is a
+        // precondition.
+        let version = &self.job.resource_version;
+        let patch = json!([
+            {"op": "replace", "path": "/metadata/resourceVersion", "value": version},
+            {"op": "add", "path": "/status", "value": status},
+        ]);
         let path = format!("{}/status", self.job.path());
-        let object = json!({
-            "apiVersion": info.api_version(),
-            "kind": info.kind,
-            "metadata": {"name": self.job.name, "resourceVersion": self.job.resource_version},
-            "status": status,
-        });
-        self.update_job(&api.patch(&path, Patch::Apply, &object).await?)?;
-
-        // Applying does not remove what upstream's operator wrote, such as a count of active pods.
-        if has_more(self.job.stored_status(), status) {
-            let patch = json!([
-                {"op": "replace", "path": "/metadata/resourceVersion", "value": self.job.resource_version},
-                {"op": "add", "path": "/status", "value": status},
-            ]);
-            self.update_job(&api.patch(&path, Patch::Json, &patch).await?)?;
-        }
+        let answer = self.controller.api.patch(&path, Patch::Json, &patch).await?;
+        self.update_job(&answer)?;
 
         let stored = self.job.stored_status().clone();
         self.memo.status = Some(WrittenStatus { at: Instant::now(), sent: status.clone(), stored });
@@ -363,15 +355,4 @@ impl Execution<'_> {
 
 fn is_for_pod(action: &Action) -> bool {
     matches!(action, Action::CreatePod(_) | Action::ReleasePod(_) | Action::DeletePod { .. })
-}
-
-/// Whether a stored value has a field or an item that the wanted one does not have in that place.
-fn has_more(stored: &Value, wanted: &Value) -> bool {
-    match stored {
-        Value::Object(fields) => fields.iter().any(|(name, value)| has_more(value, &wanted[name])),
-        Value::Array(items) => {
-            items.iter().enumerate().any(|(index, item)| has_more(item, &wanted[index]))
-        }
-        other => other != wanted && !other.is_null(),
-    }
 }
