@@ -31,6 +31,10 @@ pub const PREFIX: &str = "muster.dev/";
 /// KAI's annotation with which a pod requests a fraction of a GPU.
 pub const GPU_FRACTION: &str = "gpu-fraction";
 
+/// The annotation in which the coordinator lists the input artifacts of a pipeline's step that must
+/// be on its node: a JSON object with the name of the input for each path.
+pub const STEP_INPUTS: &str = "pipelines.muster.dev/inputs";
+
 /// An annotation that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("annotation {key}: {value:?} cannot be used; {problem}")]

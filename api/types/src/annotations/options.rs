@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::InvalidAnnotation;
 use super::registry::{self as keys, Key};
 use super::value::{EnvironmentChoice, RuntimeChoice, ValueError, ValueType, count};
+use super::{InvalidAnnotation, STEP_INPUTS};
 use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::EarlySignal;
 use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
@@ -113,6 +113,17 @@ impl<'a> PodOptions<'a> {
     pub fn is_copy_on_write(self, volume: &str) -> bool {
         let mut names = self.text(keys::COPY_ON_WRITE).into_iter().flat_map(|list| list.split(','));
         names.any(|name| name.trim() == volume)
+    }
+
+    /// The paths of a step's input artifacts, each with the name of its input.
+    ///
+    /// # Errors
+    /// If [`STEP_INPUTS`] is not a JSON object of strings.
+    pub fn step_inputs(self) -> serde_json::Result<BTreeMap<String, String>> {
+        match self.0.get(STEP_INPUTS) {
+            Some(text) => serde_json::from_str(text),
+            None => Ok(BTreeMap::new()),
+        }
     }
 
     /// The digest of the folder that was sent for the job.

@@ -74,6 +74,11 @@ pub(super) fn build(view: &View<'_>, run: &Run, step: &Step) -> Result<CreateJob
         }
     }
 
+    // A long list of inputs would exceed the limit for the annotations of a manifest.
+    for role in &mut admitted.gang.roles {
+        storage::require_inputs(&mut role.pod, step);
+    }
+
     admitted.gang.metrics = Some(StepOutputs::request(step.files.clone()));
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, Uid(step.id.0.clone()), String::new(), warnings))

@@ -96,7 +96,7 @@ pub(super) fn record(state: &State, id: JobId) -> Record {
 
             let failure = state.gang(id).and_then(|gang| gang.failure.as_ref());
             let message =
-                failure.and_then(|failure| storage::explain(&failure.status)).unwrap_or(message);
+                failure.and_then(|failure| storage::explain(state, id, failure)).unwrap_or(message);
             let last_lines = state.step_outputs(job).error.unwrap_or_default();
             let reason = match &*last_lines {
                 "" => message,

@@ -1,10 +1,12 @@
 //! Gives a step access to artifacts and to the workspace of its run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
-use muster_model::annotations::COPY_ON_WRITE;
-use muster_model::{ExitStatus, StartFailure};
+use muster_model::annotations::{COPY_ON_WRITE, STEP_INPUTS};
+use muster_model::{ExitStatus, Failure, JobId, PodSpec, ReplicaId, StartFailure};
 use muster_pipelines::{BUCKETS, Run, Step, WORKSPACE, in_bucket, step_folder};
+use muster_state::State;
 use serde_json::{Value, json};
 
 use super::error::StepError;
@@ -119,6 +121,22 @@ fn mount_inputs(pod: &mut Value, inputs: &BTreeSet<&String>) -> Vec<String> {
     names
 }
 
+/// Lists the input artifacts that are not in buckets, so that the node starts the step only if it
+/// has them. An artifact for which its step wrote no file is not needed.
+pub(super) fn require_inputs(pod: &mut PodSpec, step: &Step) {
+    let mut inputs = BTreeMap::new();
+    for (name, artifacts) in &step.artifacts {
+        for artifact in artifacts {
+            if !artifact.no_file && artifact.uri.starts_with('/') {
+                inputs.insert(&artifact.uri, name);
+            }
+        }
+    }
+    if !inputs.is_empty() {
+        pod.annotations.insert(STEP_INPUTS.into(), json!(inputs).to_string());
+    }
+}
+
 /// Wraps the command in `muster step`, which downloads and uploads artifacts.
 fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), StepError> {
     for (scheme, folder) in BUCKETS {
@@ -141,16 +159,40 @@ fn transfer(pod: &mut Value, uris: &[&String]) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Describes a failure in terms of pipelines, if its cause was a missing input artifact.
-pub(super) fn explain(status: &ExitStatus) -> Option<String> {
+/// Describes the failure of a step's job in terms of pipelines, if an input artifact was missing.
+pub(super) fn explain(state: &State, job: JobId, failure: &Failure) -> Option<String> {
     let ExitStatus::StartFailed {
         cause: Some(StartFailure::HostPathMissing { volume, path }), ..
-    } = status
+    } = &failure.status
     else {
         return None;
     };
-    volume.starts_with(INPUT_VOLUME_PREFIX).then(|| format!(
-        "its input artifact {path} is not on its node. Put it there and retry, or start a new run; \
-         on several nodes, the pipeline root has to be a bucket or a folder that all of them share"
+    if !volume.starts_with(INPUT_VOLUME_PREFIX) {
+        return None;
+    }
+
+    // A step that version 0.3 created has no list of inputs.
+    let inputs = state.job(job)?.gang.roles.first()?.pod.options().step_inputs().ok()?;
+    let input = inputs.iter().find(|(input, _)| Path::new(input).starts_with(path));
+    let input = match input {
+        Some((path, name)) => format!("input {name:?} ({path})"),
+        None => format!("input artifact {path}"),
+    };
+
+    let replica = state.replica(ReplicaId { job, rank: failure.rank });
+    let node = match replica.and_then(|replica| state.node(replica.node)) {
+        Some(node) => format!("node {}", node.name),
+        None => "its node".to_owned(),
+    };
+
+    let shared_storage = if path.starts_with(CLAIM_ROOT) {
+        "start the agents with --claims-dir on a file system that all of them mount"
+    } else {
+        "a folder that all nodes mount at the same path"
+    };
+    Some(format!(
+        "its {input} is not on {node}. Artifacts are not copied between nodes: use a bucket as the \
+         pipeline root (--root s3://BUCKET), or {shared_storage}. If the artifact was deleted, put \
+         it back and retry, or start a new run"
     ))
 }

@@ -164,12 +164,14 @@ fn a_missing_input_artifact_is_explained_in_terms_of_pipelines() {
             });
 
         let (volume, path) = missing.expect("the step has such a volume");
-        let explanation = format!("its input artifact {path} is not on its node");
+        let id = ReplicaId { job: job.id, rank: Rank(0) };
+        let replica = member.state.replica(id).unwrap();
+        let node_name = &member.state.node(replica.node).unwrap().name;
+        let explanation = format!("its input \"model\" ({path}) is not on node {node_name}.");
+
         let cause = Some(StartFailure::HostPathMissing { volume, path });
         let failed =
             ExitStatus::StartFailed { reason: "any wording".into(), permanent: true, cause };
-        let id = ReplicaId { job: job.id, rank: Rank(0) };
-        let replica = member.state.replica(id).unwrap();
         let what = Reported::Exited(Exit { status: failed, after_stop: false, message: None });
         let reports = vec![ReplicaReport { id, fence: replica.fence, change: what }];
         member

@@ -1,6 +1,7 @@
 //! The volumes of a replica.
 
 mod engine;
+mod inputs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
@@ -113,6 +114,7 @@ impl Volumes {
             volumes.roots.insert(volume.name.clone(), root);
         }
 
+        volumes.check_inputs(&launch.spec.role.pod)?;
         Ok(volumes)
     }
 
