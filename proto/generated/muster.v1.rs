@@ -7827,6 +7827,19 @@ pub struct RenewRequest {
     pub csr: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewExpiredRequest {
+    /// A PKCS #10 request for a new key, in DER.
+    #[prost(bytes = "vec", tag = "1")]
+    pub csr: ::prost::alloc::vec::Vec<u8>,
+    /// The expired certificate in DER.
+    #[prost(bytes = "vec", tag = "2")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
+    /// The signature, by that certificate's key, of "Muster: renewal of an expired certificate", a
+    /// zero byte and csr: ECDSA with P-256 and SHA-256, in DER.
+    #[prost(bytes = "vec", tag = "3")]
+    pub signature: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewReply {
     /// The new certificate in DER.
     #[prost(bytes = "vec", tag = "1")]
@@ -8074,6 +8087,30 @@ pub mod trust_client {
             req.extensions_mut().insert(GrpcMethod::new("muster.v1.Trust", "Renew"));
             self.inner.unary(req, path, codec).await
         }
+        /// Issues a certificate to an agent whose own has expired, if its node is still registered and the
+        /// certificate was not revoked. The request authenticates itself, so the caller presents neither
+        /// a token nor a client certificate. Only the leader answers.
+        pub async fn renew_expired(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewExpiredRequest>,
+        ) -> std::result::Result<tonic::Response<super::RenewReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Trust/RenewExpired",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Trust", "RenewExpired"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
@@ -8146,7 +8183,7 @@ pub mod trust_client {
                 .insert(GrpcMethod::new("muster.v1.Trust", "RemoveToken"));
             self.inner.unary(req, path, codec).await
         }
-        /// Revokes all certificates issued to a subject so far.
+        /// Revokes all certificates issued to a subject so far. A member is also removed.
         pub async fn revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeRequest>,
@@ -8210,6 +8247,13 @@ pub mod trust_server {
             &self,
             request: tonic::Request<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewReply>, tonic::Status>;
+        /// Issues a certificate to an agent whose own has expired, if its node is still registered and the
+        /// certificate was not revoked. The request authenticates itself, so the caller presents neither
+        /// a token nor a client certificate. Only the leader answers.
+        async fn renew_expired(
+            &self,
+            request: tonic::Request<super::RenewExpiredRequest>,
+        ) -> std::result::Result<tonic::Response<super::RenewReply>, tonic::Status>;
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -8228,7 +8272,7 @@ pub mod trust_server {
             tonic::Response<super::RemoveTokenReply>,
             tonic::Status,
         >;
-        /// Revokes all certificates issued to a subject so far.
+        /// Revokes all certificates issued to a subject so far. A member is also removed.
         async fn revoke(
             &self,
             request: tonic::Request<super::RevokeRequest>,
@@ -8385,6 +8429,51 @@ pub mod trust_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Trust/RenewExpired" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewExpiredSvc<T: Trust>(pub Arc<T>);
+                    impl<
+                        T: Trust,
+                    > tonic::server::UnaryService<super::RenewExpiredRequest>
+                    for RenewExpiredSvc<T> {
+                        type Response = super::RenewReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RenewExpiredRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Trust>::renew_expired(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewExpiredSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,5 +1,7 @@
 //! Authentication and authorization.
 
+mod expiry;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -240,15 +240,19 @@ impl Coordinator {
         let http = listen(config.http, "--http-listen").await?;
         let data_error = |source| Error::Data { path: config.data.display().to_string(), source };
         create_private_dir(&config.data).map_err(data_error)?;
-        let token = match (config.is_tls(), config.join.as_ref().filter(|_| !is_member(&config))) {
-            (true, _) => None,
-            (false, join) => {
-                if let Some(JoinCredential::OwnersToken(token)) = join.map(|join| &join.with) {
-                    token::adopt(&config.data, token).map_err(data_error)?;
-                }
-                Some(token::load_or_create(&config.data).map_err(data_error)?)
+
+        let token = if config.is_tls() {
+            None
+        } else {
+            if let Some(join) = &config.join
+                && let JoinCredential::OwnersToken(token) = &join.with
+                && !is_member(&config)
+            {
+                token::adopt(&config.data, token).map_err(data_error)?;
             }
+            Some(token::load_or_create(&config.data).map_err(data_error)?)
         };
+
         let local_address = grpc.local_addr().map_err(data_error)?;
         let address = config.advertise.clone().unwrap_or_else(|| local_address.to_string());
         let browsers = BrowserGuard::open(&config.data, http.local_addr().map_err(data_error)?);
@@ -597,7 +601,6 @@ impl Coordinator {
 
         let gateway = self.gateway.start(gateway, &https, &http.metrics);
         let guard = Arc::clone(&rest.context.guard);
-        let trust = TrustApi::new(started.driver.clone(), started.trust.clone());
         let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
 
         let driver = started.driver.clone();
@@ -611,6 +614,7 @@ impl Coordinator {
         let limit = muster_proto::MAX_MESSAGE_BYTES;
         let members =
             MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.disk_status());
+        let trust = TrustApi::new(started.driver.clone(), members.clone(), started.trust.clone());
         let blobs = BlobService {
             folders: Some(Arc::new(FolderSource::new(folders.clone(), arrivals))),
             images: None,

@@ -2,6 +2,7 @@
 //! for others.
 
 mod api;
+mod expired;
 mod local;
 
 pub(crate) use api::TrustApi;

@@ -33,6 +33,11 @@ impl Credentials {
         Self { dialer: Dialer::with_identity(identity), bearer: None }
     }
 
+    /// Does not authenticate, and trusts members whose certificates this authority has signed.
+    pub fn anonymous(ca: &CaCertificate) -> Self {
+        Self { dialer: Dialer::trusting(ca), bearer: None }
+    }
+
     /// Authenticates with a token, and trusts members whose certificates this authority has signed.
     pub fn bearer(token: &str, ca: &CaCertificate) -> Option<Self> {
         Some(Self { dialer: Dialer::trusting(ca), bearer: Some(header(token)?) })

@@ -23,6 +23,10 @@ use crate::certificate::{CaCertificate, Error as CertificateError};
 use crate::files::{self, Error as FileError};
 use crate::subject::{Error as SubjectError, Subject};
 
+/// The longest wait between two looks at the clock. Timers do not count the time for which a
+/// machine is suspended, nor a step of its clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Why an identity cannot be used.
 #[derive(Debug, Error)]
 pub enum IdentityError {
@@ -223,6 +227,17 @@ impl Identity {
         (current.valid_from + lifetime * 2 / 3).duration_since(now).unwrap_or_default()
     }
 
+    /// Waits until renewal is due.
+    pub async fn renewal_due(&self) {
+        loop {
+            let remaining = self.renews_in(SystemTime::now());
+            if remaining.is_zero() {
+                return;
+            }
+            tokio::time::sleep(remaining.min(CLOCK_CHECK_INTERVAL)).await;
+        }
+    }
+
     /// Replaces certificate and key, for all clones. Open connections are not affected.
     ///
     /// # Errors
@@ -242,7 +257,7 @@ impl Identity {
         Ok(())
     }
 
-    fn key(&self) -> Arc<CertifiedKey> {
+    pub(crate) fn key(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.read().key)
     }
 }

@@ -4,6 +4,7 @@
 //!   key.
 //! - [`Subject`]: the member, agent or user in a certificate.
 //! - [`Identity`]: a certificate with its key, which can be renewed while connections are open.
+//! - [`RenewalProof`]: shows that a request comes from the owner of an expired certificate.
 //! - [`JoinToken`], [`UserToken`]: handed out to machines and users; both pin the authority.
 //! - [`Listener`]: accepts connections with TLS 1.3 or without, and limits them.
 //! - [`Credentials`]: how a client authenticates.
@@ -22,6 +23,7 @@ mod group;
 mod identity;
 mod listener;
 mod loopback;
+mod renewal;
 mod socket;
 mod subject;
 mod tls;
@@ -41,6 +43,7 @@ pub use group::{Group, GroupStream};
 pub use identity::{CsrError, Identity, IdentityError, KeyAndRequest, key_and_certificates};
 pub use listener::{ConnectionCounts, Incoming, Listener, ListenerLimits};
 pub use loopback::Loopback;
+pub use renewal::{Error as RenewalError, ProvenCertificate, RenewalProof};
 pub use socket::{Socket, socket_of};
 pub use subject::{Error as SubjectError, Subject};
 pub use token::{Error as TokenError, JoinToken, Secret, Seed, TokenHash, UserToken};

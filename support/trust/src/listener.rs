@@ -299,10 +299,10 @@ async fn accept(socket: TcpListener, handshakes: Arc<Handshakes>) -> Infallible 
 
         backoff.reset();
         let guard = pending.add(address.ip(), handshakes.limits.pending_per_address);
-        let Some(guard) = guard.filter(|_| running.len() < handshakes.limits.pending) else {
+        if guard.is_none() || running.len() >= handshakes.limits.pending {
             count(&handshakes.counts.over_limit);
             continue;
-        };
+        }
 
         let handshakes = Arc::clone(&handshakes);
         running.spawn(async move {
@@ -330,7 +330,9 @@ impl Handshakes {
         if self.allows_plain && tls.is_some() {
             let mut first = [0];
             stream.peek(&mut first).await.ok()?;
-            tls = tls.filter(|_| first[0] == TLS_HANDSHAKE);
+            if first[0] != TLS_HANDSHAKE {
+                tls = None;
+            }
         }
 
         let (mut stream, subject) = match tls {

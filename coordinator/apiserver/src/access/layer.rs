@@ -20,6 +20,8 @@ use crate::audit::{self, Entry};
 
 /// Whoever may call this method may speak for a notebook.
 const MEMBERS_PATH: &str = "/muster.v1.Peers/Forward";
+/// The only method without a caller: its handler verifies the signature in the request.
+const RENEW_EXPIRED_PATH: &str = "/muster.v1.Trust/RenewExpired";
 
 /// Wraps services so that every request passes the [`Guard`] first.
 #[derive(Debug, Clone)]
@@ -91,6 +93,11 @@ where
 
 /// Attaches the caller to a request, and returns the span of its handler.
 fn admit(guard: &Arc<Guard>, request: &mut http::Request<Body>) -> Result<Span, Status> {
+    let method = request.uri().path().trim_start_matches('/').to_owned();
+    if request.uri().path() == RENEW_EXPIRED_PATH {
+        return Ok(debug_span!("request", otel.name = method, otel.kind = "server"));
+    }
+
     let bearer = request.headers().get(http::header::AUTHORIZATION);
     let bearer = bearer.and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let mut peer = request.extensions().get::<Peer>();
@@ -106,7 +113,6 @@ fn admit(guard: &Arc<Guard>, request: &mut http::Request<Body>) -> Result<Span, 
         let caller = StreamCaller::new(guard, peer, bearer);
         request.extensions_mut().insert(caller);
     }
-    let method = request.uri().path().trim_start_matches('/').to_owned();
     let span = debug_span!("request", otel.name = method, otel.kind = "server", user = %caller);
     request.extensions_mut().insert(caller);
     Ok(span)

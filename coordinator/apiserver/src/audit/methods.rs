@@ -28,6 +28,7 @@ const RECORDED: &[&str] = &[
     "Trust/Enrol",
     "Trust/RemoveToken",
     "Trust/Renew",
+    "Trust/RenewExpired",
     "Trust/Revoke",
 ];
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use muster_apiserver::{audit, status_of, with_code};
 use muster_consensus::{MemberId as RaftId, Role, Status as LeaseTracker};
 use muster_driver::Driver;
-use muster_model::{ErrorCode, MemberId};
+use muster_model::{ErrorCode, MemberId, RequestId};
 use muster_proto::v1 as wire;
 use muster_state::{Body, Member, MemberPhase, RemoveMember, State};
 use tokio::sync::mpsc;
@@ -63,6 +63,18 @@ impl MembersApi {
                 }
             }
         }
+    }
+
+    /// Starts the removal of a member, unless the others would have no majority.
+    pub(crate) async fn remove(
+        &self,
+        id: MemberId,
+        request: Option<RequestId>,
+    ) -> Result<(), Status> {
+        self.check_removal(id).await?;
+        let body = Body::RemoveMember(RemoveMember { id });
+        self.driver.submit(request, body).await.map_err(|error| status_of(&error))?;
+        Ok(())
     }
 
     /// Fails if removing the member would leave no responsive majority, and that is still so after
@@ -127,11 +139,7 @@ impl wire::members_server::Members for MembersApi {
     ) -> Result<Response<wire::RemoveMemberReply>, Status> {
         let wire::RemoveMemberRequest { member, request_id: request } = request.into_inner();
         audit::object("members", "", &member.to_string());
-        let id = MemberId(member);
-        let request = request_id(&request)?;
-        self.check_removal(id).await?;
-        let body = Body::RemoveMember(RemoveMember { id });
-        self.driver.submit(request, body).await.map_err(|error| status_of(&error))?;
+        self.remove(MemberId(member), request_id(&request)?).await?;
         Ok(Response::new(wire::RemoveMemberReply {}))
     }
 

@@ -10,15 +10,16 @@ use muster_model::{
 };
 use muster_proto::v1 as wire;
 use muster_state::{
-    Accepted, AddMember, Body, CreateToken, RemoveToken, Revoke, State, Token, TokenPurpose,
-    UseToken,
+    Accepted, AddMember, Body, CreateToken, MemberPhase, RemoveToken, Revoke, State, Token,
+    TokenPurpose, UseToken,
 };
-use muster_trust::{Fingerprint, JoinToken, Peer, Seed, Subject, UserToken};
+use muster_trust::{Fingerprint, JoinToken, Peer, RenewalProof, Seed, Subject, UserToken};
 use tonic::{Code, Request, Response, Status};
 use tracing::info;
 
+use super::expired;
 use super::local::Trust;
-use crate::grpc::request_id;
+use crate::grpc::{MembersApi, request_id};
 
 /// The maximum lifetime of a join token. Creating a new token is safer than keeping an old
 /// one around.
@@ -31,6 +32,7 @@ const MAX_TOKEN_USES: u32 = 100_000;
 #[derive(Debug, Clone)]
 pub(crate) struct TrustApi {
     driver: Driver,
+    members: MembersApi,
     trust: Option<Arc<Trust>>,
 }
 
@@ -38,9 +40,13 @@ fn invalid(message: impl Into<String>) -> Status {
     with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, message)
 }
 
+fn unauthenticated(reason: &dyn std::error::Error) -> Status {
+    with_code(Code::Unauthenticated, ErrorCode::UNAUTHENTICATED, reason.to_string())
+}
+
 impl TrustApi {
-    pub(crate) fn new(driver: Driver, trust: Option<Trust>) -> Self {
-        Self { driver, trust: trust.map(Arc::new) }
+    pub(crate) fn new(driver: Driver, members: MembersApi, trust: Option<Trust>) -> Self {
+        Self { driver, members, trust: trust.map(Arc::new) }
     }
 
     fn trust(&self) -> Result<&Trust, Status> {
@@ -69,6 +75,16 @@ impl TrustApi {
             move |state: &State| state.node(state.node_id(&name)?).map(|node| node.agent.clone());
         let found = self.driver.read_linearizable(find).await.map_err(|error| status_of(&error))?;
         found.ok_or_else(|| status_of(&DriverError::Rejected(Reason::NodeNotFound { node })))
+    }
+
+    /// Removes a member whose certificate is being revoked, since it would issue itself a new one.
+    async fn remove_revoked_member(&self, id: MemberId) -> Result<(), Status> {
+        let phase = |state: &State| state.member(id).map(|member| member.phase);
+        let phase = self.driver.read_linearizable(phase).await;
+        if phase.map_err(|error| status_of(&error))? == Some(MemberPhase::Staying) {
+            self.members.remove(id, None).await?;
+        }
+        Ok(())
     }
 
     /// Adds a joining member to the cluster, and returns its id.
@@ -157,6 +173,34 @@ impl wire::trust_server::Trust for TrustApi {
         let authority = self.trust()?.authority();
         let certificate = self.issue(&request.into_inner().csr, &subject)?;
         info!(%subject, "issued a certificate");
+        Ok(Response::new(wire::RenewReply {
+            certificate,
+            cluster: authority.cluster().to_owned(),
+            ca: authority.certificate().pem(),
+        }))
+    }
+
+    async fn renew_expired(
+        &self,
+        request: Request<wire::RenewExpiredRequest>,
+    ) -> Result<Response<wire::RenewReply>, Status> {
+        let wire::RenewExpiredRequest { csr, certificate, signature } = request.into_inner();
+        let authority = self.trust()?.authority();
+        let proof = RenewalProof { certificate, signature };
+        let proven = proof.verify(authority, &csr).map_err(|error| unauthenticated(&error))?;
+        let subject = &proven.subject;
+        audit::object("certificates", "", &subject.to_string());
+
+        // The certificate is dated before the check, so a revocation that the check misses covers
+        // it. The read is linearizable, because a member that was down may lack a revocation.
+        let certificate = self.issue(&csr, subject)?;
+        let verdict = self.driver.read_linearizable(|state| expired::check(state, &proven)).await;
+        verdict.map_err(|error| status_of(&error))?.map_err(|error| unauthenticated(&error))?;
+
+        if let Subject::Agent { node, agent } = subject.clone() {
+            audit::caller(&Caller::Agent { node, agent });
+        }
+        info!(%subject, "renewed an expired certificate");
         Ok(Response::new(wire::RenewReply {
             certificate,
             cluster: authority.cluster().to_owned(),
@@ -287,9 +331,13 @@ impl wire::trust_server::Trust for TrustApi {
                 ))
             })?;
         audit::object("certificates", "", &subject);
-        self.submit(Body::Revoke(Revoke { subject: subject.clone() })).await?;
-        let known = self.driver.read_linearizable(move |state| is_known(state, &parsed)).await;
+
+        let known = self.driver.read_linearizable(|state| is_known(state, &parsed)).await;
         let known = known.map_err(|error| status_of(&error))?;
+        if let Subject::Member { id } = parsed {
+            self.remove_revoked_member(MemberId(id)).await?;
+        }
+        self.submit(Body::Revoke(Revoke { subject: subject.clone() })).await?;
         Ok(Response::new(wire::RevokeReply { known, subject }))
     }
 

@@ -17,8 +17,7 @@ use muster_trust::{
 use thiserror::Error;
 use tracing::{info, warn};
 
-/// The lifetime of certificates. It is short enough that a leaked one soon expires, and long enough
-/// to outlast a night without a coordinator.
+/// The lifetime of certificates. It is long enough to outlast a night without a coordinator.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// The delay after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -162,7 +161,7 @@ impl Trust {
     /// Renews the member's and the operator's certificates before they expire. Never returns.
     pub(crate) async fn renew(self) -> Infallible {
         loop {
-            tokio::time::sleep(self.identity.renews_in(SystemTime::now())).await;
+            self.identity.renewal_due().await;
             let renewed = self.certify(self.identity.subject()).and_then(|new| {
                 self.identity.replace(&new)?;
                 self.write_operator()

@@ -1,34 +1,41 @@
 //! The agent's certificate, which it obtains with a join token and renews before it expires.
+//! If it has expired nevertheless, the agent gets a new one by proving that it has the old key.
 
-use std::path::Path;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use muster_proto::v1 as wire;
 use muster_proto::v1::trust_client::TrustClient;
 use muster_trust::{
-    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, Subject,
+    CaCertificate, Credentials, Identity, JoinToken, KeyAndRequest, RenewalProof, Subject,
     is_certificate_rejected, is_transport_error,
 };
 use thiserror::Error;
-use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
+use tonic::{Code, Request, Response, Status};
 use tracing::{info, warn};
 
 use super::config::Access;
-use super::link::{Link, explain};
+use super::link::{Connection, Link, explain};
 
 /// Timeout for one join or renewal request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the agent keeps retrying to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay after a failed renewal: a thousandth of a certificate's lifetime.
+/// How long one attempt to renew an expired certificate looks for the leader.
+const EXPIRED_RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before the next member is tried.
+const MEMBER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay after a renewal or a refusal: a thousandth of a certificate's lifetime.
 const RENEWAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+const IDENTITY_FILE: &str = "trust/identity.pem";
 
 /// Why an agent has no certificate.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The agent has neither a valid certificate nor a join token.
+    /// The agent has neither a certificate for its node nor a join token.
     #[error(
         "{0}: on a member, `muster token create --role agent` makes a join token; give it \
          with --join-token-file"
@@ -47,6 +54,18 @@ pub enum Error {
         /// Whether the failure is a rejection, as opposed to an unreachable member.
         answered: bool,
     },
+    /// The certificate has expired, and the coordinator refuses to renew it.
+    #[error(
+        "the agent's certificate has expired, and {through} does not renew it: {reason}. To join \
+         again, create a token with `muster token create --role agent` on a member, and start the \
+         agent with --join-token-file"
+    )]
+    Expired {
+        /// The address of the member that has refused.
+        through: String,
+        /// The member's reason.
+        reason: String,
+    },
     /// The coordinator's certificate authority does not match the join token.
     #[error("the agent's certificate: the cluster's authority is not the one that the token names")]
     WrongAuthority,
@@ -58,7 +77,7 @@ pub enum Error {
     Identity(Box<dyn std::error::Error + Send + Sync>),
     /// The coordinator did not renew the certificate.
     #[error("{}", explain(.0))]
-    Renewal(tonic::Status),
+    Renewal(Status),
 }
 
 /// Why an agent that has no join token needs one.
@@ -68,8 +87,6 @@ pub enum MissingCertificate {
     NeverJoined,
     #[error("this agent has no certificate for this node's name")]
     OtherName,
-    #[error("this agent has no certificate that has not expired")]
-    Expired,
 }
 
 fn identity_error(error: impl std::error::Error + Send + Sync + 'static) -> Error {
@@ -77,6 +94,7 @@ fn identity_error(error: impl std::error::Error + Send + Sync + 'static) -> Erro
 }
 
 /// Returns the agent's credentials, and its identity if it authenticates with a certificate.
+/// `coordinator` holds the URLs of members, separated by commas.
 pub(super) async fn credentials(
     access: &Access,
     data: &Path,
@@ -85,40 +103,71 @@ pub(super) async fn credentials(
     agent: &str,
 ) -> Result<(Credentials, Option<Identity>), Error> {
     let subject = Subject::Agent { node: node.to_owned(), agent: agent.to_owned() };
-    let path = data.join("trust/identity.pem");
     let identity = match access {
         Access::OwnersToken(token) => {
             return Ok((Credentials::plain(token).ok_or(Error::Token)?, None));
         }
         Access::InProcess(certify) => certify(&subject).map_err(Error::Identity)?,
         Access::Joined { token } => {
-            let stored = Identity::load(&path).map_err(identity_error)?;
-            let is_valid = |identity: &Identity| identity.expires() > SystemTime::now();
-            match (stored, token) {
-                // Prefer the stored certificate: a token left in a unit file has already been used.
-                (Some(stored), _) if is_valid(&stored) && *stored.subject() == subject => stored,
-                (stored, Some(token)) => {
-                    if stored.is_some() {
-                        warn!("the certificate has expired or is for another name; joining again");
-                    }
-                    let identity = join(coordinator, token, &subject).await?;
-                    identity.store(&path).map_err(identity_error)?;
-                    identity
-                }
-                (Some(stored), None) if is_valid(&stored) => {
-                    return Err(Error::NoToken(MissingCertificate::OtherName));
-                }
-                (Some(_), None) => return Err(Error::NoToken(MissingCertificate::Expired)),
-                (None, None) => return Err(Error::NoToken(MissingCertificate::NeverJoined)),
-            }
+            let members: Vec<String> = coordinator.split(',').map(address_of).collect();
+            load_or_join(&data.join(IDENTITY_FILE), &members, token.as_ref(), &subject).await?
         }
     };
 
     Ok((Credentials::identity(&identity), Some(identity)))
 }
 
-/// Gets a certificate from one of the members with these addresses, separated by commas.
-async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<Identity, Error> {
+/// Returns the HOST:PORT of a member's URL.
+fn address_of(url: &str) -> String {
+    url.trim().trim_start_matches("https://").trim_end_matches('/').to_owned()
+}
+
+fn has_expired(identity: &Identity) -> bool {
+    identity.expires() <= SystemTime::now()
+}
+
+/// Prefers the stored certificate, even an expired one, because a token that is left in a unit file
+/// has already been used.
+async fn load_or_join(
+    path: &Path,
+    members: &[String],
+    token: Option<&JoinToken>,
+    subject: &Subject,
+) -> Result<Identity, Error> {
+    let obstacle = match Identity::load(path).map_err(identity_error)? {
+        None => Error::NoToken(MissingCertificate::NeverJoined),
+        Some(stored) if stored.subject() != subject => {
+            Error::NoToken(MissingCertificate::OtherName)
+        }
+        Some(stored) if !has_expired(&stored) => return Ok(stored),
+        Some(stored) => match renew_expired(&stored, members).await {
+            Ok(renewed) => {
+                install(&stored, &renewed, path)?;
+                return Ok(stored);
+            }
+            // After a power failure, nodes may be up long before the coordinator. The agent starts,
+            // so that it supervises its replicas, and `renew` keeps trying.
+            Err(Error::Refused { answered: false, .. }) => return Ok(stored),
+            Err(error) => error,
+        },
+    };
+
+    let Some(token) = token else { return Err(obstacle) };
+    match &obstacle {
+        Error::NoToken(MissingCertificate::NeverJoined) => {}
+        Error::Expired { reason, .. } => {
+            warn!(%reason, "the expired certificate is not renewed; joining again with the token");
+        }
+        _ => warn!("the stored certificate cannot be used; joining again with the token"),
+    }
+
+    let identity = join(members, token, subject).await?;
+    identity.store(path).map_err(identity_error)?;
+    Ok(identity)
+}
+
+/// Gets a certificate for a join token.
+async fn join(members: &[String], token: &JoinToken, subject: &Subject) -> Result<Identity, Error> {
     let Subject::Agent { node, agent } = subject else { return Err(Error::WrongSubject) };
     let credentials = Credentials::pinned(&token.bearer(), token.ca).ok_or(Error::Token)?;
     let signing_request = KeyAndRequest::new().map_err(identity_error)?;
@@ -127,62 +176,11 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
         csr: signing_request.request().to_vec(),
         r#as: Some(wire::enrol_request::As::Agent(enrol)),
     };
-    let addresses: Vec<&str> = addresses.split(',').map(str::trim).collect();
-    let mut next = addresses.iter().cycle();
-
-    let mut leader: Option<String> = None;
-    let started = tokio::time::Instant::now();
-    let mut last_logged = String::new();
-    let reply = loop {
-        let configured = next.next().copied().unwrap_or_default();
-        let through = leader.take().unwrap_or_else(|| {
-            configured.trim_start_matches("https://").trim_end_matches('/').to_owned()
-        });
-        let refused = |reason: String, answered| Error::Refused {
-            through: through.clone(),
-            reason,
-            answered,
-        };
-
-        let endpoint = credentials
-            .dialer()
-            .endpoint(&through)
-            .map_err(|error| refused(error.to_string(), false))?;
-        let channel = credentials.dialer().channel(&endpoint.connect_timeout(REQUEST_TIMEOUT));
-        let mut client = TrustClient::new(InterceptedService::new(channel, credentials.clone()));
-        let mut message = tonic::Request::new(request.clone());
-        message.set_timeout(REQUEST_TIMEOUT);
-
-        let status = match client.enrol(message).await {
-            Ok(reply) => break reply.into_inner(),
-            Err(status) => status,
-        };
-        let reason = explain(&status);
-
-        let is_transient = is_transport_error(&status)
-            || matches!(
-                status.code(),
-                Code::Unavailable
-                    | Code::DeadlineExceeded
-                    | Code::Cancelled
-                    | Code::ResourceExhausted
-            );
-
-        let is_final = !is_transient || is_certificate_rejected(&status);
-        if is_final || started.elapsed() > JOIN_TIMEOUT {
-            return Err(refused(reason, is_final));
-        }
-
-        let hint = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());
-        leader = hint.map(ToOwned::to_owned);
-        if leader.is_none() {
-            if reason != last_logged {
-                warn!(%through, %reason, "cannot join the cluster yet; retrying");
-                last_logged = reason;
-            }
-            tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
-        }
-    };
+    let reply = call_leader(members, &credentials, JOIN_TIMEOUT, |mut client| {
+        let request = with_timeout(request.clone());
+        async move { client.enrol(request).await }
+    })
+    .await?;
 
     let ca = CaCertificate::from_pem(&reply.ca).map_err(identity_error)?;
     if ca.fingerprint() != token.ca {
@@ -200,30 +198,118 @@ async fn join(addresses: &str, token: &JoinToken, subject: &Subject) -> Result<I
     Ok(identity)
 }
 
-/// Renews the certificate before each expiry. Never returns.
-pub(super) async fn renew(
-    identity: Identity,
-    link: Link,
-    data: std::path::PathBuf,
-) -> std::convert::Infallible {
-    let path = data.join("trust/identity.pem");
+/// Gets a certificate for a signature with the key of an expired one.
+async fn renew_expired(identity: &Identity, members: &[String]) -> Result<Identity, Error> {
+    let signing_request = KeyAndRequest::new().map_err(identity_error)?;
+    let csr = signing_request.request().to_vec();
+    let RenewalProof { certificate, signature } =
+        RenewalProof::new(identity, &csr).map_err(identity_error)?;
+    let request = wire::RenewExpiredRequest { csr, certificate, signature };
+
+    let credentials = Credentials::anonymous(identity.ca());
+    let reply = call_leader(members, &credentials, EXPIRED_RENEWAL_TIMEOUT, |mut client| {
+        let request = with_timeout(request.clone());
+        async move { client.renew_expired(request).await }
+    });
+    match reply.await {
+        Ok(reply) => signing_request
+            .to_identity(&reply.certificate, identity.ca(), identity.cluster())
+            .map_err(identity_error),
+        Err(Error::Refused { through, reason, answered: true }) => {
+            Err(Error::Expired { through, reason })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn with_timeout<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(REQUEST_TIMEOUT);
+    request
+}
+
+/// Calls the members in turn and follows redirects to the leader. Gives up on a refusal, or when
+/// `timeout` has passed and every member was tried.
+async fn call_leader<T, Call: Future<Output = Result<Response<T>, Status>>>(
+    members: &[String],
+    credentials: &Credentials,
+    timeout: Duration,
+    call: impl Fn(TrustClient<Connection>) -> Call,
+) -> Result<T, Error> {
+    let started = tokio::time::Instant::now();
+    let mut tried = 0;
+    let mut leader: Option<String> = None;
+    let mut last_logged = String::new();
     loop {
-        tokio::time::sleep(identity.renews_in(SystemTime::now())).await;
-        match request_renewal(&identity, &link).await {
-            Ok(new) => {
-                match identity
-                    .replace(&new)
-                    .map_err(identity_error)
-                    .and_then(|()| identity.store(&path).map_err(identity_error))
-                {
-                    Ok(()) => {
-                        info!("renewed the agent's certificate");
-                        continue;
-                    }
-                    Err(error) => {
-                        warn!(%error, "the renewed certificate could not be stored; retrying")
-                    }
-                }
+        let is_redirected = leader.is_some();
+        let through = leader.take().unwrap_or_else(|| members[tried % members.len()].clone());
+        if !is_redirected {
+            tried += 1;
+        }
+        let refused = |reason: String, answered| Error::Refused {
+            through: through.clone(),
+            reason,
+            answered,
+        };
+
+        let endpoint = credentials
+            .dialer()
+            .endpoint(&through)
+            .map_err(|error| refused(error.to_string(), false))?;
+        let channel = credentials.dialer().channel(&endpoint.connect_timeout(REQUEST_TIMEOUT));
+        let client = TrustClient::new(InterceptedService::new(channel, credentials.clone()));
+        let status = match call(client).await {
+            Ok(reply) => return Ok(reply.into_inner()),
+            Err(status) => status,
+        };
+
+        let reason = explain(&status);
+        if !is_transient(&status) {
+            return Err(refused(reason, true));
+        }
+
+        let hint = status.metadata().get("muster-leader").and_then(|value| value.to_str().ok());
+        if hint.is_some() && !is_redirected {
+            leader = hint.map(ToOwned::to_owned);
+            continue;
+        }
+        if started.elapsed() > timeout && tried >= members.len() {
+            return Err(refused(reason, false));
+        }
+
+        if reason != last_logged {
+            warn!(%through, %reason, "cannot get a certificate yet; retrying");
+            last_logged = reason;
+        }
+        tokio::time::sleep(MEMBER_RETRY_INTERVAL).await;
+    }
+}
+
+fn is_transient(status: &Status) -> bool {
+    let is_busy = matches!(
+        status.code(),
+        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted
+    );
+    (is_busy || is_transport_error(status)) && !is_certificate_rejected(status)
+}
+
+/// Renews the certificate before each expiry, or else as soon as possible after it. Never returns.
+pub(super) async fn renew(identity: Identity, link: Link, data: PathBuf) -> Infallible {
+    let path = data.join(IDENTITY_FILE);
+    loop {
+        identity.renewal_due().await;
+        let renewed = if has_expired(&identity) {
+            renew_expired(&identity, &Vec::from_iter(link.addresses())).await
+        } else {
+            request_renewal(&identity, &link).await
+        };
+
+        match renewed.and_then(|renewed| install(&identity, &renewed, &path)) {
+            Ok(()) => {}
+            // The node is out of service until a member answers, so the next attempt comes soon.
+            Err(Error::Refused { answered: false, .. }) => {
+                tokio::time::sleep(MEMBER_RETRY_INTERVAL).await;
+                continue;
             }
             Err(error) => warn!(%error, "the agent's certificate could not be renewed; retrying"),
         }
@@ -231,11 +317,20 @@ pub(super) async fn renew(
     }
 }
 
+/// Makes all connections use a renewed certificate. A full disk must not prevent that: the stored
+/// certificate can be renewed at the next start.
+fn install(identity: &Identity, renewed: &Identity, path: &Path) -> Result<(), Error> {
+    identity.replace(renewed).map_err(identity_error)?;
+    match identity.store(path) {
+        Ok(()) => info!("renewed the agent's certificate"),
+        Err(error) => warn!(%error, "renewed the agent's certificate, but cannot store it"),
+    }
+    Ok(())
+}
+
 async fn request_renewal(identity: &Identity, link: &Link) -> Result<Identity, Error> {
     let signing_request = KeyAndRequest::new().map_err(identity_error)?;
-    let mut request =
-        tonic::Request::new(wire::RenewRequest { csr: signing_request.request().to_vec() });
-    request.set_timeout(REQUEST_TIMEOUT);
+    let request = with_timeout(wire::RenewRequest { csr: signing_request.request().to_vec() });
     let reply = link.trust().renew(request).await.map_err(Error::Renewal)?;
     let certificate = reply.into_inner().certificate;
     signing_request
