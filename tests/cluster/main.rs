@@ -52,6 +52,7 @@ mod slots;
 mod soak;
 mod standby;
 mod submitting;
+mod team_cluster;
 mod teams;
 mod telemetry;
 mod torchft;

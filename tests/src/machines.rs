@@ -1,5 +1,7 @@
 //! A cluster across simulated machines, set up as documented: with TLS and join tokens.
 
+mod system;
+
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,10 +11,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub(crate) use self::system::Login;
+use self::system::{System, child_of, environments_path};
 use crate::binary::{Outcome, command_of, muster_binary};
 use crate::cache::environments;
 use crate::net::Net;
 use crate::orphans::replica_processes;
+use crate::skip;
 use crate::wait::until;
 
 const COORDINATOR_PORT: u16 = 7450;
@@ -23,6 +28,8 @@ const COORDINATOR_PORT: u16 = 7450;
 pub struct Machines {
     /// The network that connects the machines.
     pub net: Net,
+    /// The system of each machine. Empty if the machines share the host's files and processes.
+    systems: Vec<System>,
     directory: TempDir,
     coordinators: usize,
     agents: usize,
@@ -59,42 +66,78 @@ impl Machines {
         agents: usize,
         agent_flags: &[&str],
     ) -> Option<Self> {
+        let mut machines = Self::new(coordinators, agents)?;
+        machines.binary = binary.to_owned();
+        machines.coordinator_flags = flags.iter().map(ToString::to_string).collect();
+        machines.agent_flags = agent_flags.iter().map(ToString::to_string).collect();
+        machines.form_cluster();
+        Some(machines)
+    }
+
+    /// Starts one coordinator, and agents that isolate users. Each machine has a [`System`] of its
+    /// own.
+    pub(crate) fn start_separate(agents: usize, agent_flags: &[&str]) -> Option<Self> {
+        if !crate::has_programs(&["unshare", "setpriv", "pivot_root", "python3"]) {
+            return None;
+        }
+        let mut machines = Self::new(1, agents)?;
+        machines.coordinator_flags = vec!["--gateway-listen=0.0.0.0:7447".to_owned()];
+        machines.agent_flags = agent_flags.iter().map(ToString::to_string).collect();
+
+        for machine in 0..=machines.workstation() {
+            let root = machines.directory.path().join(format!("root-{machine}"));
+            match System::boot(&machines.net, machine, &machines.hostname(machine), &root) {
+                Ok(system) => machines.systems.push(system),
+                Err(reason) => {
+                    skip!(Machine, "machines cannot have their own files here ({reason})");
+                    return None;
+                }
+            }
+        }
+
+        machines.form_cluster();
+        Some(machines)
+    }
+
+    fn new(coordinators: usize, agents: usize) -> Option<Self> {
         let net = Net::new(coordinators + agents + 1)?;
         let directory = tempfile::Builder::new().prefix("muster-machines-").tempdir();
-        let mut machines = Self {
+        Some(Self {
             net,
+            systems: Vec::new(),
             directory: directory.expect("a temporary directory"),
             coordinators,
             agents,
             daemons: (0..coordinators + agents).map(|_| None).collect(),
-            coordinator_flags: flags.iter().map(ToString::to_string).collect(),
-            agent_flags: agent_flags.iter().map(ToString::to_string).collect(),
-            binary: binary.to_owned(),
-        };
-        machines.launch(0);
+            coordinator_flags: Vec::new(),
+            agent_flags: Vec::new(),
+            binary: muster_binary().clone(),
+        })
+    }
 
+    /// Starts all daemons, and waits until they are connected.
+    fn form_cluster(&mut self) {
+        self.launch(0);
         until("the first coordinator answers", || {
-            (machines.at(0, &["status"]).code == 0).then_some(())
+            (self.at(0, &["status"]).code == 0).then_some(())
         });
-        for machine in 1..coordinators {
-            machines.create_join_token(machine, "member");
-            machines.launch(machine);
-        }
 
-        machines.wait_for_voters();
-        for machine in machines.agents() {
-            machines.create_join_token(machine, "agent");
-            machines.launch(machine);
+        for machine in 1..self.coordinators {
+            self.create_join_token(machine, "member");
+            self.launch(machine);
         }
+        self.wait_for_voters();
 
+        for machine in self.agents() {
+            self.create_join_token(machine, "agent");
+            self.launch(machine);
+        }
         until("all agents are connected", || {
             // Only the leader reports sessions.
-            let statuses = machines.coordinators().filter_map(|machine| machines.status(machine));
+            let statuses = self.coordinators().filter_map(|machine| self.status(machine));
             let connected = statuses.filter_map(|status| status["sessions"].as_u64()).next()?;
-            (connected == machines.agents as u64).then_some(())
+            (connected == self.agents as u64).then_some(())
         });
-
-        Some(machines)
     }
 
     /// Returns the indices of the machines that run agents.
@@ -112,9 +155,51 @@ impl Machines {
         self.coordinators + self.agents
     }
 
+    fn hostname(&self, machine: usize) -> String {
+        if machine < self.coordinators {
+            format!("coordinator-{machine}")
+        } else if machine < self.workstation() {
+            format!("node-{machine}")
+        } else {
+            "workstation".to_owned()
+        }
+    }
+
     /// Returns a machine's data directory.
     pub fn data(&self, machine: usize) -> PathBuf {
-        self.directory.path().join(format!("m{machine}"))
+        self.own_file(&format!("m{machine}"))
+    }
+
+    /// Returns the path that a machine uses for one of the cluster's files.
+    fn own_file(&self, name: &str) -> PathBuf {
+        if self.systems.is_empty() {
+            return self.directory.path().join(name);
+        }
+        // Control groups are common to all machines, and are named after an agent's data
+        // directory, so its path has to be unique.
+        let cluster = self.directory.path().file_name().expect("a name");
+        PathBuf::from(format!("/var/lib/{}-{name}", cluster.display()))
+    }
+
+    /// Returns the path at which the test reaches an absolute path of a machine.
+    pub(crate) fn host_path(&self, machine: usize, path: &Path) -> PathBuf {
+        match self.systems.get(machine) {
+            Some(system) => system.host_path(path),
+            None => path.to_owned(),
+        }
+    }
+
+    /// Wraps `command` so that root runs it on a machine.
+    pub(crate) fn on(&self, machine: usize, command: &Command) -> Command {
+        match self.systems.get(machine) {
+            Some(system) => system.wrap(Login::ROOT, command),
+            None => self.net.on(machine, command),
+        }
+    }
+
+    /// Wraps `command` so that a user runs it on a machine that has its own system.
+    pub(crate) fn on_as(&self, machine: usize, login: Login, command: &Command) -> Command {
+        self.systems[machine].wrap(login, command)
     }
 
     /// Returns a directory for the test's own files, which all machines share.
@@ -123,13 +208,13 @@ impl Machines {
     }
 
     fn token_file(&self, machine: usize) -> PathBuf {
-        self.directory.path().join(format!("join-{machine}"))
+        self.own_file(&format!("join-{machine}"))
     }
 
     /// Creates a join token for a machine and writes it to the machine's token file.
     fn create_join_token(&self, machine: usize, role: &str) {
         let created = self.at(0, &["token", "create", "--role", role]).ok();
-        let file = self.token_file(machine);
+        let file = self.host_path(machine, &self.token_file(machine));
         fs::write(&file, created.stdout).expect("the file system is writable");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600))
             .expect("the permissions can be set");
@@ -167,7 +252,12 @@ impl Machines {
             }
         } else {
             command.args(["agent", "--server", &self.servers(), "--join-token-file", &token]);
-            command.args(["--node-name", &format!("node-{machine}"), "--run-as", "root"]);
+            command.args(["--node-name", &self.hostname(machine)]);
+            if self.systems.is_empty() {
+                command.args(["--run-as", "root"]);
+            } else {
+                command.arg("--isolate-users").env("MUSTER_ENVIRONMENTS", environments_path());
+            }
             command.args(&self.agent_flags);
         }
 
@@ -178,7 +268,6 @@ impl Machines {
             .expect("a log file");
 
         let child = self
-            .net
             .on(machine, &command)
             .stdout(Stdio::null())
             .stderr(log)
@@ -201,7 +290,7 @@ impl Machines {
     pub fn at(&self, machine: usize, arguments: &[&str]) -> Outcome {
         let mut command = self.base_command(muster_binary(), machine);
         command.args(arguments);
-        Outcome::of(self.net.on(machine, &command).output().expect("muster runs"))
+        Outcome::of(self.on(machine, &command).output().expect("muster runs"))
     }
 
     /// Runs a command on the first machine, with a client that knows all coordinators.
@@ -212,7 +301,7 @@ impl Machines {
     /// Runs a command on the given machine, with a client that knows all coordinators.
     pub fn muster_on(&self, machine: usize, arguments: &[&str]) -> Outcome {
         let mut command = self.client(machine);
-        Outcome::of(self.net.on(machine, command.args(arguments)).output().expect("muster runs"))
+        Outcome::of(self.on(machine, command.args(arguments)).output().expect("muster runs"))
     }
 
     /// Builds the command of a machine's client that knows all coordinators.
@@ -314,7 +403,11 @@ impl Machines {
 
     /// Returns the PID of a machine's daemon.
     pub fn pid(&self, machine: usize) -> u32 {
-        self.daemons[machine].as_ref().expect("it was started").id()
+        let pid = self.daemons[machine].as_ref().expect("it was started").id();
+        if self.systems.is_empty() {
+            return pid;
+        }
+        until("the daemon has entered its machine", || child_of(pid))
     }
 
     /// Returns whether a machine's daemon has exited.
@@ -325,14 +418,26 @@ impl Machines {
 
     /// Sends a signal to a machine's daemon.
     pub fn signal(&self, machine: usize, signal: Signal) {
-        let pid = i32::try_from(self.pid(machine)).ok().and_then(Pid::from_raw).expect("a pid");
-        kill_process(pid, signal).expect("it runs");
+        kill_process(to_pid(self.pid(machine)), signal).expect("it runs");
+        if signal == Signal::CONT {
+            // On a machine with its own system, the wrapper has stopped along with the daemon.
+            let wrapper = self.daemons[machine].as_ref().expect("it was started");
+            kill_process(to_pid(wrapper.id()), signal).expect("it runs");
+        }
     }
 
     /// Kills a machine's daemon with SIGKILL.
     pub fn kill(&mut self, machine: usize) {
         let mut child = self.daemons[machine].take().expect("it was started");
-        child.kill().expect("the child can be killed");
+        if !self.systems.is_empty()
+            && let Some(daemon) = child_of(child.id())
+        {
+            // The wrapper exits once the daemon is gone, which it may be already.
+            let _ = kill_process(to_pid(daemon), Signal::KILL);
+            let _ = kill_process(to_pid(child.id()), Signal::CONT);
+        } else {
+            child.kill().expect("the child can be killed");
+        }
         child.wait().expect("the child can be awaited");
     }
 
@@ -353,15 +458,19 @@ impl Machines {
     }
 }
 
+fn to_pid(id: u32) -> Pid {
+    i32::try_from(id).ok().and_then(Pid::from_raw).expect("a pid")
+}
+
 impl Drop for Machines {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
         }
-        for child in self.daemons.iter_mut().flatten() {
-            // The daemon may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
+        for machine in 0..self.daemons.len() {
+            if self.daemons[machine].is_some() {
+                self.kill(machine);
+            }
         }
         for machine in self.agents() {
             for pid in replica_processes(&self.data(machine)) {
