@@ -179,6 +179,7 @@ impl Build<'_> {
             created: now.map_or(0, |d| d.as_secs()),
             took: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             notices: self.notices.clone(),
+            needs_bytecode: true,
         };
 
         self.store_context.cancel.check()?;
@@ -205,8 +206,7 @@ impl Build<'_> {
         let step = "creating the environment";
         self.run_tool(step, &uv.program, create, &setup.variables, reporter)?;
 
-        let mut install: Vec<OsString> =
-            ["pip", "install", "--compile-bytecode", "--python"].map(Into::into).to_vec();
+        let mut install: Vec<OsString> = ["pip", "install", "--python"].map(Into::into).to_vec();
         install.push(folder.join("bin/python").into());
         install.extend(self.store_context.pip.arguments_for_uv());
 
@@ -262,7 +262,8 @@ impl Build<'_> {
                 .filter(|requirement| requirement.to_string() != "pip")
                 .cloned()
                 .collect();
-            let install = ["-m", "pip", "install", "--progress-bar", "off"].map(OsString::from);
+            let install = ["-m", "pip", "install", "--no-compile", "--progress-bar", "off"]
+                .map(OsString::from);
             reporter.phase(Phase::Resolving);
             let python = folder.join("bin/python");
             for batch in self.write_requirements(folder, &wanted)? {

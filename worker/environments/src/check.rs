@@ -170,7 +170,8 @@ impl Check<'_> {
             Event::Tick => reporter.tick(),
         })?;
 
-        let Some(response) = response.filter(|_| exit.success()) else {
+        let response = if exit.success() { response } else { None };
+        let Some(response) = response else {
             let status = exit.status_text();
             return Err(Error::Check {
                 problem: match importing {

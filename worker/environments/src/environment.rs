@@ -34,6 +34,7 @@ pub struct Environment {
     pub notices: Vec<String>,
     /// Whether this call built it.
     pub built_now: bool,
+    pub(crate) needs_bytecode: bool,
     lease: Arc<CacheLock>,
 }
 
@@ -70,6 +71,7 @@ impl Environment {
             packages: marker.packages,
             notices: marker.notices,
             built_now: false,
+            needs_bytecode: marker.needs_bytecode,
             lease: Arc::new(lease),
         }
     }

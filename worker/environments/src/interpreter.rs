@@ -252,8 +252,10 @@ impl Search<'_> {
                 found = serde_json::from_str::<Interpreter>(json).ok();
             }
         })?;
-        let found = found.filter(|found| PythonMinor::parse(&found.version).is_some());
-        Ok(found.filter(|_| exit.success()))
+        if !exit.success() {
+            return Ok(None);
+        }
+        Ok(found.filter(|found| PythonMinor::parse(&found.version).is_some()))
     }
 
     /// Describes the search for the error that no Python was found.

@@ -37,6 +37,8 @@ pub struct StoredEnvironment {
     pub users: Vec<ProcessId>,
     /// Whether a process holds a lease on it.
     pub held: bool,
+    /// Whether modules remain to be compiled. Their bytecode is not part of `size` yet.
+    pub needs_bytecode: bool,
 }
 
 impl StoredEnvironment {
@@ -147,6 +149,7 @@ impl EnvironmentStore {
             last_used: state.last_used().unwrap_or(created),
             users: state.users(),
             held,
+            needs_bytecode: marker.needs_bytecode,
             key: marker.key,
             path,
         })

@@ -5,6 +5,7 @@
 //! block, so async callers must use a thread. The user documentation is in `docs/images.md`.
 
 mod build;
+mod bytecode;
 mod cancel;
 mod check;
 mod environment;
@@ -38,6 +39,7 @@ mod users;
 mod uv;
 mod version;
 
+pub use bytecode::Compilation;
 pub use cancel::Cancel;
 pub use environment::Environment;
 pub use error::{Error, Output};

@@ -71,9 +71,13 @@ impl BuildLock {
                 return Ok(Some(lock));
             }
             let holder = Holder::read(&open(path)?).filter(|holder| !holder.builder.is_alive());
-            let Some(holder) = holder.filter(|_| Instant::now() < deadline) else {
+            let Some(holder) = holder else {
                 return Ok(None);
             };
+            if Instant::now() >= deadline {
+                return Ok(None);
+            }
+
             // A tool that was not recorded yet cannot be killed, but it exits by itself.
             if let Some(orphan) = holder.orphan() {
                 orphan.kill_group();
@@ -162,7 +166,7 @@ impl Holder {
 
     /// Returns the tool if its builder is dead.
     fn orphan(self) -> Option<ProcessId> {
-        self.tool.filter(|_| !self.builder.is_alive())
+        if self.builder.is_alive() { None } else { self.tool }
     }
 }
 

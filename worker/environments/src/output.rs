@@ -1,8 +1,8 @@
 //! Parses the piped output of uv and pip into progress and causes of failure.
 //!
 //! uv (0.5 to 0.13) prints `Resolved 12 packages in 179ms`, `Downloading torch (541.2MiB)` for
-//! packages above a megabyte, ` Downloaded torch`, `Prepared 12 packages in ..`, `Installed ..`,
-//! `Bytecode compiled 488 files in ..`. pip (20 to 26) prints `Collecting torch==2.4`,
+//! packages above a megabyte, ` Downloaded torch`, `Prepared 12 packages in ..`.
+//! pip (20 to 26) prints `Collecting torch==2.4`,
 //! `  Downloading torch-2.4-cp311-….whl (541.2 MB)`, `  Using cached …`,
 //! `Installing collected packages: a, b`. An unknown line is ignored, so other versions may lose
 //! progress messages but still build.
@@ -49,7 +49,6 @@ impl InstallerOutput {
                 None
             }
             "Prepared" => Some(Phase::Installing { packages: number(rest) }),
-            "Installed" => Some(Phase::Compiling),
             "Installing" if rest.starts_with("collected packages:") => {
                 self.finish_current_download();
                 let count = rest.split(',').count();

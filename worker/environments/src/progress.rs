@@ -56,8 +56,6 @@ pub enum Phase {
         /// How many, where known.
         packages: Option<u32>,
     },
-    /// Their bytecode is compiled, on all cores.
-    Compiling,
     /// The environment is being verified.
     Checking {
         /// The module that is imported; empty before the first.
@@ -97,7 +95,6 @@ impl fmt::Display for Phase {
             }
             Self::Installing { packages: Some(count) } => write!(f, "installing {count} packages"),
             Self::Installing { packages: None } => f.write_str("installing"),
-            Self::Compiling => f.write_str("compiling"),
             Self::Checking { module } if module.is_empty() => f.write_str("checking"),
             Self::Checking { module } => write!(f, "checking: import {module}"),
             Self::Syncing => f.write_str("writing to disk"),

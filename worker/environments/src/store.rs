@@ -19,6 +19,7 @@ use muster_disk::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 
 use crate::build::{Build, StoreContext, UvSetup};
+use crate::bytecode::Compilation;
 use crate::cancel::Cancel;
 use crate::environment::Environment;
 use crate::error::Error;
@@ -146,6 +147,15 @@ impl EnvironmentStore {
 
         reporter.phase(Phase::Done);
         Ok(environment)
+    }
+
+    /// Claims the compilation of an environment's modules, which [`Self::ensure`] leaves for later.
+    /// Returns `None` if it is complete or under way.
+    pub fn claim_compilation(
+        &self,
+        environment: &Environment,
+    ) -> Result<Option<Compilation>, Error> {
+        Compilation::claim(&self.root, &self.machine, environment)
     }
 
     /// Returns the requested Python, downloading it if necessary, or else a fallback.
@@ -278,9 +288,10 @@ impl EnsureCall<'_> {
         }
         let lease = EnvironmentState::of(self.store_context.root, &key)?.lease()?;
         let marker = Marker::read(&folder).filter(|marker| marker.key == key);
-        Ok(marker
-            .filter(|_| looks_intact(&folder))
-            .map(|marker| Environment::new(folder, marker, &self.spec.variables, lease)))
+        if !looks_intact(&folder) {
+            return Ok(None);
+        }
+        Ok(marker.map(|marker| Environment::new(folder, marker, &self.spec.variables, lease)))
     }
 
     fn build_or_wait(

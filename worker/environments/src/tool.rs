@@ -85,9 +85,9 @@ impl Tool<'_> {
 
         // A confined tool must not write to the lock, which names a process to kill. If it outlives
         // its builder, it reaches only the folder that the next build discards.
-        let stdin = match self.lock.filter(|_| self.confinement.is_none()) {
-            Some(lock) => Stdio::from(lock.share().map_err(failed)?),
-            None => Stdio::null(),
+        let stdin = match self.lock {
+            Some(lock) if self.confinement.is_none() => Stdio::from(lock.share().map_err(failed)?),
+            _ => Stdio::null(),
         };
 
         let mut command = Command::new(self.program);

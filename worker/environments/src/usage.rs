@@ -46,6 +46,10 @@ impl EnvironmentState {
         self.folder.join("build.lock")
     }
 
+    pub(crate) fn bytecode_lock(&self) -> PathBuf {
+        self.folder.join("bytecode.lock")
+    }
+
     pub(crate) fn failure(&self) -> PathBuf {
         self.folder.join("failed.json")
     }

@@ -1,8 +1,8 @@
 //! Finds uv, or fetches it once.
 //!
 //! The search order is `MUSTER_UV`, `PATH`, then the store's own copy, which is fetched with pip if
-//! it is missing. uv is a single static executable, so only that file is kept, and the temporary
-//! environment for pip is removed.
+//! it is missing. uv is a single static executable, so only that file is kept of what pip
+//! installs.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -161,18 +161,26 @@ impl UvFinder<'_> {
             .run(&mut |_| reporter.tick())
         };
 
-        let created =
-            run(&interpreter.program, &["-m".as_ref(), "venv".as_ref(), scratch.as_os_str()])?;
-        if !created.success() {
-            return Ok(Err(Unavailable::CommandFailed {
-                command: "python -m venv",
-                output: created.output,
-            }));
-        }
-
         let install =
             ["-m", "pip", "install", "--progress-bar", "off", "--only-binary=:all:", "uv"];
-        let installed = run(&scratch.join("bin/python"), &install.map(OsStr::new))?;
+        let mut install = install.map(OsStr::new).to_vec();
+        let mut python = interpreter.program.clone();
+
+        // A new environment takes seconds, because it compiles all of its pip.
+        if run(&python, &["-m", "pip", "--version"].map(OsStr::new))?.success() {
+            install.extend(["--target".as_ref(), scratch.as_os_str()]);
+        } else {
+            let created = run(&python, &["-m".as_ref(), "venv".as_ref(), scratch.as_os_str()])?;
+            if !created.success() {
+                return Ok(Err(Unavailable::CommandFailed {
+                    command: "python -m venv",
+                    output: created.output,
+                }));
+            }
+            python = scratch.join("bin/python");
+        }
+
+        let installed = run(&python, &install)?;
         if !installed.success() {
             return Ok(Err(Unavailable::CommandFailed {
                 command: "pip install uv",

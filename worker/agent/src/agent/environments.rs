@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use muster_environments::{
-    BuildContext, EnvironmentRequest, EnvironmentStore, Error as BuildError, Gpu, ImageMap,
-    MapError, Phase, Target, Version,
+    BuildContext, Environment, EnvironmentRequest, EnvironmentStore, Error as BuildError, Gpu,
+    ImageMap, MapError, Phase, Target, Version,
 };
 use muster_model::LaunchSpec;
 use muster_model::annotations::PodOptions;
@@ -175,6 +175,26 @@ impl Images for MappedImages {
 }
 
 impl MappedImages {
+    /// Compiles the modules that have no bytecode yet. If that fails or the agent stops, the next
+    /// use of the environment continues it.
+    fn compile_in_background(&self, environment: &Environment) -> std::io::Result<()> {
+        let claimed = self.store.claim_compilation(environment).map_err(std::io::Error::other)?;
+        let Some(compilation) = claimed else {
+            return Ok(());
+        };
+
+        let caches = self.caches.clone();
+        std::thread::Builder::new().name("bytecode".into()).spawn(move || {
+            if let Err(error) = compilation.run() {
+                warn!(%error, "jobs may start slowly until their environment is compiled");
+            }
+            if let Some(caches) = caches {
+                caches.enforce_budget(&[]);
+            }
+        })?;
+        Ok(())
+    }
+
     fn resolve(
         &self,
         request: &ImageRequest<'_>,
@@ -259,6 +279,9 @@ impl MappedImages {
                     })?;
                 if warning.is_none() {
                     warning = built.notices.first().cloned();
+                }
+                if let Err(error) = self.compile_in_background(&built) {
+                    warn!(%error, "cannot start to compile the modules of an environment");
                 }
 
                 Ok(ExecutionEnvironment {

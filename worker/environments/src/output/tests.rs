@@ -23,7 +23,6 @@ Downloading torch (500.5MiB)
  Downloaded torch
 Prepared 3 packages in 160ms
 Installed 3 packages in 14ms
-Bytecode compiled 488 files in 714ms
  + numpy==2.4.6";
     assert_eq!(
         phases(lines),
@@ -34,7 +33,6 @@ Bytecode compiled 488 files in 714ms
             "downloading numpy (16 MB), 16 MB of 541 MB done",
             "downloading torch (524 MB), 541 MB of 541 MB done",
             "installing 3 packages",
-            "compiling",
         ]
     );
 }

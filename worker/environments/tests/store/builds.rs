@@ -48,15 +48,6 @@ fn uv_builds_an_environment_once_and_finds_it_again() {
 }
 
 #[test]
-fn the_bytecode_of_all_packages_is_there_before_the_first_start() {
-    let Some(fixture) = TestStore::new() else { return };
-    let built = fixture.ensure("six").expect("an environment");
-    let cached = "import importlib.util as u, os; \
-        print(os.path.exists(u.cache_from_source(u.find_spec('six').origin)))";
-    assert_eq!(python(&built.path, cached), "True");
-}
-
-#[test]
 fn pip_builds_the_same_where_uv_is_off() {
     let Some(fixture) = TestStore::with(&[("MUSTER_UV", "off")]) else { return };
     let (built, reports) = fixture.ensure_with_reports("six==1.16.0");

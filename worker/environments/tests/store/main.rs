@@ -2,6 +2,7 @@
 //! package index; without the index the tests say that they are skipped.
 
 mod builds;
+mod bytecode;
 mod inventory;
 mod kill;
 mod layers;

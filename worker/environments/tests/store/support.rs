@@ -67,7 +67,8 @@ impl TestStore {
     pub(crate) fn process(&self, packages: &str) -> OtherProcess {
         let build_request = format!("{} {packages}", self.root().display());
         let mut child = Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", "processes::a_process_builds_what_it_is_told_to", "--nocapture"])
+            .args(["--exact", "processes::a_process_builds_what_it_is_told_to"])
+            .args(["--include-ignored", "--nocapture"])
             .envs(this_machine())
             .env("MUSTER_UV", uv().expect("a site has uv"))
             .env(BUILD_REQUEST_VARIABLE, build_request)
