@@ -16,12 +16,13 @@ mod warm_start;
 use muster_kinds::experiments::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
 use muster_model::{Millis, ObjectKey};
-use muster_state::{Object, Owned, State, Step};
+use muster_state::{Index, Object, Owned, State, Step};
 use muster_tuning::Search;
 use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
-use crate::trials::{TRIALS, phase};
+use crate::stored_status::{self, UnreadableStatus};
+use crate::trials::{TRIALS, TrialStatus, phase};
 use error::StartError;
 use status::{ExperimentStatus, Tally};
 
@@ -70,7 +71,11 @@ impl Controller for Experiments {
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         match (view.manifest(), view.spec()) {
             (Some(manifest), Some(spec)) if view.object.deleting.is_none() => {
-                Experiment { view, object: &manifest.0, spec: &spec }.reconcile()
+                let experiment = Experiment { view, object: &manifest.0, spec: &spec };
+                match experiment.read_status() {
+                    Ok(status) => experiment.reconcile(&status),
+                    Err(error) => view.report_unreadable(&error),
+                }
             }
             _ => Outcome::finished(),
         }
@@ -97,9 +102,24 @@ fn scaling(spec: &ExperimentSpec, tally: &Tally) -> Scaling {
 }
 
 impl Experiment<'_> {
-    fn reconcile(&self) -> Outcome {
+    /// Parses the experiment's status, and checks those of the trials whose results it has not
+    /// collected yet.
+    fn read_status(&self) -> Result<ExperimentStatus, UnreadableStatus> {
+        let status: ExperimentStatus = self.view.status()?;
+        let Some(owned) = self.view.owned else { return Ok(status) };
+
+        for phase in [phase::SUCCEEDED, phase::EARLY_STOPPED] {
+            for key in owned.objects_since(TRIALS, phase, status.seen()) {
+                if let Some(trial) = self.view.state.tables().objects.get(key) {
+                    stored_status::read::<TrialStatus>(key, trial)?;
+                }
+            }
+        }
+        Ok(status)
+    }
+
+    fn reconcile(&self, old: &ExperimentStatus) -> Outcome {
         let now = self.view.now;
-        let old = ExperimentStatus::read(self.view.object.status.as_deref());
         let tally = Tally::of(self.view.owned);
         let mut status = old.clone();
         status.mark_created(now);
@@ -132,7 +152,7 @@ impl Experiment<'_> {
         outcome.finished = status.is_completed();
         outcome.step.put.extend(self.suggestion(&status));
         let has_effects = outcome.step != Step::default();
-        match status.write_due_at(&old) {
+        match status.write_due_at(old) {
             None if !has_effects => {}
             Some(due) if !has_effects && due > now => {
                 outcome.wake = Some(outcome.wake.map_or(due, |wake| wake.min(due)));
@@ -268,7 +288,7 @@ impl Experiment<'_> {
 
     fn trials_in(&self, phase: &str) -> impl DoubleEndedIterator<Item = &ObjectKey> {
         let owned = self.view.owned.into_iter();
-        owned.flat_map(move |owned| owned.objects_since(TRIALS, phase, muster_state::Index(0)))
+        owned.flat_map(move |owned| owned.objects_since(TRIALS, phase, Index(0)))
     }
 
     /// Returns the `count` newest active trials.

@@ -35,6 +35,7 @@ mod retention;
 mod runs;
 mod services;
 mod serving;
+mod stored_status;
 mod trials;
 mod versions;
 mod wakes;

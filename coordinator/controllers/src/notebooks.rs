@@ -36,7 +36,10 @@ impl Controller for Notebooks {
         let Some(manifest) = view.manifest() else { return Outcome::finished() };
         let manifest = &manifest.0;
         let is_stopped = notebooks::is_stopped(manifest) || view.object.deleting.is_some();
-        let before = Status::read(view.object);
+        let before = match view.status::<Status>() {
+            Ok(status) => status,
+            Err(error) => return view.report_unreadable(&error),
+        };
         let mut outcome = Outcome::default();
 
         let mut pod = NotebookPod::of(manifest);
@@ -66,8 +69,10 @@ impl Controller for Notebooks {
 
         let mut status = before.next(view, &replicas, is_stopped, &pod);
         // The home is where the server has first run.
-        let current =
-            job.filter(|_| status.phase == Phase::Ready).and_then(|job| node_of(view, job));
+        let current = match job {
+            Some(job) if status.phase == Phase::Ready => node_of(view, job),
+            _ => None,
+        };
         status.node = current.map(|node| node.name.to_string()).or(home_node);
         outcome.step.events.extend(status.event_since(&before));
         if status.phase == Phase::Waiting {

@@ -37,13 +37,17 @@ impl Controller for Recurring {
             return Outcome::finished();
         };
 
+        let mut status = match view.status::<RecurringStatus>() {
+            Ok(status) => status,
+            Err(error) => return view.report_unreadable(&error),
+        };
+
         let delete = spec.history_limit.map(|limit| excess_runs(view, limit)).unwrap_or_default();
         if spec.disabled {
             return Outcome { step: Step { delete, ..Step::default() }, ..Outcome::finished() };
         }
 
         let window = Window::of(&spec, &schedule, view.object.created);
-        let mut status = RecurringStatus::read(view.object.status.as_deref());
         let before = status.clone();
         let now = seconds(view.now);
         let mut put = Vec::new();

@@ -121,7 +121,11 @@ impl Controller for Runs {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let mut status = RunStatus::read(view.object.status.as_deref());
+        let mut status = match view.status::<RunStatus>() {
+            Ok(status) => status,
+            Err(error) => return view.report_unreadable(&error),
+        };
+
         let Some(parsed) = view.spec::<ParsedRun>() else { return Outcome::finished() };
         let ParsedRun { spec, pipeline, .. } = &*parsed;
         let has_ended = state::is_final(&status.state) && status.retries == spec.retries;

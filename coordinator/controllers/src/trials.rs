@@ -65,7 +65,11 @@ impl Controller for Trials {
             return Outcome::finished();
         }
         let Some(spec) = view.spec::<TrialSpec>() else { return Outcome::finished() };
-        let status = TrialStatus::read(view.object.status.as_deref());
+        let status = match view.status::<TrialStatus>() {
+            Ok(status) => status,
+            Err(error) => return view.report_unreadable(&error),
+        };
+
         let step = match (job_of(view), &*view.object.phase) {
             (Some(job), _) => check_job(view, &spec, status, job),
             (None, phase::RUNNING) => Some(status.killed(view.now)),
@@ -136,7 +140,7 @@ fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionEr
         admitted.gang.measure(metrics, &admitted.key.namespace);
     }
     let ttl = &mut admitted.gang.run_policy.ttl_after_finished;
-    *ttl = ttl.filter(|_| spec.retain_run).map(|ttl| ttl.max(MIN_JOB_TTL));
+    *ttl = if spec.retain_run { ttl.map(|ttl| ttl.max(MIN_JOB_TTL)) } else { None };
     let uid = job_uid(&view.object.uid);
     let warnings = warnings.iter().map(ToString::to_string).collect();
     Ok(creation(admitted, uid, String::new(), warnings))

@@ -142,8 +142,13 @@ impl Tally {
 
 impl ExperimentStatus {
     pub(super) fn read(text: Option<&str>) -> Self {
-        // Only the controller writes the status, so it always parses.
+        // The controller reports a status that does not parse.
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// Returns the log index up to which the results of trials have been collected.
+    pub(super) fn seen(&self) -> Index {
+        Index(self.memory.seen)
     }
 
     /// Returns when to write the status, or `None` if it is unchanged. A change of only the counts
@@ -292,7 +297,7 @@ impl Experiment<'_> {
             (status.memory.best, status.memory.seen) = (None, 0);
         }
 
-        let seen = Index(status.memory.seen);
+        let seen = status.seen();
         let objects = &self.view.state.tables().objects;
         let ended = [phase::SUCCEEDED, phase::EARLY_STOPPED].into_iter().flat_map(|phase| {
             self.view

@@ -51,7 +51,8 @@ pub struct IdleNotebook<'s> {
 /// Returns the idle notebooks that hold GPUs.
 pub fn idle_notebooks(state: &State) -> impl Iterator<Item = IdleNotebook<'_>> {
     state.objects_of(NOTEBOOKS).filter_map(move |(key, object)| {
-        let status = Status::read(object);
+        // A notebook with an unreadable status is not known to be idle.
+        let status: Status = crate::stored_status::read(key, object).ok()?;
         let checked = timestamp(&status.last_activity_check?)?;
         let idle_for = checked.since(timestamp(&status.last_activity?)?);
         let job = state.service_replicas(&object.uid).next()?.job;

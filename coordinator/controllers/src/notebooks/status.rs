@@ -3,7 +3,7 @@
 use muster_kinds::notebooks::NotebookPod;
 use muster_kinds::rfc3339;
 use muster_model::{ObjectKey, Severity};
-use muster_state::{Notice, Object, ServiceHealth};
+use muster_state::{Notice, ServiceHealth};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -57,14 +57,6 @@ struct Condition {
 }
 
 impl Status {
-    pub(super) fn read(object: &Object) -> Self {
-        object
-            .status
-            .as_deref()
-            .and_then(|json| serde_json::from_str(json).ok())
-            .unwrap_or_default()
-    }
-
     /// Returns the status that follows this one.
     pub(super) fn next(
         &self,

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use muster_kinds::serving::{
-    ConditionStatus, ConditionType, Conditions, GRAPHS, GraphStatus, SERVICES, graph_of,
+    ConditionStatus, ConditionType, Conditions, GRAPHS, GraphStatus, SERVICES, ServiceStatus,
+    graph_of,
 };
 use muster_model::ObjectKey;
 use muster_model::routes::{Route, Routing, StepTarget, Target};
-use serde::Deserialize;
 
 use super::routes;
 use super::verdict::Verdict;
 use crate::controller::{Controller, Outcome, View};
+use crate::stored_status::{self, UNREADABLE_STATUS};
 
 /// Publishes each InferenceGraph, and reports whether its services are ready.
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +29,11 @@ impl Controller for InferenceGraphs {
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
         let Some(manifest) = view.manifest() else { return Outcome::finished() };
+        let previous = match view.status::<GraphStatus>() {
+            Ok(status) => status,
+            Err(error) => return view.report_unreadable(&error),
+        };
+
         let graph = graph_of(&manifest.0);
         let steps = graph.nodes.values().flat_map(|node| &node.steps);
         let services: BTreeSet<&str> = steps
@@ -42,25 +48,15 @@ impl Controller for InferenceGraphs {
         let mut outcome = Outcome::default();
         let verdict = Verdict::worst([routes::verdict(view, &routing, &mut outcome), services]);
         let conditions = vec![verdict.condition(ConditionType::Ready)];
-        let previous = conditions_in(view.object.status.as_deref());
         let status = GraphStatus {
             observed_generation: view.object.generation,
             url: routes::url(view, &view.key.name),
-            conditions: Conditions::following(&previous, conditions, view.now),
+            conditions: Conditions::following(&previous.conditions, conditions, view.now),
         };
         outcome.step.status = serde_json::to_string(&status).ok();
         outcome.step.routing = Some(routing);
         outcome
     }
-}
-
-fn conditions_in(status: Option<&str>) -> Conditions {
-    #[derive(Deserialize)]
-    struct Status {
-        conditions: Conditions,
-    }
-    let status = status.and_then(|status| serde_json::from_str::<Status>(status).ok());
-    status.map(|status| status.conditions).unwrap_or_default()
 }
 
 fn service_verdict(view: &View<'_>, name: &str) -> Verdict {
@@ -70,7 +66,13 @@ fn service_verdict(view: &View<'_>, name: &str) -> Verdict {
         let message = format!("The InferenceService {name} does not exist in this namespace.");
         return Verdict::Blocked { reason: "ServiceNotFound", message };
     };
-    let conditions = conditions_in(service.status.as_deref());
+    let conditions = match stored_status::read::<ServiceStatus>(&key, service) {
+        Ok(status) => status.conditions,
+        Err(error) => {
+            return Verdict::Blocked { reason: UNREADABLE_STATUS, message: error.to_string() };
+        }
+    };
+
     let ready = conditions.get(ConditionType::Ready);
     let why = ready.map_or("", |ready| ready.message.as_str());
     let message = format!("The InferenceService {name} is not ready. {why}").trim_end().to_owned();

@@ -26,6 +26,12 @@ const MISSING_REPLICAS: &str = "MissingReplicas";
 
 type Rollouts = BTreeMap<Component, Rollout>;
 
+/// The part of a service's stored status that only the controller reads.
+#[derive(Default, Deserialize)]
+struct PrivateStatus {
+    rollouts: Option<Rollouts>,
+}
+
 /// Runs the revisions of each InferenceService, and routes requests to them.
 #[derive(Debug, Clone, Copy)]
 pub struct InferenceServices;
@@ -50,14 +56,12 @@ impl Controller for InferenceServices {
         }
 
         let service = Service::new(&manifest);
-        let stored = view.object.status.as_deref().map(serde_json::from_str::<Value>);
-        let stored = stored.and_then(Result::ok).unwrap_or_default();
-        let previous = ServiceStatus::deserialize(&stored).unwrap_or_default();
 
         // A newer leader may have stored what this one cannot read. Starting anew would give a
         // canary all requests.
-        let Ok(rollouts) = Option::<Rollouts>::deserialize(&stored[ROLLOUTS_FIELD]) else {
-            return Outcome::finished();
+        let (previous, rollouts) = match (view.status::<ServiceStatus>(), view.status()) {
+            (Ok(status), Ok(PrivateStatus { rollouts })) => (status, rollouts),
+            (Err(error), _) | (_, Err(error)) => return view.report_unreadable(&error),
         };
 
         let mut rollouts = rollouts.unwrap_or_default();

@@ -46,7 +46,7 @@ pub(crate) struct Observed {
 
 impl TrialStatus {
     pub(crate) fn read(text: Option<&str>) -> Self {
-        // Only the controller writes the status, so it always parses.
+        // The controllers report a status that does not parse.
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 

@@ -42,6 +42,13 @@ fn experiment() -> Value {
     })
 }
 
+/// Returns the spec of [`experiment`] with the defaults that admission adds.
+pub(crate) fn admitted_spec() -> Value {
+    let world = World::new(&experiment());
+    let stored = world.member.state.tables().objects.get(&experiment_key());
+    stored.and_then(|object| object.spec()).expect("the experiment is stored")
+}
+
 /// Maps a learning rate to the loss that the program reports, if any, and its exit code.
 type Program = fn(f64) -> (Option<String>, u8);
 /// The exit code that stands for a program that keeps running.

@@ -9,3 +9,4 @@ mod recurring;
 mod retention;
 mod runs;
 mod serving;
+mod unreadable;
