@@ -7,6 +7,8 @@ use std::process::Command;
 use muster_tests::{Instance, Job, Members, Outcome, Role, muster, released_binary, skip, until};
 use serde_json::Value;
 
+use crate::gateway::gateway_url;
+use crate::pipeline_commands::states;
 use crate::slots::{
     allow_preemption, holder, kill_holder, offer_slots, release, submit, urgent, with_slots,
 };
@@ -96,13 +98,20 @@ fn data_of_0_1_opens_whole_and_can_be_used() {
     assert!(instance.muster(&["logs", "held"]).ok().stdout.contains("rate 0.1"));
 }
 
-#[test]
-#[ignore = "verify: needs root"]
-fn data_of_0_2_opens_whole_and_its_work_continues() {
-    let instance = open_data_of("0.2", &["--node-name", "vm"]);
-    let muster =
-        |arguments: &[&str]| instance.muster(&[&["-n", "team-a"], arguments].concat()).ok();
-    let mut found = changed_objects(&instance, "0.2");
+/// Runs a command in the namespace that holds the work of 0.2 and 0.3.
+#[track_caller]
+fn in_team(instance: &Instance, arguments: &[&str]) -> Outcome {
+    instance.muster(&[&["-n", "team-a"], arguments].concat()).ok()
+}
+
+/// Opens the data of 0.2 or 0.3 on a node like the one that wrote it.
+fn open_team_data_of(version: &str) -> Instance {
+    open_data_of(version, &["--node-name", "vm", "--capacity", "cpu=8,nvidia.com/gpu=2"])
+}
+
+/// Compares the objects, tokens and checkpoints of 0.2 or 0.3 with what is shown now.
+fn changed_team_data(instance: &Instance, version: &str) -> Vec<String> {
+    let mut found = changed_objects(instance, version);
     // The node is another machine now, and the job that was running starts again.
     let may_differ = [
         "nodes \"vm\".",
@@ -111,43 +120,139 @@ fn data_of_0_2_opens_whole_and_its_work_continues() {
         "pods \"running-",
     ];
     found.retain(|difference| !may_differ.iter().any(|prefix| difference.starts_with(prefix)));
-    // Version 0.2 showed `OnFailure` for the pods of a Job whose template says `Never`.
-    found.retain(|difference| {
-        !difference.ends_with(".spec.restartPolicy: \"OnFailure\" is now \"Never\"")
-    });
+
     for (file, command) in [
         ("tokens.json", &["token", "list"][..]),
         ("checkpoints.json", &["checkpoints", "ls", "saved"]),
     ] {
-        let shown = muster(&[command, &["-o", "json"]].concat()).json();
-        differences(file, &read_json(&released_file("0.2", file)), &shown, &mut found);
+        let shown = in_team(instance, &[command, &["-o", "json"]].concat()).json();
+        differences(file, &read_json(&released_file(version, file)), &shown, &mut found);
     }
-    muster(&["delete", "running"]);
-    assert_eq!(found, [""; 0], "{found:#?}");
+    in_team(instance, &["delete", "running"]);
+    found
+}
 
-    muster(&["apply", "-f", &released_file("0.2", "gates.yaml").to_string_lossy()]);
-    muster(&["wait", "experiment/half", "--for=condition=Succeeded", "--timeout", "120s"]);
-    let trials =
-        muster(&["get", "trials", "-l", "katib.kubeflow.org/experiment=half", "-o", "json"]).json();
+/// Lets the experiment `half` go on, and checks that it tries each value once.
+fn finish_experiment(instance: &Instance, version: &str) {
+    in_team(instance, &["apply", "-f", &released_file(version, "gates.yaml").to_string_lossy()]);
+    in_team(
+        instance,
+        &["wait", "experiment/half", "--for=condition=Succeeded", "--timeout", "120s"],
+    );
+    let trials = in_team(
+        instance,
+        &["get", "trials", "-l", "katib.kubeflow.org/experiment=half", "-o", "json"],
+    )
+    .json();
     let trials = trials["items"].as_array().expect("a list").iter();
     let mut values: Vec<_> = trials
         .filter_map(|trial| trial["spec"]["parameterAssignments"][0]["value"].as_str())
         .collect();
     values.sort_unstable();
     assert_eq!(values, ["1", "2", "3", "4", "5", "6"]);
+}
 
+#[test]
+fn data_of_0_2_opens_whole_and_its_work_continues() {
+    let instance = open_team_data_of("0.2");
+    let mut found = changed_team_data(&instance, "0.2");
+    // Version 0.2 showed `OnFailure` for the pods of a Job whose template says `Never`.
+    found.retain(|difference| {
+        !difference.ends_with(".spec.restartPolicy: \"OnFailure\" is now \"Never\"")
+    });
+    assert_eq!(found, [""; 0], "{found:#?}");
+
+    finish_experiment(&instance, "0.2");
+}
+
+#[test]
+fn data_of_0_3_opens_whole_and_its_work_continues() {
+    let instance = open_team_data_of("0.3");
+    let mut found = changed_team_data(&instance, "0.3");
+    // The data directory is at another path now, and the gateway listens on another port.
+    found.retain(|difference| !difference.contains(".pipelineRoot: \"/srv/muster-release/"));
+    found.retain(|difference| !difference.contains(".url: \"http://127.0.0.1:25022/serving/"));
+    assert_eq!(found, [""; 0], "{found:#?}");
+
+    assert!(in_team(&instance, &["logs", "archived"]).stdout.contains("from the archive"));
+    // The ledger keeps only sums after 90 days, so its single records are not compared.
+    let usage = instance.muster(&["usage", "-A", "--since", "all", "-o", "csv"]).ok().stdout;
+    for sums in ["bob,team-b,0.0012,0.0,1,", "operator,default,0.0,0.11658,1100,"] {
+        assert!(usage.contains(sums), "{usage}");
+    }
+
+    let pipeline = released_file("0.3", "pipeline.yaml");
+    let run = in_team(&instance, &["pipeline", "run", &pipeline.to_string_lossy(), "-o", "json"]);
+    assert_eq!(states(&run), ["CACHED", "CACHED"]);
+    assert_eq!(run.json()["outputs"]["parameters"]["Output"], 6);
+
+    finish_experiment(&instance, "0.3");
+
+    let mut queue = instance.muster(&["get", "clusterqueue", "paused", "-o", "json"]).ok().json();
+    queue["spec"]["stopPolicy"] = "None".into();
+    let file = instance.data().join("queue.json");
+    std::fs::write(&file, queue.to_string()).expect("the directory is writable");
+    instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+    for job in ["queued", "dependent"] {
+        in_team(&instance, &["wait", job, "--timeout", "120s"]);
+    }
+}
+
+#[test]
+#[ignore = "verify: needs root to mount the claim"]
+fn jobs_of_0_2_and_0_3_resume_from_their_checkpoints() {
     if !rustix::process::geteuid().is_root() {
         return skip!(Machine, "mounting the claim with the checkpoints needs root");
     }
-    muster(&["resume", "saved"]);
-    muster(&["wait", "saved", "--for=condition=Succeeded", "--timeout", "120s"]);
-    assert_eq!(muster(&["logs", "saved"]).stdout.matches("resumed at 3: 3").count(), 2);
+    for version in ["0.2", "0.3"] {
+        let instance = open_team_data_of(version);
+        in_team(&instance, &["resume", "saved"]);
+        in_team(&instance, &["wait", "saved", "--for=condition=Succeeded", "--timeout", "120s"]);
+
+        let logs = in_team(&instance, &["logs", "saved"]).stdout;
+        assert_eq!(logs.matches("resumed at 3: 3").count(), 2, "{version}: {logs}");
+    }
+}
+
+#[test]
+#[ignore = "verify: needs root and curl"]
+fn the_service_and_the_notebook_of_0_3_start_again() {
+    if !rustix::process::geteuid().is_root() {
+        return skip!(Machine, "mounting the notebook's home needs root");
+    }
+    let instance = open_team_data_of("0.3");
+    for (tag, answer) in [("prev", "two"), ("latest", "three")] {
+        let service = format!("{}/serving/team-a/{tag}-echo-predictor", gateway_url(&instance));
+        let mut curl = Command::new("curl");
+        curl.args(["-fsS", "--noproxy", "*", "-d", "{}"]);
+        curl.arg(format!("{service}/v1/models/echo:predict"));
+        let reply = Outcome::of(curl.output().expect("curl runs")).ok().json();
+        assert_eq!(reply["predictions"][0], answer);
+    }
+    let metrics = instance.get_http("/metrics").expect("metrics are served");
+    let released = std::fs::read_to_string(released_file("0.3", "metrics.txt")).expect("it exists");
+    for line in released.lines() {
+        assert!(metrics.contains(line), "{line} is missing");
+    }
+
+    in_team(&instance, &["notebook", "start", "lab", "--no-open"]);
+    let logs = in_team(&instance, &["logs", "pod/lab-0"]).stdout;
+    assert!(logs.contains("hello, start 2"), "{logs}");
 }
 
 #[test]
 fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
+    check_commands_and_metrics("0.2");
+}
+
+#[test]
+fn commands_flags_defaults_and_metrics_of_0_3_still_exist() {
+    check_commands_and_metrics("0.3");
+}
+
+fn check_commands_and_metrics(version: &str) {
     let mut missing = Vec::new();
-    let commands = read_json(&released_file("0.2", "commands.json"));
+    let commands = read_json(&released_file(version, "commands.json"));
     for (command, fragments) in commands.as_object().expect("an object") {
         let output = muster().args(command.split_whitespace()).arg("--help").output();
         let help = Outcome::of(output.expect("muster runs")).ok().stdout;
@@ -157,8 +262,13 @@ fn commands_flags_defaults_and_metrics_of_0_2_still_exist() {
         missing.extend(absent.map(|fragment| format!("muster {command}: {fragment}")));
     }
     let metrics = Instance::up().get_http("/metrics").expect("metrics are served");
-    let released = std::fs::read_to_string(released_file("0.2", "metrics.txt")).expect("it exists");
-    missing.extend(released.lines().filter(|line| !metrics.contains(line)).map(str::to_owned));
+    let released =
+        std::fs::read_to_string(released_file(version, "metrics.txt")).expect("it exists");
+    // These appear after a request and a placement, so the test of the service checks them.
+    let appear_later = ["muster_gateway_", "muster_scheduler_wait_seconds"];
+    let expected =
+        released.lines().filter(|line| !appear_later.iter().any(|name| line.contains(name)));
+    missing.extend(expected.filter(|line| !metrics.contains(line)).map(str::to_owned));
     assert_eq!(missing, [""; 0], "{missing:#?}");
 }
 
