@@ -39,6 +39,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "xxhash-rust",
     "slog",
     "sobol_burley",
+    "strsim",
 ];
 
 /// The crates that may depend on other crates of their own layer. Each may depend on the crates
