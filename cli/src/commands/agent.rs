@@ -24,7 +24,7 @@ pub(super) const AGENT_TASK: TaskKind =
 pub(super) fn start_failure(error: &Error) -> Failure {
     let message = format!("the agent cannot start: {error}");
     match error {
-        Error::Enrol(EnrolError::Refused { answered: true, .. }) => {
+        Error::Enrol(EnrolError::Refused { answered: true, .. } | EnrolError::Expired { .. }) => {
             Failure::refused(ErrorCode::JOIN_TOKEN_REFUSED, message)
         }
         Error::Enrol(_) => Failure::unreachable(ErrorCode::JOIN_TOKEN_REFUSED, message),
