@@ -19,7 +19,7 @@ use crate::args::Global;
 use crate::daemon::{self, Endpoint};
 use crate::exit::Failure;
 use crate::last_member;
-use crate::login::Login;
+use crate::login::{Login, user};
 use crate::output::print_message;
 
 /// Returns the data directory.
@@ -157,7 +157,7 @@ fn from_data_dir(server: &str, data: &Path) -> Result<Credentials, Failure> {
         .ok_or_else(|| unauthenticated(&"it is gone"))
 }
 
-fn unauthenticated(error: &dyn std::fmt::Display) -> Failure {
+pub(crate) fn unauthenticated(error: &dyn std::fmt::Display) -> Failure {
     Failure::unreachable(ErrorCode::UNAUTHENTICATED, error.to_string())
 }
 
@@ -193,13 +193,6 @@ fn plain_credentials(token: &str) -> Result<Credentials, Failure> {
     Credentials::plain(token).ok_or_else(|| unauthenticated(&"the token has invalid characters"))
 }
 
-/// Returns the credentials for a user token, which pins the cluster's certificate authority.
-pub(crate) fn user(token: &str) -> Result<Credentials, Failure> {
-    let token = UserToken::parse(token).map_err(|error| unauthenticated(&error))?;
-    Credentials::pinned(&token.bearer(), token.ca)
-        .ok_or_else(|| unauthenticated(&"the token has invalid characters"))
-}
-
 /// Reads a token file; `-` is standard input.
 pub(crate) fn read_token(path: &Path) -> Result<String, Failure> {
     let failed = |error: &dyn std::fmt::Display| {
@@ -228,4 +221,37 @@ pub(crate) fn read_token(path: &Path) -> Result<String, Failure> {
         return Err(failed(&"it is empty"));
     }
     Ok(token.to_owned())
+}
+
+/// Reconnects to the coordinator. Restarts it if it is the one on this machine.
+#[derive(Debug, Clone)]
+pub(crate) struct Reconnect {
+    pub(crate) global: Global,
+}
+
+impl Reconnect {
+    pub(crate) fn new(global: &Global) -> Self {
+        Self { global: global.clone() }
+    }
+
+    /// Connects to the coordinator.
+    pub(crate) async fn client(&self) -> Result<Client, Failure> {
+        self.connect_with(connect_or_start).await
+    }
+
+    /// Connects after the connection broke.
+    pub(crate) async fn reconnect(&self) -> Result<Client, Failure> {
+        self.connect_with(reconnect_or_restart).await
+    }
+
+    async fn connect_with(
+        &self,
+        connect: fn(&Global) -> Result<Client, Failure>,
+    ) -> Result<Client, Failure> {
+        let global = self.global.clone();
+        let connected = tokio::task::spawn_blocking(move || connect(&global)).await;
+        connected.unwrap_or_else(|error| {
+            Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))
+        })
+    }
 }

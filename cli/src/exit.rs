@@ -13,6 +13,7 @@
 use std::process::ExitCode;
 
 use muster_client::Error as ClientError;
+use muster_launch::error::Error as LaunchError;
 use muster_model::ErrorCode;
 
 /// The job failed.
@@ -94,6 +95,17 @@ impl From<ClientError> for Failure {
             | ClientError::Tls { .. } => EXIT_USAGE,
         };
         Self { exit, code: error.code(), message: error.to_string() }
+    }
+}
+
+impl From<LaunchError> for Failure {
+    fn from(error: LaunchError) -> Self {
+        match error {
+            LaunchError::InvalidOptions(_) => Self::usage(error.to_string()),
+            LaunchError::Environment(reason) => {
+                Self::refused(ErrorCode::ENVIRONMENT_FAILED, reason)
+            }
+        }
     }
 }
 

@@ -5,10 +5,10 @@ use std::time::SystemTime;
 
 use muster_client::Credentials;
 use muster_model::ErrorCode;
-use muster_trust::{Identity, exists, read_private, write_private};
+use muster_trust::{Identity, UserToken, exists, read_private, write_private};
 use serde::{Deserialize, Serialize};
 
-use crate::connect::user;
+use crate::connect::unauthenticated;
 use crate::exit::Failure;
 
 /// The extension of the certificate's file.
@@ -106,4 +106,11 @@ impl Login {
             Err(error) => Err(error.into()),
         }
     }
+}
+
+/// Returns the credentials for a user token, which pins the cluster's certificate authority.
+pub(crate) fn user(token: &str) -> Result<Credentials, Failure> {
+    let token = UserToken::parse(token).map_err(|error| unauthenticated(&error))?;
+    Credentials::pinned(&token.bearer(), token.ca)
+        .ok_or_else(|| unauthenticated(&"the token has invalid characters"))
 }

@@ -4,9 +4,14 @@
 //! (`muster/v1/exec.proto`). The program does not notice when a coordinator or an agent is
 //! replaced.
 
+pub(crate) mod exit_status;
+pub(crate) mod raw_mode;
 mod session;
 mod signals;
 mod transport;
+
+pub(crate) use self::signals::{Signals, window};
+pub(crate) use self::transport::Transport;
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -18,8 +23,6 @@ use muster_model::ErrorCode;
 use tokio::sync::mpsc;
 
 use self::session::{Session, message};
-pub(crate) use self::signals::{Signals, window};
-pub(crate) use self::transport::Transport;
 use self::transport::{Connection, Error};
 use crate::exit::Failure;
 

@@ -61,6 +61,7 @@ const SAME_LAYER_ORDER: &[&str] = &[
     "muster-engine",
     "muster-shim-services",
     "muster-agent",
+    "muster-launch",
     "muster-driver",
     "muster-sessions",
     "muster-apiserver",

@@ -6,7 +6,7 @@ use muster_model::annotations::{ValueType, duration};
 
 /// Why a text is not a duration.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum DurationError {
+pub(crate) enum DurationError {
     #[error("unknown unit {0:?}; use s, m, h or d")]
     UnknownUnit(String),
     #[error("{0:?} is not a duration")]
@@ -30,7 +30,7 @@ pub(crate) enum Period {
 }
 
 /// Parses a duration in seconds, or with a unit: 90, 90s, 5m, 2h.
-pub(super) fn seconds(text: &str) -> Result<Duration, DurationError> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, DurationError> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {
         "" | "s" => 1,
@@ -44,14 +44,14 @@ pub(super) fn seconds(text: &str) -> Result<Duration, DurationError> {
 }
 
 /// A unit is required, because `30` meant as days would delete nearly everything.
-pub(super) fn age(text: &str) -> Result<Duration, DurationError> {
+pub(crate) fn age(text: &str) -> Result<Duration, DurationError> {
     if text != "0" && text.ends_with(|c: char| c.is_ascii_digit()) {
         return Err(DurationError::MissingUnit(text.to_owned()));
     }
     seconds(text)
 }
 
-pub(super) fn period(text: &str) -> Result<Period, DurationError> {
+pub(crate) fn period(text: &str) -> Result<Period, DurationError> {
     match text {
         "forever" | "off" => Ok(Period::Forever),
         _ if duration(text).is_some() => Ok(Period::Limited(text.to_owned())),

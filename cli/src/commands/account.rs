@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use muster_client::Client;
 use muster_model::ISOLATION_LABEL;
 use muster_model::annotations::RUN_AS;
 use nix::unistd::User;
 use serde_json::{Value, json};
 
-use super::delete::{DeleteOptions, delete};
-use super::objects::{self, find, parse, report, request};
-use super::submit::ApplyOptions;
-use crate::args::{Account, AccountCommand, Format, Global};
+use crate::args::{Format, Global, Output};
+use crate::cluster::deletion::{DeleteOptions, delete};
+use crate::cluster::objects::{self, find, parse, report, request};
+use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TableOptions, line, print_list, print_message};
@@ -22,6 +23,60 @@ const MAPPINGS: &str = "unixaccounts";
 const POLICIES: &str = "isolationpolicies";
 /// The name of the only IsolationPolicy.
 const POLICY: &str = "cluster";
+
+/// `muster account`
+#[derive(Debug, Args)]
+pub(crate) struct Account {
+    #[command(subcommand)]
+    pub(crate) command: AccountCommand,
+}
+
+/// The subcommands of `muster account`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AccountCommand {
+    /// Run a user's future jobs as a Unix account, on nodes that isolate users.
+    Map {
+        /// The name of the user, as in their token.
+        user: String,
+        /// The name of the account on the nodes. [default: the name of the user]
+        #[arg(long, value_name = "ACCOUNT")]
+        to: Option<String>,
+        /// The uid that the account has on every node. [default: its uid on this machine]
+        #[arg(long)]
+        uid: Option<u32>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Remove a user's mapping. Their running replicas go on, but cannot restart.
+    Unmap {
+        /// The name of the user.
+        user: String,
+    },
+    /// List the mappings.
+    List(Output),
+    /// Set which other accounts the jobs of a namespace may ask for.
+    Allow {
+        /// The namespace.
+        #[arg(value_name = "NAMESPACE")]
+        name: String,
+        /// None (own-account), any but root (manifest-user), or any (root).
+        #[arg(value_name = "ACCOUNTS", value_parser = ["own-account", "manifest-user", "root"])]
+        run_as: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Start jobs only on nodes that isolate users.
+    RequireIsolation {
+        /// The namespaces whose jobs this applies to. [default: all]
+        #[arg(value_name = "NAMESPACE")]
+        names: Vec<String>,
+        /// Lift the requirement.
+        #[arg(long)]
+        off: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+}
 
 pub(super) async fn run(global: &Global, args: &Account) -> Result<ExitCode, Failure> {
     let client = connect(global)?;

@@ -1,36 +1,23 @@
 //! `muster agent`
 
+pub(crate) mod args;
+mod run_as;
+
 use std::path::Path;
 use std::process::ExitCode;
 
 use muster_agent::agent::{Access, Agent, EnrolError, Error, MissingCertificate, isolation};
 use muster_model::ErrorCode;
-use muster_service::{OnEnd, OnStop, Signals, Supervisor, TaskKind};
+use muster_service::{Signals, Supervisor};
 use muster_trust::{JoinToken, UserToken};
 
-use super::coordinator::start_logging;
-use super::node_options::{AGENT_DIRECTORY, Membership, agent_config};
-use super::run_as;
-use super::up::{run_daemon, supervise};
-use crate::args::{Agent as Args, Global};
+use self::args::Agent as Args;
+use crate::args::Global;
 use crate::connect::{data_dir, read_token};
 use crate::exit::Failure;
-
-/// The agent's main loop. Its ranks keep running without it, so it can stop at any time.
-pub(super) const AGENT_TASK: TaskKind =
-    TaskKind { name: "agent", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
-
-/// Converts an error from starting the agent.
-pub(super) fn start_failure(error: &Error) -> Failure {
-    let message = format!("the agent cannot start: {error}");
-    match error {
-        Error::Enrol(EnrolError::Refused { answered: true, .. } | EnrolError::Expired { .. }) => {
-            Failure::refused(ErrorCode::JOIN_TOKEN_REFUSED, message)
-        }
-        Error::Enrol(_) => Failure::unreachable(ErrorCode::JOIN_TOKEN_REFUSED, message),
-        _ => Failure::unreachable(ErrorCode::AGENT_START_FAILED, message),
-    }
-}
+use crate::startup::agent::{AGENT_TASK, start_failure};
+use crate::startup::node_options::{AGENT_DIRECTORY, Membership, agent_config};
+use crate::startup::supervision::{run_daemon, start_logging, supervise};
 
 /// Like [`start_failure`], but explains a missing token file.
 fn start_failure_with_hint(error: &Error, file: Option<&Path>) -> Failure {

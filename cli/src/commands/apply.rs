@@ -1,16 +1,33 @@
 //! `muster apply`
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
+use clap::Args;
 use serde_json::{Value, json};
 
-use super::folder;
-use super::submit::{ApplyOptions, check_all, outcome_word, refused, show_warnings, submit};
-use crate::args::{Apply, Format, Global};
+use crate::args::{Format, Global, Output};
+use crate::cluster::folder;
+use crate::cluster::submit::{
+    ApplyOptions, check_all, outcome_word, refused, show_warnings, submit,
+};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files;
 use crate::output::{line, print_value};
+
+/// `muster apply`
+#[derive(Debug, Args)]
+pub(crate) struct Apply {
+    /// Manifest files or directories; - is standard input.
+    #[arg(long = "filename", short = 'f', required = true, value_name = "FILE")]
+    pub(crate) files: Vec<PathBuf>,
+    /// Check the manifests without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 pub(super) async fn run(global: &Global, args: &Apply) -> Result<ExitCode, Failure> {
     let client = connect(global)?;

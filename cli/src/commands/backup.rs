@@ -2,17 +2,36 @@
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::Args;
 use muster_coordinator::Restored;
 use muster_model::ErrorCode;
 use serde_json::json;
 
-use crate::args::{Backup, Format, Global, Restore};
+use crate::args::{Format, Global, Output};
 use crate::connect::{connect, data_dir};
 use crate::exit::Failure;
 use crate::output::{Spinner, line, print_message, print_value};
+
+/// `muster backup`
+#[derive(Debug, Args)]
+pub(crate) struct Backup {
+    /// The file to write. An existing file is replaced when the backup is complete.
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+}
+
+/// `muster restore`
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    /// The backup file.
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 /// Writes the coordinator's state to a file, atomically.
 pub(super) async fn backup(global: &Global, args: &Backup) -> Result<ExitCode, Failure> {

@@ -1,5 +1,6 @@
 //! `muster checkpoint` and `muster checkpoints`
 
+pub(crate) mod args;
 mod files;
 
 use std::process::ExitCode;
@@ -9,10 +10,11 @@ use muster_model::ErrorCode;
 use muster_model::copies::Durability;
 use serde_json::{Value, json};
 
-use super::training::{Checkpoint, TrainingStatus, decode, request};
-use crate::args::{CheckpointSelection, CheckpointsCommand, Format, Global, NamedObject, NamedPin};
+use self::args::{CheckpointSelection, CheckpointsCommand, NamedPin};
+use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
+use crate::jobs::training::{Checkpoint, TrainingStatus, decode, request};
 use crate::output::{Spinner, TextTable, line, print_message, print_rows, print_value};
 use crate::target::Target;
 

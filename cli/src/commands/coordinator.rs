@@ -1,78 +1,22 @@
 //! `muster coordinator`
 
+pub(crate) mod args;
+
 use std::process::ExitCode;
 
-use muster_coordinator::{Addresses, Config, Coordinator, Join, JoinCredential};
+use muster_coordinator::{Coordinator, Join, JoinCredential};
 use muster_model::ErrorCode;
-use muster_service::{LogFormat, Readiness, Signals, Supervisor, Telemetry, init_telemetry};
+use muster_service::{Readiness, Signals, Supervisor};
 use muster_trust::JoinToken;
 use tracing::info;
 
-use super::up::{run_daemon, supervise_until};
-use crate::args::{Coordinator as Args, Global, Listeners};
+use self::args::Coordinator as Args;
+use crate::args::Global;
 use crate::connect::{data_dir, read_token};
 use crate::daemon::{self, Endpoint, Locked};
-use crate::exit::{EXIT_REFUSED, Failure};
-
-/// Builds a coordinator's configuration from the flags.
-pub(super) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config {
-    Config {
-        grpc: listeners.listen,
-        http: listeners.http_listen,
-        gateway: listeners.gateway.config(),
-        lease: listeners.lease,
-        tls: listeners.tls,
-        advertise: listeners.advertise.clone(),
-        pipeline_root: listeners.pipeline_root.clone(),
-        artifact_limit: listeners.artifact_limit,
-        on_idle: crate::allocator::release_unused_memory,
-        ..Config::new(data)
-    }
-}
-
-/// Converts an error from starting the coordinator.
-pub(super) fn start_failure(error: &muster_coordinator::Error) -> Failure {
-    let failure = Failure::unreachable(code_of(error), error.to_string());
-    match error {
-        muster_coordinator::Error::Join { answered: true, .. } => failure.with_exit(EXIT_REFUSED),
-        _ => failure,
-    }
-}
-
-fn code_of(error: &muster_coordinator::Error) -> ErrorCode {
-    match error {
-        muster_coordinator::Error::Config(_) => ErrorCode::INVALID_CONFIG,
-        muster_coordinator::Error::Listen { .. } => ErrorCode::CANNOT_LISTEN,
-        muster_coordinator::Error::Data { .. } => ErrorCode::DATA_DIR_UNUSABLE,
-        muster_coordinator::Error::Store(_) => ErrorCode::STATE_UNUSABLE,
-        muster_coordinator::Error::Join { .. } => ErrorCode::MEMBER_REFUSED,
-        muster_coordinator::Error::Token => ErrorCode::UNAUTHENTICATED,
-        muster_coordinator::Error::Trust(_) => ErrorCode::TLS_UNAVAILABLE,
-    }
-}
-
-/// Returns the endpoint that clients on this machine use to reach the daemon.
-pub(super) fn endpoint(addresses: &Addresses, advertised: Option<&str>) -> Endpoint {
-    let scheme = if addresses.tls { "https" } else { "http" };
-    let grpc = match advertised {
-        Some(advertised) if addresses.grpc.ip().is_unspecified() => advertised.to_owned(),
-        _ => addresses.grpc.to_string(),
-    };
-    let http = if addresses.http.ip().is_loopback() { "http" } else { "https" };
-    Endpoint {
-        pid: std::process::id(),
-        grpc: format!("{scheme}://{grpc}"),
-        http: format!("{http}://{}", addresses.http),
-        gateway: addresses.gateway.clone(),
-        arguments: Vec::new(),
-    }
-}
-
-/// Starts logging. Logging stops when the result is dropped.
-pub(super) fn start_logging(global: &Global) -> Telemetry {
-    let format = if global.log_json { LogFormat::Json } else { LogFormat::Text };
-    init_telemetry(global.log.as_deref(), format)
-}
+use crate::exit::Failure;
+use crate::startup::coordinator::{config, endpoint, start_failure};
+use crate::startup::supervision::{run_daemon, start_logging, supervise_until};
 
 /// Returns the cluster that this member joins, if the flags name one.
 fn join(args: &Args) -> Result<Option<Join>, Failure> {

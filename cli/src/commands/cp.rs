@@ -7,13 +7,14 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::Args;
 use muster_client::{Client, Error as ClientError, api};
 use muster_kinds::Resource;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use crate::args::{Copy, Global};
+use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{Spinner, counted, print_message};
@@ -22,6 +23,18 @@ use crate::output::{Spinner, counted, print_message};
 const CHANNEL_CAPACITY: usize = 16;
 /// Nodes send names only together with contents, so a listing stops after this much of an archive.
 const MAX_LISTING_BYTES: u64 = 16 << 20;
+
+/// `muster cp`
+#[derive(Debug, Args)]
+pub(crate) struct Copy {
+    /// JOB:PATH or JOB/RANK:PATH. The path is relative to the job's working directory, or is the
+    /// checkpoint folder of a trial of pbt.
+    #[arg(value_name = "JOB[/RANK]:PATH")]
+    pub(crate) from: String,
+    /// The destination: an existing directory, or the name of the copy.
+    #[arg(value_name = "TO", default_value = ".")]
+    pub(crate) to: PathBuf,
+}
 
 /// `[KIND/]JOB[/RANK]:PATH`
 struct Source {

@@ -9,11 +9,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use muster_client::{Client, Error, api};
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
-use crate::args::{Debug, DebugCommand, Format, Global};
+use crate::args::{Format, Global, Output};
 use crate::connect::{connect, data_dir};
 use crate::exit::Failure;
 use crate::output::{Spinner, line, print_value};
@@ -22,6 +23,27 @@ use crate::output::{Spinner, line, print_value};
 const MAX_LOG_BYTES: u64 = 4 << 20;
 /// The placeholder for values that may be secret.
 const REDACTED: &str = "(left out)";
+
+/// `muster debug`
+#[derive(Debug, Args)]
+pub(crate) struct Debug {
+    #[command(subcommand)]
+    pub(crate) command: DebugCommand,
+}
+
+/// The subcommands of `muster debug`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum DebugCommand {
+    /// Collect logs and state in a directory. Values of variables, commands and annotations are
+    /// left out.
+    Bundle {
+        /// The directory, which must not exist yet.
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+        #[command(flatten)]
+        output: Output,
+    },
+}
 
 pub(super) async fn run(global: &Global, args: &Debug) -> Result<ExitCode, Failure> {
     let DebugCommand::Bundle { directory, output } = &args.command;

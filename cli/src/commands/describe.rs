@@ -5,12 +5,16 @@ use std::process::ExitCode;
 use muster_client::{Client, api};
 use serde_json::{Value, json};
 
-use super::{experiment, inference, pipeline, training};
+use super::experiment::{front, metrics, results};
+use super::pipeline::summary;
 use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::inference;
+use crate::jobs::training;
+use crate::output::age;
 use crate::output::{
-    TableOptions, TextTable, age, counted, line, print_rows, print_value, table_of,
+    TableOptions, TextTable, counted, line, print_field, print_rows, print_value, table_of,
 };
 
 pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
@@ -55,7 +59,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             training.map_or(Ok(()), training::show)?;
         }
         None if object["kind"] == "PipelineRun" => {
-            pipeline::describe(&client, global, &object).await?;
+            summary::describe(&client, global, &object).await?;
         }
         None if object["kind"].as_str().is_some_and(inference::can_explain) => {
             inference::describe(&client, global, &object).await?;
@@ -65,13 +69,15 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             if let Some(failure) = object["status"]["firstFailure"].as_str() {
                 line(format!("\nFirst trial without a result: {failure}"));
             }
-            experiment::show(&experiment::Results::fetch(&client, &object).await?);
-            experiment::show_front(&object);
+            crate::commands::experiment::summary::show(
+                &results::Results::fetch(&client, &object).await?,
+            );
+            front::show_front(&object);
         }
         None => {
             print_remaining_fields(&object)?;
             if object["kind"] == "Trial" {
-                experiment::show_metrics(&client, &object).await?;
+                metrics::show(&client, &object).await?;
             }
         }
     }
@@ -89,10 +95,6 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     }
 
     Ok(ExitCode::SUCCESS)
-}
-
-pub(super) fn print_field(name: &str, value: &str) {
-    line(format!("{name:<13}{value}"));
 }
 
 /// Returns the events of an object. For a job, this includes the events of its pods.

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use muster_disk::{BudgetUsage, human_size};
 use serde_json::{Value, json};
 
-use super::node_options::{node_caches, unreadable_data_dir};
 use crate::args::{Format, Global};
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_rows, print_value};
+use crate::startup::node_options::{node_caches, unreadable_data_dir};
 
 pub(super) fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use muster_agent::machine::doctor::{Finding, Status, diagnose};
 use serde_json::json;
 
-use super::node_options::environments_root;
 use crate::args::{Format, Global};
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_rows, print_value};
+use crate::startup::node_options::environments_root;
 
 pub(super) fn run(global: &Global, format: Format) -> Result<ExitCode, Failure> {
     let findings = diagnose(&environments_root(&data_dir(global)?));

@@ -1,9 +1,13 @@
 //! `muster env`: the cached environments that images map to.
 
+mod images;
+
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use muster_agent::agent::{NodeCaches, gpu_target, images_folder};
 use muster_agent::machine::{self, Overrides};
 use muster_disk::human_size;
@@ -15,15 +19,65 @@ use muster_model::ErrorCode;
 use muster_model::annotations::PACKAGES;
 use serde_json::{Value, json};
 
-use super::images;
-use super::interrupts::Interrupts;
-use super::node_options::{environments_root, image_map, node_caches, registry_config};
-use crate::args::{EnvCommand, Format, Global};
+use crate::args::registries::Registries;
+use crate::args::{Format, Global, Output};
 use crate::connect::data_dir;
 use crate::exit::{EXIT_INTERRUPTED, Failure};
+use crate::interrupts::Interrupts;
 use crate::output::{Spinner, TextTable, elapsed, line, print_message, print_rows, print_value};
+use crate::runtime;
+use crate::startup::node_options::node_caches;
+use crate::startup::node_options::{environments_root, image_map, registry_config};
 
 const SECONDS_PER_DAY: u64 = 86_400;
+
+/// `muster env`
+#[derive(Debug, Args)]
+pub(crate) struct Env {
+    #[command(subcommand)]
+    pub(crate) command: EnvCommand,
+}
+
+/// The subcommands of `muster env`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum EnvCommand {
+    /// List the environments.
+    List(Output),
+    /// List the cached images, from which containers run without Docker or Podman.
+    Images(Output),
+    /// Fetch an image before a job needs it.
+    Pull {
+        /// The image to fetch.
+        image: String,
+        #[command(flatten)]
+        registries: Registries,
+    },
+    /// Delete unused environments and images.
+    Prune {
+        /// Only delete those that have not been used for this many days.
+        #[arg(long, value_name = "DAYS")]
+        older_than: Option<u64>,
+        /// Only show what would be deleted.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Build the environment of an image before a job needs it.
+    Build {
+        /// The image whose environment to build.
+        image: String,
+        /// Additional packages, separated by commas.
+        #[arg(long, default_value = "", hide_default_value = true)]
+        packages: String,
+        /// A YAML file that maps images to environments.
+        #[arg(long, value_name = "FILE", env = "MUSTER_IMAGES")]
+        images: Option<PathBuf>,
+    },
+    /// Delete an environment.
+    Remove {
+        /// The environment's name or key.
+        name: String,
+    },
+}
 
 fn environment_failure(error: impl std::fmt::Display) -> Failure {
     Failure::refused(ErrorCode::ENVIRONMENT_FAILED, error.to_string())
@@ -166,7 +220,7 @@ fn build(
 
     // uv and pip do not receive Ctrl-C, so cancel the build explicitly.
     std::thread::spawn(move || {
-        super::client(async move {
+        runtime::client(async move {
             Interrupts::listen()?.reached(1).await;
             cancel.cancel();
             Ok(ExitCode::SUCCESS)

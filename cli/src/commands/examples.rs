@@ -1,15 +1,25 @@
 //! `muster examples`: provides the `examples` folder to users without a checkout.
 
-use std::fs;
-use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::{fs, io};
 
+use clap::Args;
 use serde_json::json;
 
-use crate::args::{Examples, Format};
+use crate::args::{Format, Output};
 use crate::exit::Failure;
 use crate::output::{line, print_message, print_value};
+
+/// `muster examples`
+#[derive(Debug, Args)]
+pub(crate) struct Examples {
+    /// The directory to write the examples to, which must not exist yet.
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 /// The files of the folder `examples`, compiled in.
 macro_rules! files {

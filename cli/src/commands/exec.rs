@@ -1,25 +1,48 @@
 //! `muster exec`
 
-use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use muster_client::api;
-use muster_client::api::exec_end::How;
-use muster_model::ErrorCode;
-use rustix::termios::{OptionalActions, Termios, isatty, tcgetattr, tcsetattr};
+use rustix::termios::isatty;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use crate::args::{Exec, Global};
+use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::program::exit_status::exit_code;
+use crate::program::raw_mode::RawMode;
 use crate::program::{self, Input, Signals, Transport, window};
 use crate::target::Target;
 
 /// How long a program keeps running after its client has disconnected.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// `muster exec`
+#[derive(Debug, Args)]
+pub(crate) struct Exec {
+    /// NAME or KIND/NAME.
+    #[arg(value_name = "JOB")]
+    pub(crate) job: String,
+    /// The replica, such as worker-0. [default: the first one]
+    #[arg(value_name = "REPLICA")]
+    pub(crate) replica: Option<String>,
+    /// The container. [default: the main one]
+    #[arg(long, short, default_value = "", hide_default_value = true)]
+    pub(crate) container: String,
+    /// Pass standard input to the program.
+    #[arg(long, short = 'i')]
+    pub(crate) stdin: bool,
+    /// Give the program a terminal.
+    #[arg(long, short = 't')]
+    pub(crate) tty: bool,
+    /// The program and its arguments, after --.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<String>,
+}
 
 pub(super) async fn run(global: &Global, args: &Exec) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
@@ -56,35 +79,4 @@ pub(super) async fn run(global: &Global, args: &Exec) -> Result<ExitCode, Failur
         program::run(&Transport::Coordinator(client), &open, input, Some(LINGER_TIMEOUT)).await;
     drop(raw);
     exit_code(ended?)
-}
-
-/// Converts the way a program ended into an exit code, as a shell would report it.
-pub(super) fn exit_code(end: How) -> Result<ExitCode, Failure> {
-    let code = |code: u32| ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX));
-    match end {
-        How::Code(number) => Ok(code(number)),
-        How::Signal(number) => Ok(code(128 + number)),
-        How::NotStarted(reason) => Err(Failure::refused(ErrorCode::NOT_FOUND, reason)),
-        How::Gone(reason) => Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, reason)),
-    }
-}
-
-/// Puts the terminal into raw mode until this is dropped.
-pub(super) struct RawMode(Termios);
-
-impl RawMode {
-    pub(super) fn enter() -> Result<Self, Failure> {
-        let stdin = std::io::stdin();
-        let before = tcgetattr(stdin.as_fd()).map_err(std::io::Error::from)?;
-        let mut raw = before.clone();
-        raw.make_raw();
-        tcsetattr(stdin.as_fd(), OptionalActions::Flush, &raw).map_err(std::io::Error::from)?;
-        Ok(Self(before))
-    }
-}
-
-impl Drop for RawMode {
-    fn drop(&mut self) {
-        let _ = tcsetattr(std::io::stdin().as_fd(), OptionalActions::Flush, &self.0);
-    }
 }

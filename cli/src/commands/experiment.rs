@@ -2,29 +2,78 @@
 
 mod drawing;
 mod export;
-mod front;
-mod metrics;
+pub(crate) mod front;
+pub(crate) mod metrics;
 mod page;
-mod results;
-mod summary;
+pub(crate) mod results;
+pub(crate) mod summary;
 
-use std::fs;
-use std::io;
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::{fs, io};
 
+use clap::{Args, Subcommand, ValueEnum};
 use muster_client::api;
 use muster_katib::TrialMetrics;
 use tokio::net::TcpListener;
 
-use crate::args::{ExportExperiment, ExportFormat, Format, Global, Plot, ServeExperiments};
+use self::results::Results;
+use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{line, print_message, print_value};
 
-pub(super) use front::show_front;
-pub(super) use metrics::show as show_metrics;
-pub(super) use results::Results;
-pub(super) use summary::show;
+/// `muster experiment`
+#[derive(Debug, Subcommand)]
+pub(crate) enum ExperimentCommand {
+    /// Write an HTML page with an experiment's plots: history, parallel coordinates, slices and
+    /// importance.
+    Plot(Plot),
+    /// Print the parameters and metrics of all trials of an experiment.
+    Export(ExportExperiment),
+    /// Serve Katib's gRPC APIs: suggestions from Muster's algorithms, and the metrics of trials.
+    Serve(ServeExperiments),
+}
+
+/// `muster experiment export`
+#[derive(Debug, Args)]
+pub(crate) struct ExportExperiment {
+    /// The name of the experiment.
+    #[arg(value_name = "EXPERIMENT")]
+    pub(crate) experiment: String,
+    /// The output format.
+    #[arg(long, short, value_enum, default_value = "csv")]
+    pub(crate) output: ExportFormat,
+}
+
+/// An output format of `muster experiment export`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ExportFormat {
+    /// CSV, for spreadsheets.
+    Csv,
+    /// JSON, for scripts.
+    Json,
+}
+
+/// `muster experiment serve`
+#[derive(Debug, Args)]
+pub(crate) struct ServeExperiments {
+    /// The address to listen on. The APIs have no authentication, so only suggestions are served on
+    /// addresses other than loopback.
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:6789")]
+    pub(crate) listen: std::net::SocketAddr,
+}
+
+/// `muster experiment plot`
+#[derive(Debug, Args)]
+pub(crate) struct Plot {
+    /// The name of the experiment.
+    #[arg(value_name = "EXPERIMENT")]
+    pub(crate) experiment: String,
+    /// The file to write. [default: EXPERIMENT.html]
+    #[arg(long, short, value_name = "FILE")]
+    pub(crate) output: Option<PathBuf>,
+}
 
 async fn fetch(global: &Global, name: &str) -> Result<Results, Failure> {
     let client = connect(global)?;

@@ -2,17 +2,28 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use muster_apimachinery::{age, rfc3339};
 use muster_client::api;
 use muster_model::ErrorCode;
 use serde_json::json;
 
-use super::inference;
-use crate::args::{Explain, Format, Global};
+use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::inference;
 use crate::output::{TextTable, counted, line, print_rows, print_value};
 use crate::target::Target;
+
+/// `muster explain`
+#[derive(Debug, Args)]
+pub(crate) struct Explain {
+    /// A job, or an error code such as M1001.
+    #[arg(value_name = "JOB|CODE")]
+    pub(crate) what: String,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 /// The pages of `docs/errors`, compiled in.
 macro_rules! pages {

@@ -4,22 +4,51 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use muster_apimachinery::LabelSelector;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use serde_json::Value;
 
-use super::runs;
-use crate::args::{Format, Get, Global};
+use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{
     Spinner, TableOptions, print_list, print_message, print_one, print_table, table_of,
 };
+use crate::runs;
 use crate::target::Selection;
 
 /// How many of the jobs that have ended a table shows without `--all`.
 const MAX_ENDED_JOBS: u32 = 20;
+
+/// `muster get`
+#[derive(Debug, Args)]
+pub(crate) struct Get {
+    /// TYPE[,TYPE...] [NAME...] or TYPE/NAME...; by default, jobs of all kinds and the most recent
+    /// runs of programs. Types have the same names as in kubectl, such as pytorchjobs, pods, cm or
+    /// roles.rbac.authorization.k8s.io. The type `runs` lists current and earlier runs of `muster
+    /// run -- PROGRAM`.
+    #[arg(value_name = "TYPE[/NAME]")]
+    pub(crate) what: Vec<String>,
+    /// List objects in all namespaces.
+    #[arg(long, short = 'A')]
+    pub(crate) all_namespaces: bool,
+    /// Only objects with these labels: app=x,tier in (a,b).
+    #[arg(long, short = 'l', default_value = "", hide_default_value = true)]
+    pub(crate) selector: String,
+    /// Only objects that belong to this job.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub(crate) job: String,
+    /// Show all jobs that have ended. By default, a table has only the last 20 of them.
+    #[arg(long, short, conflicts_with = "watch")]
+    pub(crate) all: bool,
+    /// After listing, watch for changes.
+    #[arg(long, short)]
+    pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure> {
     let format = args.output.output;

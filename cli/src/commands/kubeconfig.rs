@@ -5,17 +5,35 @@ use std::process::ExitCode;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use clap::Args;
 use muster_model::ErrorCode;
 use muster_trust::{
     CaCertificate, SERVER_NAME, UserToken, exists, key_and_certificates, read_private,
 };
 use serde_json::{Value, json};
 
-use crate::args::{Format, Global, Kubeconfig};
+use crate::args::{Format, Global};
 use crate::connect::{data_dir, read_token};
 use crate::daemon::Endpoint;
 use crate::exit::Failure;
 use crate::output::print_value;
+
+/// `muster kubeconfig`
+#[derive(Debug, Args)]
+pub(crate) struct Kubeconfig {
+    /// The address at which clients reach the HTTP API, if it is not the one that it listens on.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) server_address: Option<String>,
+    /// The default namespace of clients.
+    #[arg(long, short = 'n', default_value = "default", value_name = "NAMESPACE")]
+    pub(crate) namespace: String,
+    /// Print JSON instead of YAML.
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Print the operator's certificate as an ExecCredential.
+    #[arg(long, hide = true)]
+    pub(crate) credential: bool,
+}
 
 pub(super) fn run(global: &Global, args: &Kubeconfig) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;

@@ -1,5 +1,7 @@
 //! `muster login`, `logout` and `whoami`
 
+pub(crate) mod args;
+
 use std::process::ExitCode;
 
 use muster_client::Client;
@@ -7,11 +9,12 @@ use muster_model::ErrorCode;
 use muster_trust::{CaCertificate, Identity, KeyAndRequest};
 use serde_json::json;
 
+use self::args::Login as Args;
 use super::token::grant;
-use crate::args::{Format, Global, Login as Args};
-use crate::connect::{connect, read_token, user};
+use crate::args::{Format, Global};
+use crate::connect::{connect, read_token};
 use crate::exit::Failure;
-use crate::login::Login;
+use crate::login::{Login, user};
 use crate::output::{line, print_message, print_value};
 
 /// Saves the login only if the coordinator accepts the token.

@@ -2,13 +2,38 @@
 
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use muster_client::api;
 use serde_json::{Value, json};
 
-use crate::args::{Format, Global, Members, MembersCommand};
+use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_rows, print_value};
+
+/// `muster members`
+#[derive(Debug, Args)]
+pub(crate) struct Members {
+    #[command(subcommand)]
+    pub(crate) command: Option<MembersCommand>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// The subcommands of `muster members`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MembersCommand {
+    /// Remove a member. Stop its process when it is gone from the list.
+    Remove {
+        /// The member's id, as shown by `muster members`.
+        id: u64,
+    },
+    /// Transfer leadership to another member.
+    Transfer {
+        /// The new leader. [default: the most up-to-date member]
+        id: Option<u64>,
+    },
+}
 
 pub(super) async fn run(global: &Global, args: &Members) -> Result<ExitCode, Failure> {
     let client = connect(global)?;

@@ -1,4 +1,4 @@
-//! The commands, one file each.
+//! The command line, and its commands: one module each, with its arguments.
 
 mod account;
 mod agent;
@@ -13,58 +13,255 @@ mod describe;
 mod disk;
 mod doctor;
 mod down;
-mod edit;
 mod env;
 mod examples;
 mod exec;
 mod experiment;
 mod explain;
-mod folder;
-mod follow;
 mod get;
-mod git;
-mod images;
-mod inference;
-mod interrupts;
 mod kubeconfig;
 mod login;
 mod logs;
 mod members;
-mod node_options;
 mod nodes;
 mod notebook;
-mod objects;
 mod pipeline;
-mod printed;
 mod queue;
-mod reopen;
 mod retention;
 mod rsh;
 mod run;
-mod run_as;
-mod runs;
 mod scale;
 mod serve;
 mod stacks;
 mod status;
-mod submit;
 mod suspend;
 mod team;
 mod token;
 mod top;
-mod training;
 mod up;
 mod usage;
 mod version;
 mod wait;
 mod web;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::CommandFactory;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::args::{Cli, Command, ExperimentCommand};
+use self::account::Account;
+use self::agent::args::Agent;
+use self::apply::Apply;
+use self::backup::{Backup, Restore};
+use self::checkpoints::args::CheckpointsCommand;
+use self::coordinator::args::Coordinator;
+use self::cp::Copy;
+use self::debug::Debug;
+use self::delete::args::Delete;
+use self::env::Env;
+use self::examples::Examples;
+use self::exec::Exec;
+use self::experiment::ExperimentCommand;
+use self::explain::Explain;
+use self::get::Get;
+use self::kubeconfig::Kubeconfig;
+use self::login::args::Login;
+use self::logs::args::Logs;
+use self::members::Members;
+use self::nodes::args::Nodes;
+use self::notebook::args::Notebook;
+use self::pipeline::args::PipelineCommand;
+use self::queue::args::Queue;
+use self::retention::Retention;
+use self::run::args::Run;
+use self::run::argument_order;
+use self::scale::Scale;
+use self::serve::args::Serve;
+use self::team::args::Team;
+use self::token::Token;
+use self::top::Top;
+use self::up::Up;
+use self::usage::Usage;
+use self::wait::Wait;
+use self::web::Web;
+use crate::args::{Global, NamedObject, Output};
 use crate::exit::Failure;
+use crate::runtime::client;
+
+/// Runs distributed training from the manifest that you already have.
+#[derive(Debug, Parser)]
+#[command(name = "muster", version, propagate_version = true, max_term_width = 100)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) global: Global,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+impl Cli {
+    /// Reads the command line and the environment. Prints an error and exits if they are invalid.
+    pub(crate) fn read() -> Self {
+        let arguments: Vec<_> = std::env::args_os().collect();
+        let matches = parse_frequent_command(&arguments)
+            .map_or_else(|| Self::command().try_get_matches_from(&arguments), Ok);
+        let matches = matches.unwrap_or_else(|error| {
+            argument_order::explain_error(&error, &arguments[1..]).unwrap_or(error).exit()
+        });
+        let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let is_explicit = |flag| matches.value_source(flag) == Some(ValueSource::CommandLine);
+        if let Command::Usage(usage) = &mut cli.command {
+            usage.all_namespaces |= !is_explicit("namespace");
+        }
+        if let Command::Queue(queue) = &mut cli.command {
+            queue.has_namespace = is_explicit("namespace");
+        }
+
+        // These commands need both a server and a data directory.
+        let needs_both = matches!(
+            cli.command,
+            Command::Agent(_) | Command::Coordinator(_) | Command::Up(_) | Command::Login(_)
+        );
+
+        // --data-dir on the command line takes precedence over a server from the environment, and
+        // its token.
+        if is_explicit("data_dir")
+            && !is_explicit("server")
+            && !needs_both
+            && cli.global.server.take().is_some()
+        {
+            cli.global.token_file = cli.global.token_file.filter(|_| is_explicit("token_file"));
+        }
+
+        cli
+    }
+}
+
+/// Parses a command that scripts call in loops without describing all others to clap, which takes
+/// longer than the rest of its start. Returns `None` for other commands, for errors and for
+/// requests for help.
+fn parse_frequent_command(arguments: &[OsString]) -> Option<ArgMatches> {
+    let subcommand = match arguments.get(1)?.to_str()? {
+        "apply" => Apply::augment_args(clap::Command::new("apply")),
+        "delete" => Delete::augment_args(clap::Command::new("delete")),
+        "get" => Get::augment_args(clap::Command::new("get")),
+        "run" => Run::augment_args(clap::Command::new("run")),
+        "version" => Output::augment_args(clap::Command::new("version")),
+        "wait" => Wait::augment_args(clap::Command::new("wait")),
+        _ => return None,
+    };
+    let command = Global::augment_args(clap::Command::new("muster")).subcommand(subcommand);
+    command.try_get_matches_from(arguments).ok()
+}
+
+/// The subcommands of `muster`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a training program or submit manifests, follow the jobs, and exit with their result.
+    Run(Box<Run>),
+    /// Serve a model, and print its URL and a curl command that calls it.
+    Serve(Serve),
+    /// Start a coordinator and an agent on this machine.
+    Up(Up),
+    /// Stop the coordinator and agent on this machine. Running jobs continue when they are started
+    /// again.
+    Down,
+    /// Create or change jobs and other objects from manifests.
+    Apply(Apply),
+    /// List jobs, pods, nodes, events and other objects.
+    Get(Get),
+    /// Show the details of a job or another object.
+    Describe(NamedObject),
+    /// Plot or export the results of an experiment, or serve Katib's gRPC APIs.
+    #[command(subcommand)]
+    Experiment(ExperimentCommand),
+    /// Run compiled pipelines and inspect their results.
+    #[command(subcommand)]
+    Pipeline(PipelineCommand),
+    /// Print the logs of a job's ranks.
+    Logs(Logs),
+    /// Show the current CPU, memory and GPU usage of nodes and jobs.
+    Top(Top),
+    /// List, create or delete the queues of teams, or try a policy on a trace.
+    Queue(Queue),
+    /// Show the GPU hours of users, teams and queues.
+    Usage(Usage),
+    /// Open the web page in your browser.
+    Web(Web),
+    /// Run a program in a running replica.
+    Exec(Exec),
+    /// Copy files from a job's ranks to this machine.
+    Cp(Copy),
+    /// Delete jobs and other objects.
+    Delete(Delete),
+    /// Suspend a job: stop its ranks and free its resources.
+    #[command(alias = "stop")]
+    Suspend(NamedObject),
+    /// Resume a suspended job, or continue a failed one from its checkpoints.
+    Resume(NamedObject),
+    /// Change the number of Workers of an elastic job.
+    Scale(Scale),
+    /// Make a running job save a checkpoint, and wait until it is committed.
+    Checkpoint(NamedObject),
+    /// List, verify or remove the checkpoints of a job.
+    #[command(subcommand)]
+    Checkpoints(CheckpointsCommand),
+    /// Show the Python stack traces of a job's ranks, outliers first.
+    Stacks(NamedObject),
+    /// Wait until a job or another object meets a condition.
+    Wait(Wait),
+    /// Explain why a job is waiting, or what an error code means.
+    Explain(Explain),
+    /// Create, open, stop and start JupyterLab notebooks.
+    Notebook(Notebook),
+    /// List example manifests, or write them to a directory.
+    Examples(Examples),
+    /// List, check, cordon, drain, label, taint or remove nodes.
+    Nodes(Nodes),
+    /// List the members of the coordinator, remove one, or transfer leadership.
+    Members(Members),
+    /// Create, list and delete teams, and add or remove their members.
+    Team(Team),
+    /// Map users to Unix accounts, and require isolation between them.
+    Account(Account),
+    /// Create, list and remove tokens for joining machines and for users.
+    Token(Token),
+    /// Print a kubeconfig for kubectl and the Kubeflow SDKs.
+    Kubeconfig(Kubeconfig),
+    /// Save a coordinator's address and a user token for later commands.
+    Login(Login),
+    /// Delete the credentials that `muster login` saved.
+    Logout,
+    /// Show your user name and roles.
+    Whoami(Output),
+    /// Show or set how long finished jobs, experiments and pipeline runs are kept.
+    Retention(Retention),
+    /// Write the coordinator's state to a file.
+    Backup(Backup),
+    /// Create the data directory of a new coordinator from a backup.
+    Restore(Restore),
+    /// List, build and prune the cached environments that images map to.
+    Env(Env),
+    /// Show the caches on this machine, their sizes and their budgets.
+    Disk(Output),
+    /// Check this machine's GPUs, networks and limits, and say what to fix.
+    Doctor(Output),
+    /// Show the coordinator's status.
+    Status(Output),
+    /// Collect logs and state for a bug report, without secrets.
+    Debug(Debug),
+    /// Run a coordinator.
+    Coordinator(Coordinator),
+    /// Run an agent.
+    Agent(Agent),
+    /// Print the version.
+    Version(Output),
+    /// Print a completion script.
+    Completions {
+        /// The shell to generate the script for.
+        shell: clap_complete::Shell,
+    },
+}
 
 /// Runs a command.
 pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
@@ -147,11 +344,34 @@ pub(crate) fn rsh(words: Vec<String>) -> Result<ExitCode, Failure> {
     client(rsh::run(words))
 }
 
-/// Runs a client command.
-fn client(command: impl Future<Output = Result<ExitCode, Failure>>) -> Result<ExitCode, Failure> {
-    let runtime = muster_service::current_thread_runtime()?;
-    let result = runtime.block_on(command);
-    // Do not wait for reads of standard input or for spinners.
-    runtime.shutdown_background();
-    result
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn frequent_commands_mean_the_same_without_the_others() {
+        let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+        for line in [
+            "muster apply -f a.yaml -n team",
+            "muster delete --older-than 1d",
+            "muster get pods -o json",
+            "muster run --rm -- python train.py --help",
+            "muster version",
+            "muster wait a",
+        ] {
+            let matches = parse_frequent_command(&words(line)).expect(line);
+            let parsed = Cli::from_arg_matches(&matches).unwrap();
+            assert_eq!(format!("{parsed:?}"), format!("{:?}", Cli::parse_from(words(line))));
+        }
+        for line in ["muster", "muster get --help", "muster get -V", "muster status"] {
+            assert!(parse_frequent_command(&words(line)).is_none(), "{line}");
+        }
+    }
 }

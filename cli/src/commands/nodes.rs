@@ -1,5 +1,6 @@
 //! `muster nodes`
 
+pub(crate) mod args;
 mod change;
 mod check;
 mod drain;
@@ -8,10 +9,11 @@ use std::process::ExitCode;
 
 use muster_client::api;
 
-use crate::args::{Format, Global, Nodes, NodesCommand};
+use self::args::{Nodes, NodesCommand};
+use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TableOptions, line, print_list, print_one};
+use crate::output::{TableOptions, line, print_list};
 
 pub(super) async fn run(global: &Global, args: &Nodes) -> Result<ExitCode, Failure> {
     // Check the command line before connecting.
@@ -36,24 +38,6 @@ pub(super) async fn run(global: &Global, args: &Nodes) -> Result<ExitCode, Failu
             let reply = client.list(request).await?;
             print_list(&reply.items, TableOptions::of(args.output.output))?;
             Ok(ExitCode::SUCCESS)
-        }
-    }
-}
-
-/// Prints what was done to each node, or the changed nodes themselves in JSON and YAML.
-fn print_changes(changes: &[(api::Object, String)], format: Format) -> Result<(), Failure> {
-    match (format, changes) {
-        (Format::Table | Format::Wide, _) => {
-            for (node, action) in changes {
-                let name = node.r#ref.as_ref().map_or("", |reference| &reference.name);
-                line(format!("node/{name} {action}"));
-            }
-            Ok(())
-        }
-        (_, [(only, _)]) => print_one(only, format),
-        _ => {
-            let nodes: Vec<api::Object> = changes.iter().map(|(node, _)| node.clone()).collect();
-            print_list(&nodes, TableOptions::of(format))
         }
     }
 }

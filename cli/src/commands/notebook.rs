@@ -1,5 +1,6 @@
 //! `muster notebook`
 
+pub(crate) mod args;
 mod open;
 
 use std::process::ExitCode;
@@ -11,10 +12,11 @@ use muster_model::ErrorCode;
 use muster_model::annotations::IDLE_TIMEOUT;
 use serde_json::Value;
 
-use super::delete::{self, DeleteOptions};
-use super::objects::{self, parse, report};
-use super::submit::ApplyOptions;
-use crate::args::{CreateNotebook, Format, Global, Notebook, NotebookCommand, OpenNotebook};
+use self::args::{CreateNotebook, Notebook, NotebookCommand, OpenNotebook};
+use crate::args::{Format, Global};
+use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::objects::{self, parse, report};
+use crate::cluster::submit::ApplyOptions;
 use crate::connect::{connect, connect_or_start};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::output::{Spinner, TableOptions, line, print_list, print_message, print_value};
@@ -56,7 +58,7 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
         NotebookCommand::Delete(args) => {
             let deleted = notebooks.get(&args.name).await?;
             let target = Target { kind: NOTEBOOKS.into(), name: args.name.clone() };
-            delete::delete(
+            deletion::delete(
                 &notebooks.client,
                 notebooks.namespace(),
                 &target,

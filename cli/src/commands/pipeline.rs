@@ -1,7 +1,9 @@
 //! `muster pipeline`
 
+pub(crate) mod args;
 mod artifacts;
 mod compile;
+mod fetch;
 mod follow;
 mod graph;
 mod list;
@@ -9,28 +11,24 @@ mod logs;
 mod mlflow;
 mod names;
 mod schedule;
-mod start;
-mod summary;
+pub(crate) mod start;
+pub(crate) mod summary;
 
 use std::process::ExitCode;
 
-use muster_client::{Client, api};
+use muster_client::Client;
 use muster_model::ErrorCode;
 use serde_json::Value;
 
-use super::edit::edit_in_any_phase;
-use super::get;
-use crate::args::{Get, Global, PipelineCommand, PipelineRun};
+use self::args::{PipelineCommand, PipelineRun};
+use self::fetch::{KIND, progress};
+use super::get::{self, Get};
+use crate::args::Global;
+use crate::cluster::edit::edit_in_any_phase;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::line;
 use crate::target::Target;
-
-pub(super) use start::{is_pipeline, run_file};
-pub(super) use summary::describe;
-
-/// The API's name for pipeline runs.
-const KIND: &str = "pipelineruns.muster.dev";
 
 pub(super) async fn run(
     global: &Global,
@@ -60,24 +58,6 @@ pub(super) async fn run(
         PipelineCommand::Lineage(args) => artifacts::lineage(global, &args).await,
         PipelineCommand::Mlflow(args) => mlflow::start(global, &args).await,
     }
-}
-
-/// Fetches the current progress of a run.
-async fn progress(
-    client: &Client,
-    global: &Global,
-    run: &str,
-) -> Result<api::PipelineRunProgress, Failure> {
-    let mut progress = client.follow_pipeline_run(&global.namespace, run, true).await?;
-    Ok(progress.next().await?.unwrap_or_default())
-}
-
-/// Fetches the object of a run.
-async fn fetch_run(client: &Client, global: &Global, run: &str) -> Result<Value, Failure> {
-    let namespace = global.namespace.clone();
-    let name = run.to_owned();
-    let object = client.get(api::GetRequest { kind: KIND.into(), namespace, name }).await?;
-    Ok(serde_json::from_slice(&object.json).unwrap_or_default())
 }
 
 /// Changes the specification of a run.

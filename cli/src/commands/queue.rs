@@ -1,60 +1,38 @@
 //! `muster queue`
 
+pub(crate) mod args;
 mod create;
 mod list;
 mod replay;
+mod report;
+mod resources;
 
 use std::process::ExitCode;
 
-use muster_client::{Client, api};
+use muster_client::api;
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow};
-use serde_json::{Value, json};
 
-use super::delete::{DeleteOptions, delete};
-use crate::args::{Format, Global, Queue, QueueCommand};
+use self::args::{Queue, QueueCommand};
+use self::report::{print_results, result};
+use self::resources::{metadata, objects, refuse_queue_of_team};
+use crate::args::{Format, Global};
+use crate::cluster::deletion::{DeleteOptions, delete};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{line, print_message, print_value};
+use crate::output::print_message;
+use crate::runtime;
 use crate::target::Target;
 
 pub(super) fn run(global: &Global, args: &Queue) -> Result<ExitCode, Failure> {
     match &args.command {
-        None | Some(QueueCommand::List) => super::client(list::run(global, args.output)),
+        None | Some(QueueCommand::List) => runtime::client(list::run(global, args.output)),
         Some(QueueCommand::Create(queue)) => {
             let namespace = if args.has_namespace { &global.namespace } else { &queue.name };
-            super::client(create::run(global, queue, namespace, args.output))
+            runtime::client(create::run(global, queue, namespace, args.output))
         }
-        Some(QueueCommand::Delete { name }) => super::client(remove(global, name, args.output)),
+        Some(QueueCommand::Delete { name }) => runtime::client(remove(global, name, args.output)),
         Some(QueueCommand::Replay(trace)) => replay::run(trace, args.output),
     }
-}
-
-/// Lists the objects of a resource. An empty namespace means all.
-async fn objects(
-    client: &Client,
-    resource: &str,
-    namespace: &str,
-) -> Result<Vec<Value>, muster_client::Error> {
-    let kind = resource.to_owned();
-    let namespace = namespace.to_owned();
-    let reply = client.list(api::ListRequest { kind, namespace, ..Default::default() }).await?;
-    Ok(reply.items.iter().filter_map(|item| serde_json::from_slice(&item.json).ok()).collect())
-}
-
-fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
-}
-
-/// A team's controller restores its queue, and the team's jobs would have no quota meanwhile.
-fn refuse_queue_of_team(queue: &Value) -> Result<(), Failure> {
-    let mut owners = queue["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-    let Some(team) = owners.find(|owner| owner["kind"] == "Profile") else { return Ok(()) };
-    let name = metadata(queue, "name");
-    let team = team["name"].as_str().unwrap_or_default();
-    Err(Failure::usage(format!(
-        "the queue {name} belongs to the team {team}; change its GPUs with `muster team update \
-         {team}`, and its other settings with `kubectl edit clusterqueue {name}`"
-    )))
 }
 
 /// Deletes a ClusterQueue and the LocalQueues that name it.
@@ -92,30 +70,4 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
     }
 
     print_results(results, format)
-}
-
-fn result(object: &api::Ref, outcome: &str) -> Value {
-    json!({
-        "kind": object.kind,
-        "namespace": object.namespace,
-        "name": object.name,
-        "outcome": outcome,
-    })
-}
-
-fn print_results(results: Vec<Value>, format: Format) -> Result<ExitCode, Failure> {
-    if matches!(format, Format::Json | Format::Yaml) {
-        print_value(&results.into(), format)?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    for result in &results {
-        let text = |field: &str| result[field].as_str().unwrap_or_default();
-        let name = format!("{}/{}", text("kind").to_lowercase(), text("name"));
-        line(match (format, text("namespace")) {
-            (Format::Name, _) => name,
-            (_, "") => format!("{name} {}", text("outcome")),
-            (_, namespace) => format!("{name} {} in namespace {namespace}", text("outcome")),
-        });
-    }
-    Ok(ExitCode::SUCCESS)
 }

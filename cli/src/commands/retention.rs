@@ -2,15 +2,40 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use muster_client::Client;
 use muster_kinds::retention::NAME;
 use serde_json::{Value, json};
 
-use super::objects;
-use crate::args::{Format, Global, Period, Retention};
+use crate::args::duration::{Period, period};
+use crate::args::{Format, Global, Output};
+use crate::cluster::objects;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TextTable, print_message, print_rows, print_value};
+
+/// `muster retention`
+#[derive(Debug, Args)]
+pub(crate) struct Retention {
+    /// How long to keep everything after it has ended, such as 30d, or `forever`. The options
+    /// override it.
+    #[arg(value_name = "PERIOD", value_parser = period)]
+    pub(crate) all: Option<Period>,
+    /// The period for jobs, with their logs and events.
+    #[arg(long, value_name = "PERIOD", value_parser = period)]
+    pub(crate) jobs: Option<Period>,
+    /// The period for experiments, with their trials.
+    #[arg(long, value_name = "PERIOD", value_parser = period)]
+    pub(crate) experiments: Option<Period>,
+    /// The period for pipeline runs, with their steps and artifacts.
+    #[arg(long, value_name = "PERIOD", value_parser = period)]
+    pub(crate) runs: Option<Period>,
+    /// How long later runs may reuse the result of a step.
+    #[arg(long, value_name = "PERIOD", value_parser = period)]
+    pub(crate) cached_results: Option<Period>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 /// One field of the RetentionPolicy.
 struct Setting<'a> {

@@ -12,8 +12,8 @@ use muster_agent::agent::AGENT_SOCKET;
 use muster_client::api;
 use uuid::Uuid;
 
-use super::exec::exit_code;
 use crate::exit::Failure;
+use crate::program::exit_status::exit_code;
 use crate::program::{self, Input, Signals, Transport};
 
 /// The options of ssh that take a value.

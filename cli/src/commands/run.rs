@@ -1,33 +1,19 @@
 //! `muster run`: submits jobs, follows them, and exits with their result.
 
+pub(crate) mod args;
+pub(crate) mod argument_order;
 mod attachments;
-mod environment;
+mod earlier_run;
+mod existing;
 mod experiment;
-mod frozen;
-mod hints;
-mod history;
-mod limits;
-mod manifest;
+mod known_names;
 mod node_files;
-pub(super) mod nodes;
-mod program;
 mod pty;
-mod record;
 mod refusals;
 mod rerun;
 mod resume;
-mod sbatch;
-mod scheduling;
 mod script;
 mod search;
-mod selection;
-mod shell_variables;
-mod size;
-mod uv;
-mod variables;
-
-pub(super) use history::{RunHistory, StoredRun};
-pub(super) use record::Record;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -35,57 +21,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_launch::search::SearchSpec;
 use muster_model::ErrorCode;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
+use self::args::Run;
+use self::existing::{Existing, delete_ended, is_name_taken, jobs_of, replace};
 use super::cp;
-use super::delete::{self, DeleteOptions};
-use super::folder;
-use super::follow::{Ended, Follower};
-use super::interrupts::Interrupts;
-use super::pipeline;
-use super::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
-use super::training::{self, Aborted};
-use crate::args::{Format, Global, Run};
-use crate::connect::{connect_or_start, reconnect_or_restart};
+use super::pipeline::start;
+use crate::args::{Format, Global};
+use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::submit::{ApplyOptions, check_all, code_of, refused, show_warnings, submit};
+use crate::cluster::{folder, nodes};
+use crate::connect::Reconnect;
 use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
 use crate::files::{self, Manifest};
+use crate::interrupts::Interrupts;
+use crate::jobs::follow::{Ended, Follower};
+use crate::jobs::training::{self, Aborted};
 use crate::output::{StatusBar, line, print_message, print_value, stderr_is_terminal};
-use crate::target::{Target, is_job};
-
-/// Reconnects to the coordinator. Restarts it if it is the one on this machine.
-#[derive(Debug, Clone)]
-pub(super) struct Reconnect {
-    global: Global,
-}
-
-impl Reconnect {
-    pub(super) fn new(global: &Global) -> Self {
-        Self { global: global.clone() }
-    }
-
-    /// Connects to the coordinator.
-    pub(super) async fn client(&self) -> Result<Client, Failure> {
-        self.connect_with(connect_or_start).await
-    }
-
-    /// Connects after the connection broke.
-    pub(super) async fn reconnect(&self) -> Result<Client, Failure> {
-        self.connect_with(reconnect_or_restart).await
-    }
-
-    async fn connect_with(
-        &self,
-        connect: fn(&Global) -> Result<Client, Failure>,
-    ) -> Result<Client, Failure> {
-        let global = self.global.clone();
-        let connected = tokio::task::spawn_blocking(move || connect(&global)).await;
-        connected.unwrap_or_else(|error| {
-            Err(Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))
-        })
-    }
-}
+use crate::runs::history::RunHistory;
+use crate::target::Target;
 
 pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure> {
     let manifests = args.manifests()?;
@@ -103,7 +60,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         return run_files(global, args, &manifests).await;
     }
 
-    let search = search::SearchSpec::read(&args.program.search)?;
+    let search = SearchSpec::read(&args.program.search)?;
     if args.program.dry_run {
         script::print(global, args, search.as_ref()).await?;
         return Ok(ExitCode::SUCCESS);
@@ -113,7 +70,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
     let client = reconnect.client().await?;
     let (cluster_nodes, known) = tokio::join!(
         nodes::of(&client),
-        scheduling::KnownNames::look_up(&client, &global.namespace, &args.program)
+        known_names::look_up(&client, &global.namespace, &args.program)
     );
     let cluster_nodes = cluster_nodes?;
 
@@ -125,7 +82,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         }
     };
     if let Some(search) = search {
-        return Box::pin(search.run(&client, global, args, &training)).await;
+        return Box::pin(search::run(&search, &client, global, args, &training)).await;
     }
 
     let name = args.program.name.as_deref();
@@ -137,12 +94,12 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         let attachments = training.attachments.clone();
         let Some(run) = &args.resume else {
             let job = rerun::create(&client, global, training, name).await?;
-            attachments.create_or_delete_job(&client, &job).await?;
+            attachments::create_or_delete_job(&attachments, &client, &job).await?;
             return Ok(vec![job]);
         };
         let jobs = resume::program(&client, global, training, run.as_deref().or(name)).await?;
         for job in &jobs {
-            attachments.create(&client, job).await?;
+            attachments::create(&attachments, &client, job).await?;
         }
         Ok(jobs)
     };
@@ -163,9 +120,9 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
     let client = reconnect.client().await?;
     if let [manifest] = &manifests[..]
         && args.resume.is_none()
-        && pipeline::is_pipeline(manifest)
+        && start::is_pipeline(manifest)
     {
-        return pipeline::run_file(&client, global, manifest, args.detach, args.output).await;
+        return start::run_file(&client, global, manifest, args.detach, args.output).await;
     }
 
     check_all(&client, &global.namespace, &manifests).await?;
@@ -266,7 +223,8 @@ async fn submit_and_follow(
                 print_message(format!("warning: `muster get` will not show this run: {failure}"));
             }
             let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-            match delete::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
+            match deletion::delete(client, &job.namespace, &target, DeleteOptions::default()).await
+            {
                 Err(error) if !error.is_not_found() => return Err(error.into()),
                 _ => {}
             }
@@ -322,81 +280,6 @@ async fn create(
 
 /// How long to wait, after the second interrupt, for the suspend request of the first one.
 const SUSPEND_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Returns the jobs among the applied objects.
-fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
-    let references = applied.into_iter().filter_map(|applied| applied.r#ref);
-    references.filter(|reference| is_job(&reference.kind)).collect()
-}
-
-/// Whether a job of that name exists, or is being deleted.
-fn is_name_taken(code: &str) -> bool {
-    matches!(ErrorCode::parse(code), Some(ErrorCode::ALREADY_EXISTS | ErrorCode::BEING_DELETED))
-}
-
-/// The state of an existing job whose name a new job needs.
-enum Existing {
-    Gone,
-    Suspended,
-    Active,
-}
-
-/// Fetches the job that holds a name, or returns `None` if it is gone. If the job is being deleted,
-/// waits until it is gone.
-async fn fetch_existing(client: &Client, job: &api::Ref) -> Result<Option<api::Object>, Failure> {
-    let request = api::GetRequest {
-        kind: job.kind.clone(),
-        namespace: job.namespace.clone(),
-        name: job.name.clone(),
-    };
-    let object = match client.get(request).await {
-        Ok(object) => object,
-        Err(error) if error.is_not_found() => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    if object.summary.as_ref().is_some_and(|summary| summary.deleting) {
-        delete::wait_until_gone(client, job).await?;
-        return Ok(None);
-    }
-    Ok(Some(object))
-}
-
-/// Deletes a job if it has ended.
-async fn delete_ended(
-    client: &Client,
-    global: &Global,
-    job: &api::Ref,
-) -> Result<Existing, Failure> {
-    let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
-    let phase = object.summary.unwrap_or_default().phase;
-    match &*phase {
-        "Succeeded" | "Failed" => {
-            node_files::save(client, global, job).await?;
-            replace(client, job, &phase.to_lowercase()).await
-        }
-        "Suspended" => Ok(Existing::Suspended),
-        _ => Ok(Existing::Active),
-    }
-}
-
-async fn replace(client: &Client, job: &api::Ref, phase: &str) -> Result<Existing, Failure> {
-    print_message(format!("replacing {} from an earlier run ({phase})", job.name));
-    if let Ok(Some(checkpoint)) = training::latest_checkpoint(client, job).await {
-        print_message(format!(
-            "the earlier run had a checkpoint of step {}, whose files are kept; without --resume, \
-             this run starts from the beginning",
-            checkpoint.step
-        ));
-    }
-    let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-    match delete::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
-        // Someone else has deleted it.
-        Err(error) if error.is_not_found() => return Ok(Existing::Gone),
-        other => drop(other?),
-    }
-    delete::wait_until_gone(client, job).await?;
-    Ok(Existing::Gone)
-}
 
 /// Returns the existing jobs if they have the same manifest. Suspended jobs are resumed, or
 /// replaced if their manifest has changed. Returns `None` if one of the jobs is gone, so that it

@@ -2,13 +2,24 @@
 
 use std::process::ExitCode;
 
+use clap::Args;
 use serde_json::{Value, json};
 
-use super::edit::edit;
-use crate::args::{Format, Global, Scale};
+use crate::args::{Format, Global, NamedObject};
+use crate::cluster::edit::edit;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{line, print_value};
+
+/// `muster scale`
+#[derive(Debug, Args)]
+pub(crate) struct Scale {
+    #[command(flatten)]
+    pub(crate) job: NamedObject,
+    /// The desired number of Workers. The job grows to it when there is capacity.
+    #[arg(long, visible_alias = "nodes", value_name = "N")]
+    pub(crate) replicas: u32,
+}
 
 pub(super) async fn run(global: &Global, args: &Scale) -> Result<ExitCode, Failure> {
     let target = args.job.target()?;

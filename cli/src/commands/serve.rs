@@ -1,5 +1,6 @@
 //! `muster serve`: applies an InferenceService for a model, and says how to call it.
 
+pub(crate) mod args;
 mod curl;
 mod manifest;
 mod model;
@@ -16,14 +17,16 @@ use muster_model::routes::notebook::GATEWAY_VARIABLE;
 use muster_model::routes::route_url;
 use serde_json::{Value, json};
 
-use super::run::{Reconnect, nodes};
-use super::submit::{ApplyOptions, refused, show_warnings, submit};
-use crate::args::{Format, Global, Serve};
+use self::args::Serve;
+use self::manifest::Service;
+use self::model::Model;
+use crate::args::{Format, Global};
+use crate::cluster::nodes;
+use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::connect::Reconnect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::output::{StatusBar, line, print_message, print_value};
-use manifest::Service;
-use model::Model;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use muster_model::ErrorCode;
 use serde::Deserialize;
 
-use super::training::{decode, request};
 use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::jobs::training::{decode, request};
 use crate::output::{line, print_value};
 
 #[derive(Debug, Deserialize)]

@@ -4,15 +4,14 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_client::{Client, api};
-use muster_kinds::Resource;
-use muster_model::ErrorCode;
 use serde_json::Value;
 
-use super::edit::{edit, edit_in_any_phase};
-use super::{reopen, training};
 use crate::args::{Global, NamedObject};
+use crate::cluster::edit::edit_in_any_phase;
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::jobs::suspension::set;
+use crate::jobs::{reopen, training};
 use crate::output::{line, print_message};
 use crate::target::Target;
 
@@ -83,27 +82,4 @@ async fn resume_failed(client: &Client, job: &api::Ref, target: &Target) -> Resu
         }
     });
     Ok(true)
-}
-
-/// Sets `suspend` of an existing job, and nothing else. Returns whether it has changed.
-pub(super) async fn set(
-    client: &Client,
-    namespace: &str,
-    target: &Target,
-    suspend: bool,
-) -> Result<bool, Failure> {
-    let change = |job: &mut Value| {
-        let resource = Resource::of_manifest(job).ok();
-        let name = if suspend { "suspend" } else { "resume" };
-        match resource.and_then(|resource| resource.action(name)) {
-            Some(action) => Ok(action.apply(job, None)),
-            None if suspend => {
-                let kind = job["kind"].as_str().unwrap_or_default();
-                let message = format!("{kind} {} cannot be suspended; only jobs can", target.name);
-                Err(Failure::refused(ErrorCode::IMMUTABLE_FIELD, message))
-            }
-            None => Ok(false),
-        }
-    };
-    edit(client, namespace, target, change).await
 }

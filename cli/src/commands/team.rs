@@ -1,5 +1,6 @@
 //! `muster team`
 
+pub(crate) mod args;
 mod members;
 
 use std::process::ExitCode;
@@ -10,10 +11,11 @@ use muster_controllers::TEAM_GPUS;
 use muster_model::{AccessRole, ErrorCode};
 use serde_json::{Value, json};
 
-use super::delete::{self, DeleteOptions, wait_until_gone};
-use super::objects::{self, find, parse, report, request};
-use super::submit::ApplyOptions;
-use crate::args::{Format, Global, Team, TeamCommand};
+use self::args::{Team, TeamCommand};
+use crate::args::{Format, Global};
+use crate::cluster::deletion::{self, DeleteOptions, wait_until_gone};
+use crate::cluster::objects::{self, find, parse, report, request};
+use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TableOptions, TextTable, line, print_list, print_message, print_rows};
@@ -127,7 +129,7 @@ fn cell(value: &Value) -> String {
 async fn remove(client: &Client, team: &str) -> Result<(), Failure> {
     let namespace = find(client, "namespaces", team).await?.unwrap_or_default();
     let target = Target { kind: PROFILES.into(), name: team.to_owned() };
-    let profile = delete::delete(client, "", &target, DeleteOptions::default()).await?;
+    let profile = deletion::delete(client, "", &target, DeleteOptions::default()).await?;
     let metadata = &namespace["metadata"];
     if metadata["ownerReferences"][0]["uid"] == profile.uid.as_str() {
         let kind = "Namespace".into();

@@ -3,16 +3,73 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use muster_client::api;
 use serde_json::{Value, json};
 
-use crate::args::{Format, Global, Token, TokenCommand, TokenCreate};
+use crate::args::duration::seconds;
+use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 /// How long a join token is valid by default.
 const JOIN_TTL: Duration = Duration::from_secs(3600);
+
+/// `muster token`
+#[derive(Debug, Args)]
+pub(crate) struct Token {
+    #[command(subcommand)]
+    pub(crate) command: TokenCommand,
+}
+
+/// The subcommands of `muster token`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a token and print it. It cannot be shown again.
+    Create(TokenCreate),
+    /// List all tokens, without their secrets.
+    List(Output),
+    /// Remove tokens. Machines that have joined with them stay in the cluster; use `token revoke`
+    /// for those.
+    Remove {
+        /// The ids of the tokens, as shown by `muster token list`.
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
+    /// Revoke the certificates of an agent, a member or a user. They can get new ones with a token.
+    ///
+    /// A member is also removed, because it issues its own certificates.
+    Revoke {
+        /// agent/NODE, member/ID or user/NAME; or agent/NODE/AGENT (see the agent's log) for a
+        /// former agent of a node.
+        #[arg(value_name = "SUBJECT")]
+        subject: String,
+    },
+}
+
+/// `muster token create`
+#[derive(Debug, Args)]
+pub(crate) struct TokenCreate {
+    /// Create a join token for agents or members.
+    #[arg(long, value_parser = ["agent", "member"], required_unless_present = "user")]
+    pub(crate) role: Option<String>,
+    /// How many machines can join with the token.
+    #[arg(long, default_value_t = 1, conflicts_with = "user", value_name = "COUNT")]
+    pub(crate) uses: u32,
+    /// Create a token for this user.
+    #[arg(long, conflicts_with = "role", value_name = "NAME")]
+    pub(crate) user: Option<String>,
+    /// The user's role: viewer, editor or admin, in all namespaces or in one. Can be repeated.
+    /// Without it, the user has only the roles that teams and role bindings give.
+    #[arg(long, value_name = "ROLE[:NAMESPACE]", requires = "user", conflicts_with = "role")]
+    pub(crate) grant: Vec<String>,
+    /// How long the token is valid: 30m, 12h, 7d. [default: 1h for join tokens, forever for users]
+    #[arg(long, value_parser = seconds, value_name = "TIME")]
+    pub(crate) ttl: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 pub(super) async fn run(global: &Global, args: &Token) -> Result<ExitCode, Failure> {
     match &args.command {

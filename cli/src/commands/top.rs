@@ -8,14 +8,15 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use muster_client::Client;
 
 use self::screen::Screen;
 use self::snapshot::Snapshot;
-use super::interrupts::Interrupts;
-use crate::args::{Format, Global, Top};
+use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::interrupts::Interrupts;
 use crate::output::{line, print_value, stderr_is_terminal};
 use crate::program;
 
@@ -23,6 +24,16 @@ use crate::program;
 const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between two snapshots.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// `muster top`
+#[derive(Debug, Args)]
+pub(crate) struct Top {
+    /// Show jobs in all namespaces.
+    #[arg(long, short = 'A')]
+    pub(crate) all_namespaces: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 pub(super) async fn run(global: &Global, args: &Top) -> Result<ExitCode, Failure> {
     let client = connect(global)?;

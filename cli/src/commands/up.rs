@@ -4,22 +4,40 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::Args;
 use muster_agent::agent::{Access, Agent, take_over_node};
 use muster_coordinator::Coordinator;
 use muster_model::ErrorCode;
-use muster_service::{Readiness, Signals, Stopped, Supervisor};
-use tracing::{error, info};
+use muster_service::{Readiness, Signals, Supervisor};
 
-use super::coordinator::{config, endpoint, start_failure, start_logging};
-use super::node_options::{Membership, agent_config};
-use crate::args::{Global, Up};
+use crate::args::Global;
+use crate::args::duration::seconds;
 use crate::connect::data_dir;
 use crate::daemon::{self, Endpoint, Locked};
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::startup::coordinator::endpoint;
+use crate::startup::coordinator::{Listeners, config, start_failure};
+use crate::startup::node_options::{Membership, Node, agent_config};
+use crate::startup::supervision::{run_daemon, start_logging, supervise_until};
 
-/// How long a graceful shutdown may take.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// `muster up`
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Up {
+    /// Run in the background; return once everything is ready.
+    #[arg(long, short)]
+    pub(crate) detach: bool,
+    /// Stop after this time without requests and running jobs.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub(crate) exit_when_idle: Option<Duration>,
+    /// Set when another muster process starts this one and waits for a message on standard output.
+    #[arg(long, hide = true)]
+    pub(crate) background: bool,
+    #[command(flatten)]
+    pub(crate) listeners: Listeners,
+    #[command(flatten)]
+    pub(crate) node: Node,
+}
 
 pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
     let data = data_dir(global)?;
@@ -84,8 +102,8 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
 
         let agent = Agent::open(agent_config, supervisor.tasks().clone())
             .await
-            .map_err(|error| super::agent::start_failure(&error))?;
-        supervisor.tasks().spawn(super::agent::AGENT_TASK, async move {
+            .map_err(|error| crate::startup::agent::start_failure(&error))?;
+        supervisor.tasks().spawn(crate::startup::agent::AGENT_TASK, async move {
             agent.run().await.map(|never| match never {})
         });
         endpoint.publish(&data)?;
@@ -150,69 +168,4 @@ fn detach(global: &Global, args: &Up, data: &std::path::Path) -> Result<ExitCode
     let endpoint = daemon::background(global, data, &up_arguments())?;
     announce(&endpoint, data, "`muster down` to stop");
     Ok(ExitCode::SUCCESS)
-}
-
-/// Runs a daemon, with the highest possible limit of open files. Two workers, so that one blocked
-/// task does not delay all others.
-pub(super) fn run_daemon<T>(
-    daemon: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    muster_service::raise_open_files();
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.on_thread_park(crate::allocator::release_unused_memory);
-    let runtime = builder.worker_threads(2).enable_all().build()?;
-    let result = runtime.block_on(daemon);
-    // Do not wait for blocking tasks; they end with the process.
-    runtime.shutdown_background();
-    result
-}
-
-/// Runs until there is a signal or an essential task fails, then shuts down gracefully. A second
-/// signal stops it at once.
-pub(super) async fn supervise(
-    supervisor: Supervisor,
-    signals: Signals,
-    idle: impl Future<Output = ()>,
-) -> Result<ExitCode, Failure> {
-    supervise_until(supervisor, signals, idle, || ()).await
-}
-
-/// Like [`supervise`], but calls `stopping` before it shuts down.
-pub(super) async fn supervise_until(
-    mut supervisor: Supervisor,
-    mut signals: Signals,
-    idle: impl Future<Output = ()>,
-    stopping: impl FnOnce(),
-) -> Result<ExitCode, Failure> {
-    let stopped = tokio::select! {
-        () = idle => {
-            info!("stopping: idle");
-            Stopped::Requested
-        }
-        signal = signals.next() => {
-            info!(signal, "stopping");
-            Stopped::Requested
-        }
-        failed = supervisor.failed() => failed,
-    };
-
-    stopping();
-    tokio::select! {
-        _ = supervisor.stop(SHUTDOWN_TIMEOUT) => {}
-        signal = signals.next() => {
-            info!(signal, "stopping at once");
-            return Ok(ExitCode::FAILURE);
-        }
-    }
-
-    match stopped {
-        Stopped::Requested => Ok(ExitCode::SUCCESS),
-        Stopped::TaskEnded { .. } => {
-            error!("{stopped}");
-            Err(Failure::unreachable(
-                ErrorCode::DAEMON_STOPPED,
-                format!("the daemon has stopped: {stopped}"),
-            ))
-        }
-    }
 }

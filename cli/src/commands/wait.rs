@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::Args;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
 use muster_kinds::Resource;
@@ -10,12 +11,28 @@ use muster_kinds::serving::SERVICES;
 use muster_model::ErrorCode;
 use serde_json::Value;
 
-use super::{inference, serve};
-use crate::args::{Global, Wait};
+use super::serve;
+use crate::args::Global;
+use crate::args::duration::seconds;
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
+use crate::inference;
 use crate::output::{Spinner, elapsed, line};
 use crate::target::Target;
+
+/// `muster wait`
+#[derive(Debug, Args)]
+pub(crate) struct Wait {
+    /// NAME..., TYPE/NAME... or TYPE NAME...; the default type is a job.
+    #[arg(value_name = "JOB", required = true)]
+    pub(crate) jobs: Vec<String>,
+    /// condition=NAME[=VALUE], phase=PHASE or delete.
+    #[arg(long = "for", value_name = "WHAT", default_value = "condition=Succeeded")]
+    pub(crate) what: String,
+    /// How long to wait.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "600")]
+    pub(crate) timeout: Duration,
+}
 
 /// The state to wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{ExitCode, Stdio};
 
+use clap::Args;
 use muster_client::{Client, api};
 use muster_service::Signals;
 use muster_web::{BrowserGuard, WebProxy};
@@ -11,7 +12,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-use crate::args::{Format, Global, Web};
+use crate::args::{Format, Global, Output};
 use crate::connect::{connect_or_start, data_dir};
 use crate::daemon::{Endpoint, make_private};
 use crate::exit::Failure;
@@ -21,6 +22,23 @@ use crate::target::Target;
 
 /// A fixed port keeps bookmarks and browser sessions valid.
 const DEFAULT_PROXY_PORT: u16 = 7452;
+
+/// `muster web`
+#[derive(Debug, Args)]
+pub(crate) struct Web {
+    /// Open the page of this job, or of experiment/NAME or pipelinerun/NAME.
+    #[arg(value_name = "JOB")]
+    pub(crate) job: Option<String>,
+    /// Only print the link.
+    #[arg(long)]
+    pub(crate) no_open: bool,
+    /// Serve the page on this port of 127.0.0.1 until Ctrl-C. For a coordinator on another machine
+    /// the default is 7452, or any free port if that is taken.
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
 
 pub(super) async fn run(global: &Global, args: &Web) -> Result<ExitCode, Failure> {
     let client = connect_or_start(global)?;

@@ -2,7 +2,7 @@
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::stderr_is_terminal;
+use super::streams::{self, stderr_is_terminal};
 
 /// A block of lines that is redrawn in place. The last content stays on the screen after drop.
 #[derive(Debug)]
@@ -36,8 +36,8 @@ impl LiveView {
     /// Prints a message above the lines.
     pub(crate) fn print_message(&self, text: &str) {
         match &self.bar {
-            Some(bar) => bar.suspend(|| super::print_message(text)),
-            None => super::print_message(text),
+            Some(bar) => bar.suspend(|| streams::print_message(text)),
+            None => streams::print_message(text),
         }
     }
 }

@@ -4,6 +4,7 @@ use muster_client::api;
 use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
+use super::streams;
 use super::tables::{TableOptions, are_in_one_table, print_rows, table_of};
 use crate::args::Format;
 use crate::exit::Failure;
@@ -18,7 +19,7 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
     match options.format {
         Format::Table | Format::Wide => {
             if items.is_empty() {
-                super::print_message("nothing found");
+                streams::print_message("nothing found");
             }
 
             let mut tables: Vec<Vec<api::Object>> = Vec::new();
@@ -31,7 +32,7 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
 
             for (index, table) in tables.iter().enumerate() {
                 if index > 0 {
-                    super::line("");
+                    streams::line("");
                 }
                 print_rows(&table_of(table, options));
             }
@@ -40,7 +41,7 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
         }
         Format::Name => {
             for item in items {
-                super::line(name(item));
+                streams::line(name(item));
             }
             Ok(())
         }
@@ -71,7 +72,7 @@ pub(crate) fn print_value(value: &Value, format: Format) -> Result<(), Failure> 
         })?,
         _ => format!("{value:#}"),
     };
-    super::line(text.trim_end());
+    streams::line(text.trim_end());
     Ok(())
 }
 

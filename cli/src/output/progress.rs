@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{print_message, stderr_is_terminal};
+use super::streams::{print_message, stderr_is_terminal};
 
 /// How often the spinner is redrawn.
 const TICK_INTERVAL: Duration = Duration::from_millis(120);

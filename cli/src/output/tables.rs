@@ -8,6 +8,7 @@ use muster_model::annotations::CONTAINERS;
 use serde_json::Value;
 
 use super::age::age;
+use super::streams;
 use crate::args::Format;
 use crate::target::is_job;
 
@@ -39,7 +40,7 @@ pub(crate) fn print_rows(rows: &TextTable) {
 /// Prints part of a table with columns at least as wide as `widths`, and updates `widths` for the
 /// next part. The header is printed if `widths` is empty.
 pub(crate) fn print_table(rows: &TextTable, widths: &mut Vec<u16>) {
-    lines(rows, widths).iter().for_each(super::line);
+    lines(rows, widths).iter().for_each(streams::line);
 }
 
 /// Formats a complete table as lines.

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use muster_agent::frame::{Frames, encode};
 use muster_agent::machine::socket;
-use muster_client::api as wire;
 use muster_client::api::exec_output::Body as Output;
-use muster_client::{Client, ExecStream};
+use muster_client::{Client, ExecStream, api as wire};
 use muster_model::ErrorCode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;

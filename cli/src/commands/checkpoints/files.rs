@@ -8,8 +8,8 @@ use muster_model::copies::Committed;
 use muster_model::{CheckpointId, ErrorCode, Shards};
 use serde::Deserialize;
 
-use crate::commands::training::Checkpoint;
 use crate::exit::Failure;
+use crate::jobs::training::Checkpoint;
 
 /// An entry of a manifest.
 #[derive(Debug, Deserialize)]

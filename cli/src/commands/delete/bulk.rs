@@ -9,8 +9,9 @@ use muster_kinds::{Resource, Source};
 use muster_model::{ErrorCode, Millis};
 use tokio::task::JoinSet;
 
-use super::{DeleteOptions, wait_until_gone};
-use crate::args::{Delete, Global};
+use super::args::Delete;
+use crate::args::Global;
+use crate::cluster::deletion::{DeleteOptions, wait_until_gone};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{Spinner, line, print_message};

@@ -59,7 +59,7 @@ fn print_best_trials(results: &Results) {
 }
 
 /// Draws values as a line of bars, scaled between the smallest and the largest.
-pub(super) fn sparkline(values: &[f64]) -> String {
+pub(crate) fn sparkline(values: &[f64]) -> String {
     let min = values.iter().copied().fold(f64::INFINITY, f64::min);
     let max = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     let height = |value: f64| {

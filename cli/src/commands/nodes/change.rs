@@ -7,11 +7,11 @@ use std::str::FromStr;
 use muster_client::{Client, api};
 use muster_model::{LabelChange, TaintChange};
 
-use super::print_changes;
-use crate::args::{Format, Global, NodeChanges, NodeNames};
+use super::args::{NodeChanges, NodeNames};
+use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::print_message;
+use crate::output::{TableOptions, line, print_list, print_message, print_one};
 
 pub(super) async fn cordon(
     client: &Client,
@@ -132,6 +132,27 @@ where
         }
     }
     if problems.is_empty() { Ok(changes) } else { Err(Failure::usage(problems.join("\n  "))) }
+}
+
+/// Prints what was done to each node, or the changed nodes themselves in JSON and YAML.
+pub(super) fn print_changes(
+    changes: &[(api::Object, String)],
+    format: Format,
+) -> Result<(), Failure> {
+    match (format, changes) {
+        (Format::Table | Format::Wide, _) => {
+            for (node, action) in changes {
+                let name = node.r#ref.as_ref().map_or("", |reference| &reference.name);
+                line(format!("node/{name} {action}"));
+            }
+            Ok(())
+        }
+        (_, [(only, _)]) => print_one(only, format),
+        _ => {
+            let nodes: Vec<api::Object> = changes.iter().map(|(node, _)| node.clone()).collect();
+            print_list(&nodes, TableOptions::of(format))
+        }
+    }
 }
 
 #[cfg(test)]

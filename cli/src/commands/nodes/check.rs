@@ -6,7 +6,8 @@ use muster_client::{Client, api};
 use muster_model::{ErrorCode, Millis};
 use serde_json::json;
 
-use crate::args::{CheckNodes, Format};
+use super::args::CheckNodes;
+use crate::args::Format;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::output::{Spinner, line, print_message, print_value};
 

@@ -12,9 +12,8 @@ use std::time::Duration;
 use muster_client::{Client, api};
 use muster_model::ErrorCode;
 
-use super::change::cordon_all;
-use super::print_changes;
-use crate::args::Drain;
+use super::args::Drain;
+use super::change::{cordon_all, print_changes};
 use crate::exit::{EXIT_TIMED_OUT, Failure};
 use crate::output::{StatusBar, elapsed};
 

@@ -6,7 +6,8 @@ use muster_model::ErrorCode;
 use muster_service::Signals;
 use tonic::{Code, Status};
 
-use crate::args::{Global, OpenNotebook};
+use super::args::OpenNotebook;
+use crate::args::Global;
 use crate::commands::web::show_link;
 use crate::connect::data_dir;
 use crate::daemon::Endpoint;

@@ -6,8 +6,9 @@ use muster_client::api;
 use muster_pipelines::{Artifact, ArtifactHistory, Lineage, TaskArtifacts};
 use serde_json::{Value, json};
 
-use super::progress;
-use crate::args::{Format, Global, PipelineArtifacts};
+use super::args::PipelineArtifacts;
+use super::fetch::progress;
+use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};

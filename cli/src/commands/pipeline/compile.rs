@@ -10,10 +10,10 @@ use muster_environments::{
 use muster_model::ErrorCode;
 
 use crate::args::Global;
-use crate::commands::node_options::environments_root;
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::output::Spinner;
+use crate::startup::node_options::environments_root;
 
 const SCRIPT: &str = include_str!("../../../../python/scripts/compile_pipeline.py");
 /// The exit code of the script if its Python lacks the SDK.

@@ -6,8 +6,9 @@ use muster_client::{Client, api};
 use muster_kinds::pipelines::state;
 use serde_json::Value;
 
-use super::{KIND, get};
-use crate::args::{Format, Get, Global};
+use super::fetch::KIND;
+use crate::args::{Format, Global};
+use crate::commands::get::{self, Get};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{TableOptions, print_message, print_rows, table_of};

@@ -6,11 +6,13 @@ use std::process::ExitCode;
 use muster_client::{Client, api};
 use tokio::task::JoinSet;
 
-use super::{follow, progress};
-use crate::args::{Global, PipelineLogs};
-use crate::commands::logs::{self, Printed};
+use super::args::PipelineLogs;
+use super::fetch::progress;
+use super::follow;
+use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::jobs::log_stream::{self, Printed};
 use crate::output::{LogFormatter, line, print_message};
 
 /// One attempt of a step.
@@ -79,7 +81,7 @@ pub(super) async fn run(global: &Global, args: &PipelineLogs) -> Result<ExitCode
             line(format!("==> {} <==", attempt.title()));
         }
         let formatter = LogFormatter::new(args.timestamps, None);
-        match logs::print(&client, attempt.request(global, args), formatter).await? {
+        match log_stream::print(&client, attempt.request(global, args), formatter).await? {
             Printed::Interrupted => return Ok(ExitCode::SUCCESS),
             Printed::Nothing => print_message("no output"),
             Printed::All => {}
@@ -164,7 +166,7 @@ async fn follow_all(client: &Client, global: &Global, args: &PipelineLogs) -> Re
             let client = client.clone();
             let request = attempt.request(global, args);
             let formatter = LogFormatter::new(args.timestamps, Some(attempt.title()));
-            let reader = async move { logs::print(&client, request, formatter).await };
+            let reader = async move { log_stream::print(&client, request, formatter).await };
             if attempt.is_last() && attempt.task.state == "RUNNING" {
                 readers.spawn(reader);
             } else if reader.await? == Printed::Interrupted {

@@ -11,8 +11,9 @@ use muster_model::annotations::PACKAGES;
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::args::{Global, Mlflow};
-use crate::commands::submit::{ApplyOptions, refused, submit};
+use super::args::Mlflow;
+use crate::args::Global;
+use crate::cluster::submit::{ApplyOptions, refused, submit};
 use crate::commands::wait;
 use crate::connect::{connect_or_start, data_dir};
 use crate::exit::Failure;

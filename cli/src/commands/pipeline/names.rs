@@ -3,8 +3,9 @@
 use muster_client::{Client, api};
 use serde::Deserialize;
 
-use super::KIND;
-use crate::args::{Global, PipelineCommand};
+use super::args::PipelineCommand;
+use super::fetch::KIND;
+use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::print_message;

@@ -7,9 +7,10 @@ use muster_kinds::pipelines::RECURRING;
 use muster_pipelines::Schedule;
 use serde_json::json;
 
+use super::args::SchedulePipeline;
 use super::start::{self, Prepared};
-use crate::args::{Global, SchedulePipeline};
-use crate::commands::submit::ApplyOptions;
+use crate::args::Global;
+use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
 use crate::output::{print_message, print_one};
 

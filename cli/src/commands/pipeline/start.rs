@@ -10,17 +10,18 @@ use muster_model::ErrorCode;
 use muster_pipelines::{Pipeline, Problem, read_value};
 use serde_json::{Map, Value, json};
 
+use super::args::{PipelineFile, RunPipeline};
 use super::compile::compile;
 use super::follow;
-use crate::args::{Format, Global, PipelineFile, RunPipeline};
-use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::args::{Format, Global};
+use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::connect_or_start;
 use crate::exit::Failure;
 use crate::files::{self, Manifest};
 use crate::output::line;
 
 /// Whether a manifest is a compiled pipeline.
-pub(in crate::commands) fn is_pipeline(manifest: &Manifest) -> bool {
+pub(crate) fn is_pipeline(manifest: &Manifest) -> bool {
     let documents = parse_documents(&manifest.bytes).unwrap_or_default();
     documents.iter().any(|document| Package::is_pipeline(&document.value))
 }
@@ -32,14 +33,14 @@ pub(super) async fn run(global: &Global, args: &RunPipeline) -> Result<ExitCode,
 }
 
 /// Connects to the coordinator, and starts one on this machine if there is none.
-pub(super) async fn connect(global: &Global) -> Result<Client, Failure> {
+pub(crate) async fn connect(global: &Global) -> Result<Client, Failure> {
     let global = global.clone();
     let connected = tokio::task::spawn_blocking(move || connect_or_start(&global)).await;
     connected.map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))?
 }
 
 /// Returns the compiled pipeline, after compiling or unpacking its file if necessary.
-pub(super) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifest, Failure> {
+pub(crate) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifest, Failure> {
     let name = args.file.display().to_string();
     if args.file.extension().is_some_and(|extension| extension == "py") {
         let global = global.clone();
@@ -64,7 +65,7 @@ pub(super) async fn read(global: &Global, args: &PipelineFile) -> Result<Manifes
 }
 
 /// Runs a pipeline that was passed to `muster run`.
-pub(in crate::commands) async fn run_file(
+pub(crate) async fn run_file(
     client: &Client,
     global: &Global,
     manifest: &Manifest,
@@ -76,13 +77,13 @@ pub(in crate::commands) async fn run_file(
 }
 
 /// What runs and schedules of a pipeline have in common.
-pub(super) struct Prepared {
+pub(crate) struct Prepared {
     /// The name of the pipeline, as the name of an object.
-    pub(super) name: String,
-    pub(super) spec: Value,
+    pub(crate) name: String,
+    pub(crate) spec: Value,
 }
 
-pub(super) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepared, Failure> {
+pub(crate) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepared, Failure> {
     let invalid = |reason: String| {
         Failure::refused(ErrorCode::UNREADABLE_MANIFEST, format!("{}: {reason}", manifest.name))
     };
@@ -111,7 +112,7 @@ pub(super) fn prepare(manifest: &Manifest, args: &PipelineFile) -> Result<Prepar
 }
 
 /// Applies the object that was made from a pipeline's file, and prints its warnings.
-pub(super) async fn apply(
+pub(crate) async fn apply(
     client: &Client,
     global: &Global,
     file: &Manifest,

@@ -11,13 +11,14 @@ use muster_pipelines::Pipeline;
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
 
+use super::args::ComparePipelineRuns;
 use super::artifacts::lineage_of;
-use super::{fetch_run, graph, progress};
-use crate::args::{ComparePipelineRuns, Format, Global};
-use crate::commands::describe::print_field;
+use super::fetch::{fetch_run, progress};
+use super::graph;
+use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::output::{TextTable, elapsed, line, print_table, print_value};
+use crate::output::{TextTable, elapsed, line, print_field, print_table, print_value};
 
 /// How much of a value a table shows without `-o wide`.
 const MAX_VALUE_CHARS: usize = 40;
@@ -89,7 +90,7 @@ fn print_aligned(rows: Vec<Vec<String>>) {
 }
 
 /// Prints the part of `muster describe` that is particular to a pipeline run.
-pub(in crate::commands) async fn describe(
+pub(crate) async fn describe(
     client: &Client,
     global: &Global,
     object: &Value,
@@ -115,7 +116,7 @@ pub(in crate::commands) async fn describe(
     Ok(())
 }
 
-pub(super) async fn compare(
+pub(crate) async fn compare(
     global: &Global,
     args: &ComparePipelineRuns,
 ) -> Result<ExitCode, Failure> {

@@ -12,9 +12,11 @@ use muster_model::queues::{DEFAULT_QUEUE, Quota};
 use muster_model::{Namespace, ResourceName};
 use serde_json::json;
 
-use super::{metadata, objects, print_results, refuse_queue_of_team, result};
-use crate::args::{CreateQueue, Format, Global};
-use crate::commands::submit::{ApplyOptions, outcome_word, refused, show_warnings, submit};
+use super::args::CreateQueue;
+use super::report::{print_results, result};
+use super::resources::{metadata, objects, refuse_queue_of_team};
+use crate::args::{Format, Global};
+use crate::cluster::submit::{ApplyOptions, outcome_word, refused, show_warnings, submit};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;

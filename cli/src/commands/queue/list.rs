@@ -7,7 +7,7 @@ use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow, ResourceRow};
 use muster_model::ErrorCode;
 use serde_json::json;
 
-use super::objects;
+use super::resources::objects;
 use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;

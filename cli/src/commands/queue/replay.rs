@@ -13,7 +13,8 @@ use muster_model::{ErrorCode, Millis, Namespace};
 use muster_scheduler::replay::{Report, Setup, TraceJob, Waits, read_trace, replay};
 use serde_json::{Value, json};
 
-use crate::args::{Format, ReplayTrace};
+use super::args::ReplayTrace;
+use crate::args::Format;
 use crate::exit::{EXIT_REFUSED, Failure};
 use crate::files;
 use crate::output::{

@@ -1,177 +1,18 @@
-//! `--volume` and `--secret`, and the objects that they need besides the job.
+//! Creates the objects that `--volume` and `--secret` need besides the job.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path};
+use std::collections::BTreeMap;
 
 use muster_client::{Client, api};
-use muster_model::{ErrorCode, is_dns1123_subdomain};
+use muster_launch::attachments::Attachments;
+use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
-use super::variables;
-use crate::args::Program;
-use crate::commands::delete::{self, DeleteOptions};
-use crate::commands::submit::{ApplyOptions, code_of, refused, submit};
+use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::submit::{ApplyOptions, code_of, refused, submit};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
 use crate::target::Target;
-
-/// The volumes and secrets of a training.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Attachments {
-    volumes: Vec<Volume>,
-    /// Existing Secrets, whose keys become variables.
-    secrets: Vec<String>,
-    /// The variables of this shell that go into the job's own Secret. Their values are read only
-    /// when that is created.
-    pub(super) secret_variables: BTreeSet<String>,
-    /// The name of that Secret. It is unique, because the Secret of a replaced job is deleted in
-    /// the background.
-    pub(super) own_secret: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Volume {
-    source: Source,
-    target: String,
-    is_read_only: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Source {
-    NodePath(String),
-    Claim(String),
-}
-
-impl Attachments {
-    pub(super) fn read(flags: &Program, problems: &mut Vec<String>) -> Self {
-        let own_secret = format!("run-{}", uuid::Uuid::new_v4().simple());
-        let mut attachments = Self { own_secret, ..Self::default() };
-        for text in &flags.volume {
-            match Volume::parse(text) {
-                Ok(volume) if attachments.volumes.iter().any(|v| v.target == volume.target) => {
-                    problems.push(format!("--volume {text}: {} is mounted twice", volume.target));
-                }
-                Ok(volume) => attachments.volumes.push(volume),
-                Err(problem) => problems.push(format!("--volume {text}: {problem}")),
-            }
-        }
-
-        for text in &flags.secret {
-            if let Some((name, _)) = text.split_once('=') {
-                problems.push(format!(
-                    "--secret {name}=...: other users can read a command line; export {name}, and \
-                     write --secret {name}"
-                ));
-            } else if is_dns1123_subdomain(text) {
-                attachments.secrets.push(text.clone());
-            } else if variables::is_name(text) && std::env::var(text).is_ok() {
-                attachments.secret_variables.insert(text.clone());
-            } else {
-                problems.push(format!(
-                    "--secret {text}: this is neither an exported variable of this shell nor a \
-                     valid name of a Secret"
-                ));
-            }
-        }
-
-        attachments
-    }
-
-    /// Adds the volumes and secrets to the spec of a pod with one container.
-    pub(super) fn add_to(&self, pod: &mut Value) {
-        let mut volumes = Vec::new();
-        let mut mounts = Vec::new();
-        for (index, volume) in self.volumes.iter().enumerate() {
-            let name = format!("volume-{index}");
-            volumes.push(match &volume.source {
-                Source::NodePath(path) => {
-                    let kind = if Path::new(path).is_file() { "File" } else { "Directory" };
-                    json!({"name": name, "hostPath": {"path": path, "type": kind}})
-                }
-                Source::Claim(claim) => {
-                    json!({"name": name, "persistentVolumeClaim": {"claimName": claim}})
-                }
-            });
-            let is_read_only = volume.is_read_only;
-            mounts
-                .push(json!({"name": name, "mountPath": volume.target, "readOnly": is_read_only}));
-        }
-
-        if !volumes.is_empty() {
-            pod["volumes"] = volumes.into();
-            pod["containers"][0]["volumeMounts"] = mounts.into();
-        }
-
-        let own_secret =
-            if self.secret_variables.is_empty() { None } else { Some(&self.own_secret) };
-        let secrets = self.secrets.iter().chain(own_secret);
-        let sources: Vec<Value> =
-            secrets.map(|name| json!({"secretRef": {"name": name}})).collect();
-        if !sources.is_empty() {
-            pod["containers"][0]["envFrom"] = sources.into();
-        }
-    }
-
-    /// Like [`Self::create`], but deletes a new job that would otherwise wait forever.
-    pub(super) async fn create_or_delete_job(
-        &self,
-        client: &Client,
-        job: &api::Ref,
-    ) -> Result<(), Failure> {
-        let created = self.create(client, job).await;
-        if created.is_err() {
-            let target = Target { kind: job.kind.clone(), name: job.name.clone() };
-            // The first error is the one to report.
-            let _ = delete::delete(client, &job.namespace, &target, DeleteOptions::IMMEDIATE).await;
-        }
-        created
-    }
-
-    /// Creates the missing claims and the job's own Secret, for which the job waits. The job comes
-    /// first so that it owns the Secret from the start.
-    pub(super) async fn create(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
-        for volume in &self.volumes {
-            let Source::Claim(name) = &volume.source else { continue };
-            let claim = json!({
-                "apiVersion": "v1",
-                "kind": "PersistentVolumeClaim",
-                "metadata": {"name": name},
-                // Both fields are required, and have no effect.
-                "spec": {
-                    "accessModes": ["ReadWriteMany"],
-                    "resources": {"requests": {"storage": "1Gi"}},
-                },
-            });
-            if create_if_missing(client, job, "--volume", &claim).await? {
-                print_message(format!("created the claim {name}"));
-            }
-        }
-
-        if self.secret_variables.is_empty() {
-            return Ok(());
-        }
-
-        let names = self.secret_variables.iter();
-        let values: BTreeMap<&String, String> =
-            names.map(|name| (name, std::env::var(name).unwrap_or_default())).collect();
-        let owner = json!({
-            "apiVersion": "kubeflow.org/v1",
-            "kind": job.kind,
-            "name": job.name,
-            "uid": job.uid,
-        });
-
-        let secret = json!({
-            "apiVersion": "v1",
-            "kind": "Secret",
-            "metadata": {"name": self.own_secret, "ownerReferences": [owner]},
-            "stringData": values,
-        });
-
-        create_if_missing(client, job, "--secret", &secret).await.map(drop)
-    }
-}
 
 /// Creates an object in the namespace of a job. Returns whether it was missing.
 async fn create_if_missing(
@@ -191,52 +32,64 @@ async fn create_if_missing(
     }
 }
 
-impl Volume {
-    /// Parses `SOURCE[:TARGET][:ro|rw]`.
-    fn parse(text: &str) -> Result<Self, String> {
-        let mut parts: Vec<&str> = text.split(':').collect();
-        let mode = parts.pop_if(|last| matches!(*last, "ro" | "rw"));
-        let (source, target) = match parts[..] {
-            [path] if path.starts_with('/') => (path, path),
-            [source, target] => (source, target),
-            _ => return Err("write PATH:TARGET or CLAIM:TARGET, and add :ro for read-only".into()),
-        };
-        let path = Path::new(target);
-        let has_parent_step = path.components().any(|part| part == Component::ParentDir);
-        if !path.is_absolute() || path.parent().is_none() || has_parent_step {
-            return Err("the target must be an absolute path below /, such as /data".into());
-        }
-        let source = if source.starts_with('/') {
-            Source::NodePath(source.to_owned())
-        } else if source.starts_with('.') || source.contains('/') {
-            let path = std::fs::canonicalize(source).map_err(|e| format!("{source}: {e}"))?;
-            Source::NodePath(path.to_string_lossy().into_owned())
-        } else if is_dns1123_subdomain(source) {
-            Source::Claim(source.to_owned())
-        } else {
-            return Err(format!(
-                "{source:?} is not a valid name of a claim; a path begins with / or ./"
-            ));
-        };
-        Ok(Self { source, target: target.to_owned(), is_read_only: mode == Some("ro") })
+/// Like [`create`], but deletes a new job that would otherwise wait forever.
+pub(super) async fn create_or_delete_job(
+    attachments: &Attachments,
+    client: &Client,
+    job: &api::Ref,
+) -> Result<(), Failure> {
+    let created = create(attachments, client, job).await;
+    if created.is_err() {
+        let target = Target { kind: job.kind.clone(), name: job.name.clone() };
+        // The first error is the one to report.
+        let _ = deletion::delete(client, &job.namespace, &target, DeleteOptions::IMMEDIATE).await;
     }
+    created
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn volumes_are_written_as_for_docker() {
-        let volume = |source, target: &str, is_read_only| {
-            Ok(Volume { source, target: target.into(), is_read_only })
-        };
-        let path = || Source::NodePath("/mnt/a".into());
-        assert_eq!(Volume::parse("/mnt/a:/data:ro"), volume(path(), "/data", true));
-        assert_eq!(Volume::parse("/mnt/a"), volume(path(), "/mnt/a", false));
-        assert_eq!(Volume::parse("sets:/d:rw"), volume(Source::Claim("sets".into()), "/d", false));
-        for text in ["", "ro", "sets", ":/d", "/a:d", "/a:/", "/a:/b/..", "/a:/b:z", "My_Set:/d"] {
-            assert!(Volume::parse(text).is_err(), "{text}");
+/// Creates the missing claims and the job's own Secret, for which the job waits. The job comes
+/// first so that it owns the Secret from the start.
+pub(super) async fn create(
+    attachments: &Attachments,
+    client: &Client,
+    job: &api::Ref,
+) -> Result<(), Failure> {
+    for name in attachments.claims() {
+        let claim = json!({
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": name},
+            // Both fields are required, and have no effect.
+            "spec": {
+                "accessModes": ["ReadWriteMany"],
+                "resources": {"requests": {"storage": "1Gi"}},
+            },
+        });
+        if create_if_missing(client, job, "--volume", &claim).await? {
+            print_message(format!("created the claim {name}"));
         }
     }
+
+    if attachments.secret_variables.is_empty() {
+        return Ok(());
+    }
+
+    let names = attachments.secret_variables.iter();
+    let values: BTreeMap<&String, String> =
+        names.map(|name| (name, std::env::var(name).unwrap_or_default())).collect();
+    let owner = json!({
+        "apiVersion": "kubeflow.org/v1",
+        "kind": job.kind,
+        "name": job.name,
+        "uid": job.uid,
+    });
+
+    let secret = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": attachments.own_secret, "ownerReferences": [owner]},
+        "stringData": values,
+    });
+
+    create_if_missing(client, job, "--secret", &secret).await.map(drop)
 }

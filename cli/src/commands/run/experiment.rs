@@ -1,6 +1,7 @@
 //! `muster run` for experiments: follows each one until it ends, and prints its best trial.
 
-mod earlier;
+pub(crate) mod earlier;
+mod status;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -13,16 +14,19 @@ use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
+use self::earlier::Earlier;
+use self::status::{condition, has_ended, job_of};
+use super::args::Run;
 use super::node_files::{self, namespace_option};
-use crate::args::{Format, Global, Run};
+use crate::args::{Format, Global};
+use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
 use crate::commands::cp;
-use crate::commands::delete::{self, DeleteOptions};
-use crate::commands::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::output::{Spinner, line, print_message, print_value, stderr_is_terminal};
-use crate::target::{Target, is_job};
-pub(super) use earlier::Earlier;
+use crate::target::Target;
+use crate::target::is_job;
 
 /// Without a terminal, progress is printed at most this often.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -142,16 +146,6 @@ pub(super) async fn follow_all(
     Ok(exit)
 }
 
-/// Returns the job of a trial, if it still exists.
-async fn job_of(client: &Client, experiment: &api::Ref, trial: &str) -> Option<api::Ref> {
-    let request = api::GetRequest {
-        kind: String::new(),
-        namespace: experiment.namespace.clone(),
-        name: trial.to_owned(),
-    };
-    client.get(request).await.ok()?.r#ref.filter(|job| is_job(&job.kind))
-}
-
 async fn best_job(client: &Client, experiment: &api::Ref, ended: &Value) -> Option<api::Ref> {
     job_of(client, experiment, ended["status"]["currentOptimalTrial"]["bestTrialName"].as_str()?)
         .await
@@ -172,7 +166,7 @@ async fn clean_up(
     }
     if args.rm {
         let target = Target { kind: EXPERIMENTS.into(), name: experiment.name.clone() };
-        delete::delete(client, &experiment.namespace, &target, DeleteOptions::default()).await?;
+        deletion::delete(client, &experiment.namespace, &target, DeleteOptions::default()).await?;
     } else if best_job.is_some() && !args.quiet {
         let name = &experiment.name;
         let option = namespace_option(experiment);
@@ -182,23 +176,6 @@ async fn clean_up(
         ));
     }
     Ok(())
-}
-
-/// Returns the message of a condition, if the condition is true.
-fn condition(experiment: &Value, kind: &str) -> Option<String> {
-    let conditions = experiment["status"]["conditions"].as_array()?;
-    let found =
-        conditions.iter().find(|entry| entry["type"] == kind && entry["status"] == "True")?;
-    Some(found["message"].as_str().unwrap_or_default().to_owned())
-}
-
-/// Whether an experiment has ended, and is not about to resume because its budget has grown.
-fn has_ended(experiment: &Value) -> bool {
-    let mut conditions = experiment["status"]["conditions"].as_array().into_iter().flatten();
-    let resumes = conditions.any(|condition| condition["reason"] == "ExperimentMaxTrialsReached")
-        && experiment["spec"]["resumePolicy"] != "Never"
-        && experiment["spec"]["maxTrialCount"].as_u64() > experiment["status"]["trials"].as_u64();
-    !resumes && ["Succeeded", "Failed"].iter().any(|kind| condition(experiment, kind).is_some())
 }
 
 /// Shows the progress of an experiment until it ends, and returns the final object.

@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 
 use muster_agent::agent::PARENT_FOLDER;
 use muster_client::{Client, api};
+use muster_launch::shell::shell_line;
 use muster_model::ErrorCode;
 
-use super::history::RunHistory;
 use crate::args::Global;
 use crate::commands::cp::WrittenFiles;
 use crate::exit::Failure;
-use crate::output::{print_message, shell_line};
+use crate::output::print_message;
+use crate::runs::history::RunHistory;
 
 /// How much the replaced runs of one name may take in the data directory. Muster never deletes
 /// their files, so it stops replacing jobs at this limit.

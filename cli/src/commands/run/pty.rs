@@ -5,18 +5,17 @@
 use std::process::ExitCode;
 
 use muster_client::Client;
+use muster_launch::manifest::TrainingSpec;
 
-use super::manifest::TrainingSpec;
-use super::rerun;
-use crate::args::{Exec, Global};
-use crate::commands::delete::{self, DeleteOptions};
-use crate::commands::interrupts::Interrupts;
-use crate::commands::{exec, wait};
+use super::{attachments, rerun};
+use crate::args::Global;
+use crate::cluster::deletion::{self, DeleteOptions};
+use crate::commands::exec::{self, Exec};
+use crate::commands::wait;
 use crate::exit::{EXIT_INTERRUPTED, Failure};
+use crate::interrupts::Interrupts;
+use crate::runs::record::PLACEHOLDER_COMMAND;
 use crate::target::Target;
-
-/// The command that keeps the job's replica running.
-pub(super) const PLACEHOLDER_COMMAND: [&str; 2] = ["sleep", "infinity"];
 
 /// Runs the program, deletes the job, and returns the program's exit code.
 pub(super) async fn run(
@@ -36,7 +35,7 @@ pub(super) async fn run(
     // Before the program starts, Ctrl-C deletes the job to release its resources.
     let interrupts = Interrupts::listen()?;
     let job = rerun::create(client, global, placeholder, explicit_name).await?;
-    attachments.create_or_delete_job(client, &job).await?;
+    attachments::create_or_delete_job(&attachments, client, &job).await?;
     let target = Target { kind: job.kind.clone(), name: job.name.clone() };
 
     let program = Exec {
@@ -56,6 +55,6 @@ pub(super) async fn run(
         () = interrupts.reached(1) => Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
 
-    delete::delete(client, &job.namespace, &target, DeleteOptions::IMMEDIATE).await?;
+    deletion::delete(client, &job.namespace, &target, DeleteOptions::IMMEDIATE).await?;
     ended
 }

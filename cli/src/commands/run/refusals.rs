@@ -3,7 +3,7 @@
 use muster_client::api;
 use muster_model::ErrorCode;
 
-use crate::commands::submit::code_of;
+use crate::cluster::submit::code_of;
 
 const CONTAINER: &str = "spec.pytorchReplicaSpecs.Worker.template.spec.containers[0]";
 const ARRAY_CONTAINER: &str = "spec.template.spec.containers[0]";

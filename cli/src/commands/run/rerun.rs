@@ -5,21 +5,22 @@
 use std::fs::File;
 
 use muster_client::{Client, api};
+use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
-use super::history::RunHistory;
-use super::manifest::TrainingSpec;
+use super::earlier_run::EarlierRun;
+use super::existing::{fetch_existing, is_name_taken, replace};
+use super::node_files;
 use super::refusals::with_flags;
-use super::resume::EarlierRun;
-use super::{fetch_existing, is_name_taken, node_files, replace};
 use crate::args::Global;
-use crate::commands::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::{Spinner, print_message};
+use crate::runs::history::RunHistory;
 
 /// The job that already has the name that a new run wants.
 enum NameHolder {

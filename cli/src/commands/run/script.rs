@@ -3,28 +3,20 @@
 use std::path::{Path, PathBuf};
 
 use muster_client::Client;
-use muster_model::{JobOrigin, NameError, is_dns1035_label};
+use muster_launch::manifest::TrainingSpec;
+use muster_launch::nodes::LabelledNode;
+use muster_launch::scheduling::KnownNames;
+use muster_launch::search::SearchSpec;
+use muster_launch::training::{Cluster, Request, build};
 use muster_shim::names_file_in;
 use serde_json::Value;
 
-use super::attachments::Attachments;
-use super::environment;
-use super::frozen;
-use super::hints;
-use super::limits::Limits;
-use super::manifest::TrainingSpec;
-use super::nodes::{self, LabelledNode};
-use super::program::Program;
+use super::args::Run;
+use super::known_names;
 use super::refusals::with_flags;
-use super::scheduling::{KnownNames, Scheduling};
-use super::search::SearchSpec;
-use super::selection::Selection;
-use super::shell_variables::{self, Rules};
-use super::size::{DefaultGpus, Size};
-use super::variables;
-use crate::args::{Format, Global, Run};
-use crate::commands::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
-use crate::commands::{folder, git};
+use crate::args::{Format, Global};
+use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
+use crate::cluster::{folder, nodes};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::files::Manifest;
@@ -82,167 +74,20 @@ fn make_relative(word: &str, directory: &str) -> String {
     text + rest
 }
 
-/// Builds the training from the flags, and reports all problems at once. `is_shared` is whether the
-/// nodes share this machine's files.
+/// Builds the training from the flags. `is_shared` is whether the nodes share this machine's files.
 pub(super) fn training(
     args: &Run,
-    cluster_nodes: &[LabelledNode],
+    nodes: &[LabelledNode],
     known: &KnownNames,
     is_shared: bool,
 ) -> Result<TrainingSpec, Failure> {
-    let flags = &args.program;
-    let mut problems = Vec::new();
-    let directory = args.workdir.as_deref().unwrap_or(Path::new("."));
-    let directory = std::fs::canonicalize(directory).unwrap_or_else(|error| {
-        problems.push(format!("--workdir {}: {error}", directory.display()));
-        directory.to_owned()
-    });
-    let mut program = Program::new(&flags.command, flags.module.as_deref());
-
-    // With an image, the script may be one of the image's files.
-    let has_no_image = flags.image.is_none() && directory.is_dir();
-    let script = program.script(&directory).filter(|script| has_no_image && !script.exists());
-    if let Some(script) = script {
-        problems.push(format!(
-            "{} does not exist; --workdir names another directory",
-            script.display()
-        ));
-    }
-
-    let outside = program.script(&directory).and_then(|script| std::fs::canonicalize(script).ok());
-    if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(&directory)) {
-        problems.push(format!(
-            "{} is outside of {}, the only folder that is sent to the nodes; use --workdir to \
-             choose a folder that contains it",
-            script.display(),
-            directory.display()
-        ));
-    }
-
-    let is_launcher = muster_kinds::is_launcher(&program.command);
-    if let Some(number) = flags.nproc_per_node.as_ref()
-        && is_launcher
-    {
-        let program = &program.command[0];
-        problems.push(format!(
-            "--nproc-per-node {number}: {program} starts the processes itself; pass their number \
-             to it instead"
-        ));
-    }
-
-    if let Some(number) = flags.nproc_per_node.as_ref()
-        && flags.pty
-    {
-        problems.push(format!(
-            "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus \
-             says how many GPUs it has, and torchrun starts processes there"
-        ));
-    }
-
-    let per_gpu = program.python().is_some() && !is_launcher;
-    let selection = Selection::read(flags, cluster_nodes, &mut problems);
-    let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
-    let sizes = selection.sizes(cluster_nodes);
-    let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes);
-    let Size { nodes, min_nodes, processes, gpus, gpu_share, cpus, memory } =
-        Size::read(&default_gpus.apply(flags), &sizes, per_gpu, &mut problems);
-    let given = variables::read(&flags.env, &flags.env_file, &mut problems);
-    let attachments = Attachments::read(flags, &mut problems);
-    if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
-        problems.push(format!("--name: {}", NameError::Label(name.clone())));
-    }
-
-    let limits = Limits::read(flags, &mut problems).with_self_deletion(args.detach && args.rm);
-    let resolved =
-        environment::find(flags, program.interpreter(), &directory, is_shared, &mut problems);
-    if !problems.is_empty() {
-        return Err(Failure::usage(problems.join("\n")));
-    }
-
-    hints::print(flags, &directory);
-    if let Some(message) = default_gpus.describe(gpus) {
-        print_message(message);
-    }
-
-    let is_local = is_shared
-        && !cluster_nodes.is_empty()
-        && cluster_nodes.iter().all(LabelledNode::is_this_machine);
-    let rules = Rules { export: flags.export, directory: &directory, is_local };
-    let env = all_variables(given, &attachments, rules);
-    match &resolved.project {
-        Some(project) if !flags.dry_run => project.sync()?,
-        Some(project) if !project.is_installed() => print_message("`uv sync` installs it"),
-        _ => {}
-    }
-
-    let resolved = match resolved.prefix.as_deref().filter(|_| !is_shared) {
-        Some(prefix) => frozen::freeze(prefix, &directory, &resolved.description)?,
-        None => resolved,
+    let request = Request {
+        flags: &args.program,
+        workdir: args.workdir.as_deref(),
+        deletes_itself: args.detach && args.rm,
     };
-    print_message(format!("environment: {}", resolved.description));
-    if !is_shared && program.python().is_some_and(|python| python.contains('/')) {
-        // The local path does not exist on the nodes; use the interpreter of the environment that
-        // they build.
-        "python3".clone_into(&mut program.command[0]);
-    }
-
-    let name = flags.name.clone().unwrap_or_else(|| match scheduling.array {
-        // An array is a job of another kind, and one name for two jobs would be ambiguous.
-        Some(_) => format!("{}-array", program.name()),
-        None => program.name(),
-    });
-
-    Ok(TrainingSpec {
-        run: name.clone(),
-        name,
-        directory: directory.to_string_lossy().into_owned(),
-        folder: None,
-        command: program.command,
-        is_launcher,
-        nodes,
-        min_nodes,
-        processes,
-        gpus,
-        gpu_share,
-        cpus,
-        memory,
-        env,
-        environment: resolved.environment,
-        local_packages: resolved.local_packages,
-        limits,
-        selection,
-        scheduling,
-        attachments,
-        // A user who saves the printed manifest works with its fields from then on, and not with
-        // flags.
-        origin: if flags.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
-    })
-}
-
-/// Returns the job's variables: those of the shell, the commit, and the `given` ones, which take
-/// precedence.
-fn all_variables(
-    given: Vec<(String, String)>,
-    attachments: &Attachments,
-    rules: Rules<'_>,
-) -> Vec<(String, String)> {
-    for (name, _) in
-        given.iter().filter(|(name, value)| shell_variables::may_be_secret(name, value))
-    {
-        print_message(format!(
-            "warning: everyone who may read the job sees {name}; if it is secret, export it and \
-             use --secret {name}"
-        ));
-    }
-    let is_given = |name: &str| {
-        attachments.secret_variables.contains(name) || given.iter().any(|(other, _)| other == name)
-    };
-    let mut env = rules.select(is_given);
-    env.extend(
-        git::commit_variables(rules.directory).into_iter().filter(|(name, _)| !is_given(name)),
-    );
-    env.extend(given);
-    env
+    let cluster = Cluster { nodes, known, is_shared };
+    Ok(build(request, cluster, &|message| print_message(message))?)
 }
 
 /// Prints the manifest for `--dry-run`. If a coordinator is running, it validates the manifest.
@@ -255,9 +100,9 @@ pub(super) async fn print(
     let (cluster_nodes, known) = match &client {
         Some(client) => (
             nodes::of(client).await?,
-            KnownNames::look_up(client, &global.namespace, &args.program).await,
+            known_names::look_up(client, &global.namespace, &args.program).await,
         ),
-        None => (nodes::this_machine(), KnownNames::default()),
+        None => (muster_launch::nodes::this_machine(), KnownNames::default()),
     };
 
     let training = training(args, &cluster_nodes, &known, true)?;
@@ -269,7 +114,7 @@ pub(super) async fn print(
     }
 
     let manifest = match search {
-        Some(search) => search.manifest(&SearchSpec::name(args, &training), &training),
+        Some(search) => search.manifest(&SearchSpec::name(&args.program, &training), &training),
         None => training.manifest(),
     };
     if let Some(client) = client {

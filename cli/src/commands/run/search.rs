@@ -1,247 +1,98 @@
-//! `muster run --search`: an experiment whose trials are runs of a program.
-
-mod parameter;
+//! `muster run --search`: submits the experiment and follows it.
 
 use std::process::ExitCode;
 
 use muster_client::Client;
-use muster_model::annotations::{FOLDER, JobOptions, MAXIMIZE, MINIMIZE, RUN, SUBMIT_DIR};
-use serde_json::{Value, json};
+use muster_launch::manifest::TrainingSpec;
+use muster_launch::search::SearchSpec;
+use muster_model::annotations::JobOptions;
 
-use super::experiment::{self, Earlier};
-use super::manifest::TrainingSpec;
+use super::args::Run;
+use super::experiment::earlier::Earlier;
 use super::refusals::with_flags;
-use super::rerun;
-use crate::args::{Global, Run, Search};
-use crate::commands::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
+use super::{attachments, experiment, rerun};
+use crate::args::Global;
+use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnings, submit};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::print_message;
-use parameter::Parameter;
 
-const DEFAULT_TRIALS: u32 = 30;
-const DEFAULT_PARALLEL: u32 = 3;
-/// How much of a program's name fits into the name of an experiment, before `-search` and a number.
-const MAX_STEM_LENGTH: usize = 30;
+/// Creates the experiment and follows it. It replaces an ended search of the same program from
+/// the same directory.
+pub(super) async fn run(
+    search: &SearchSpec,
+    client: &Client,
+    global: &Global,
+    args: &Run,
+    training: &TrainingSpec,
+) -> Result<ExitCode, Failure> {
+    if args.detach && args.rm {
+        print_message("warning: --rm has no effect on a search with --detach");
+    }
 
-/// The checked options of a search.
-#[derive(Debug)]
-pub(super) struct SearchSpec {
-    parameters: Vec<Parameter>,
-    flags: Search,
-    algorithm: String,
-    trials: u64,
-}
+    let lock = rerun::lock_names(global).await?;
+    let stem = SearchSpec::name(&args.program, training);
+    let namespace = &global.namespace;
+    let mut name = stem.clone();
 
-impl SearchSpec {
-    /// Returns `None` without `--search`. Reports all problems at once.
-    pub(super) fn read(flags: &Search) -> Result<Option<Self>, Failure> {
-        if flags.parameters.is_empty() {
-            return Ok(None);
+    let mut number = 1;
+    let earlier = loop {
+        let earlier = Earlier::fetch(client, namespace, &name).await?;
+        let is_replaced = |earlier: &Earlier| {
+            let options = JobOptions::of(&earlier.object);
+            earlier.has_ended()
+                && options.run == Some(&*training.run)
+                && options.submit_dir == Some(&*training.directory)
+        };
+        if earlier.as_ref().is_none_or(is_replaced) {
+            break earlier;
         }
 
-        let mut parameters = Vec::<Parameter>::new();
-        let mut problems = Vec::new();
-        for text in &flags.parameters {
-            match Parameter::parse(text) {
-                Ok(new) if parameters.iter().any(|other| other.name == new.name) => {
-                    problems.push(format!("--search {text}: {} is searched twice", new.name));
-                }
-                Ok(new) => parameters.push(new),
-                Err(problem) => problems.push(format!("--search {text}: {problem}")),
-            }
-        }
-
-        let metrics: Vec<&String> = metric_names(flags).collect();
-        if flags.minimize.is_empty() && flags.maximize.is_empty() {
-            problems.push(
-                "--search needs a goal, such as --minimize loss or --maximize accuracy".into(),
+        let taken = format!("the experiment {name} is still running, or is another program's");
+        if args.program.name.is_some() {
+            let advice = format!(
+                "delete it with `muster delete experiment {name}`, or choose another --name"
             );
+            return Err(Failure::refused(
+                muster_model::ErrorCode::ALREADY_EXISTS,
+                format!("{taken}; {advice}"),
+            ));
         }
 
-        for (index, name) in metrics.iter().enumerate() {
-            if name.trim().is_empty()
-                || name.contains([',', '='])
-                || metrics[..index].contains(name)
-            {
-                problems.push(format!(
-                    "the metric {name:?}: name each metric once, in an option of its own"
-                ));
-            }
-        }
+        print_message(taken);
+        number += 1;
+        name = format!("{stem}-{number}");
+    };
 
-        if !problems.is_empty() {
-            return Err(Failure::usage(problems.join("\n")));
-        }
+    let manifest = Manifest {
+        name: format!("the search {name}"),
+        bytes: search.manifest(&name, training).to_string().into_bytes(),
+        directory: training.directory.clone().into(),
+        folder: None,
+    };
 
-        let wanted = u64::from(flags.trials.unwrap_or(DEFAULT_TRIALS));
-        let size = parameters.iter().try_fold(1_u64, |size, next| size.checked_mul(next.count?));
-        let default =
-            if size.is_some_and(|size| size <= wanted) { "grid" } else { "multivariate-tpe" };
-        let algorithm = flags.algorithm.clone().unwrap_or_else(|| default.to_owned());
-        let trials = match size {
-            Some(size) if algorithm == "grid" && flags.trials.is_none() => size,
-            size => size.map_or(wanted, |size| size.min(wanted)),
-        };
-        Ok(Some(Self { parameters, flags: flags.clone(), algorithm, trials }))
+    if let Some(earlier) = earlier {
+        let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
+        let mut refusals = submit(client, &manifest, namespace, options).await?.refused;
+        refusals.retain(is_bad_manifest);
+        if !refusals.is_empty() {
+            return Err(refused(&manifest, &with_flags(refusals)));
+        }
+        earlier.replace(client, global).await?;
     }
 
-    pub(super) fn name(args: &Run, training: &TrainingSpec) -> String {
-        let stem: String = training.run.chars().take(MAX_STEM_LENGTH).collect();
-        args.program.name.clone().unwrap_or_else(|| format!("{stem}-search"))
+    let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
+    let reply = submit(client, &manifest, namespace, options).await?;
+    drop(lock);
+    if !reply.refused.is_empty() {
+        return Err(refused(&manifest, &with_flags(reply.refused)));
     }
 
-    pub(super) fn manifest(&self, name: &str, training: &TrainingSpec) -> Value {
-        let mut job = training.manifest();
-        let mut annotations = json!({});
-        for key in [RUN, SUBMIT_DIR, FOLDER] {
-            let of_job = job["metadata"]["annotations"].as_object_mut();
-            if let Some(value) = of_job.and_then(|of_job| of_job.shift_remove(key)) {
-                annotations[key] = value;
-            }
-        }
+    reply.applied.iter().for_each(show_warnings);
+    let created = reply.applied.into_iter().find_map(|applied| applied.r#ref).unwrap_or_default();
+    attachments::create_or_delete_job(&training.attachments, client, &created).await?;
 
-        if let Some(metadata) = job["metadata"].as_object_mut() {
-            metadata.shift_remove("name");
-        }
+    print_message(format!("{name}: {}", search.describe()));
 
-        let pod = &mut job["spec"]["pytorchReplicaSpecs"]["Worker"]["template"]["spec"];
-        let container = &mut pod["containers"][0];
-        self.parameters.iter().for_each(|parameter| parameter.pass_to(container));
-        let primary = container["name"].clone();
-        let Search { minimize, maximize, .. } = &self.flags;
-        for (key, names) in [(MINIMIZE, minimize), (MAXIMIZE, maximize)] {
-            if minimize.len() + maximize.len() > 1 && !names.is_empty() {
-                annotations[key] = names.join(", ").into();
-            }
-        }
-
-        let metrics: Vec<&String> = metric_names(&self.flags).collect();
-        let strategies = metrics.iter().map(|name| json!({"name": name, "value": "latest"}));
-        let names = self.parameters.iter().map(|parameter| &parameter.name);
-        let parallel = u64::from(self.flags.parallel.unwrap_or(DEFAULT_PARALLEL));
-        let mut spec = json!({
-            "objective": {
-                "type": if minimize.is_empty() { "maximize" } else { "minimize" },
-                "objectiveMetricName": metrics.first(),
-                "additionalMetricNames": metrics.get(1..),
-                "metricStrategies": strategies.collect::<Value>(),
-            },
-            "algorithm": {"algorithmName": self.algorithm},
-            "maxTrialCount": self.trials,
-            "parallelTrialCount": parallel.min(self.trials),
-            "resumePolicy": "LongRunning",
-            "parameters": self.parameters.iter().map(Parameter::manifest).collect::<Value>(),
-            "trialTemplate": {
-                "primaryContainerName": primary,
-                "trialParameters": names
-                    .map(|name| json!({"name": name, "reference": name}))
-                    .collect::<Value>(),
-                "trialSpec": job,
-            },
-        });
-        if self.flags.stop_early {
-            spec["earlyStopping"] = json!({"algorithmName": "medianstop"});
-        }
-
-        json!({
-            "apiVersion": "kubeflow.org/v1beta1",
-            "kind": "Experiment",
-            "metadata": {"name": name, "annotations": annotations},
-            "spec": spec,
-        })
-    }
-
-    /// Creates the experiment and follows it. It replaces an ended search of the same program from
-    /// the same directory.
-    pub(super) async fn run(
-        &self,
-        client: &Client,
-        global: &Global,
-        args: &Run,
-        training: &TrainingSpec,
-    ) -> Result<ExitCode, Failure> {
-        if args.detach && args.rm {
-            print_message("warning: --rm has no effect on a search with --detach");
-        }
-
-        let lock = rerun::lock_names(global).await?;
-        let stem = Self::name(args, training);
-        let namespace = &global.namespace;
-        let mut name = stem.clone();
-
-        let mut number = 1;
-        let earlier = loop {
-            let earlier = Earlier::fetch(client, namespace, &name).await?;
-            let is_replaced = |earlier: &Earlier| {
-                let options = JobOptions::of(&earlier.object);
-                earlier.has_ended()
-                    && options.run == Some(&*training.run)
-                    && options.submit_dir == Some(&*training.directory)
-            };
-            if earlier.as_ref().is_none_or(is_replaced) {
-                break earlier;
-            }
-
-            let taken = format!("the experiment {name} is still running, or is another program's");
-            if args.program.name.is_some() {
-                let advice = format!(
-                    "delete it with `muster delete experiment {name}`, or choose another --name"
-                );
-                return Err(Failure::refused(
-                    muster_model::ErrorCode::ALREADY_EXISTS,
-                    format!("{taken}; {advice}"),
-                ));
-            }
-
-            print_message(taken);
-            number += 1;
-            name = format!("{stem}-{number}");
-        };
-
-        let manifest = Manifest {
-            name: format!("the search {name}"),
-            bytes: self.manifest(&name, training).to_string().into_bytes(),
-            directory: training.directory.clone().into(),
-            folder: None,
-        };
-
-        if let Some(earlier) = earlier {
-            let options = ApplyOptions { dry_run: true, ..ApplyOptions::default() };
-            let mut refusals = submit(client, &manifest, namespace, options).await?.refused;
-            refusals.retain(is_bad_manifest);
-            if !refusals.is_empty() {
-                return Err(refused(&manifest, &with_flags(refusals)));
-            }
-            earlier.replace(client, global).await?;
-        }
-
-        let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
-        let reply = submit(client, &manifest, namespace, options).await?;
-        drop(lock);
-        if !reply.refused.is_empty() {
-            return Err(refused(&manifest, &with_flags(reply.refused)));
-        }
-
-        reply.applied.iter().for_each(show_warnings);
-        let created =
-            reply.applied.into_iter().find_map(|applied| applied.r#ref).unwrap_or_default();
-        training.attachments.create_or_delete_job(client, &created).await?;
-
-        let ranges: Vec<&str> =
-            self.parameters.iter().map(|parameter| &*parameter.description).collect();
-        print_message(format!(
-            "{name}: {} trials of {} over {}",
-            self.trials,
-            self.algorithm,
-            ranges.join("; ")
-        ));
-
-        experiment::follow_all(client, args, &[created]).await
-    }
-}
-
-/// The metrics to collect, the main objective first.
-fn metric_names(flags: &Search) -> impl Iterator<Item = &String> {
-    flags.minimize.iter().chain(&flags.maximize).chain(&flags.metric)
+    experiment::follow_all(client, args, &[created]).await
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use muster_client::Client;
+use muster_launch::shell::shell_line;
 use muster_model::ErrorCode;
 use muster_model::routes::notebook::GATEWAY_VARIABLE;
 use muster_trust::{Identity, KeyAndRequest, UserToken, write_private};
@@ -14,7 +15,7 @@ use crate::args::Global;
 use crate::connect::{data_dir, read_token};
 use crate::exit::Failure;
 use crate::login::{Login, config_folder};
-use crate::output::{print_message, shell_line};
+use crate::output::print_message;
 
 /// A request that suits the model, as the built-in server suggests it.
 #[derive(Deserialize)]

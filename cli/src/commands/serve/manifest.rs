@@ -7,8 +7,8 @@ use muster_model::annotations::{FOLDER, PACKAGES};
 use muster_model::is_dns1123_subdomain;
 use serde_json::{Value, json};
 
+use super::args::Serve;
 use super::model::{Location, Model};
-use crate::args::Serve;
 use crate::exit::Failure;
 
 const API_VERSION: &str = "serving.kserve.io/v1beta1";

@@ -8,7 +8,7 @@ use muster_client::{Client, api};
 use muster_model::{ErrorCode, StorageUri, without_query};
 
 use crate::args::Global;
-use crate::commands::folder;
+use crate::cluster::folder;
 use crate::exit::Failure;
 
 /// A larger model is not sent if the nodes see it.

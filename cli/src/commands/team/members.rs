@@ -7,8 +7,9 @@ use muster_controllers::{OWNER_BINDING, member_binding};
 use muster_model::{AccessRole, ErrorCode};
 use serde_json::{Value, json};
 
-use crate::args::{Format, TeamMembers, user};
-use crate::commands::objects::{self, parse};
+use super::args::TeamMembers;
+use crate::args::{Format, user};
+use crate::cluster::objects::{self, parse};
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 

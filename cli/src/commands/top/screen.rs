@@ -2,8 +2,8 @@
 
 use std::io::{self, Write as _};
 
-use crate::commands::exec::RawMode;
 use crate::exit::Failure;
+use crate::program::raw_mode::RawMode;
 use crate::program::window;
 
 /// Escape sequences that switch to the alternate screen and hide the cursor, and that undo this.

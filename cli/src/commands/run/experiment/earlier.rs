@@ -5,22 +5,23 @@ use muster_kinds::experiments::EXPERIMENTS;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
-use super::{condition, has_ended, job_of};
+use super::status::{condition, has_ended, job_of};
 use crate::args::Global;
-use crate::commands::delete::{self, DeleteOptions};
-use crate::commands::experiment::Results;
-use crate::commands::run::{RunHistory, node_files};
+use crate::cluster::deletion::{self, DeleteOptions};
+use crate::commands::experiment::results::Results;
+use crate::commands::run::node_files;
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::runs::history::RunHistory;
 use crate::target::Target;
 
-pub(in crate::commands::run) struct Earlier {
-    pub(in crate::commands::run) reference: api::Ref,
-    pub(in crate::commands::run) object: Value,
+pub(crate) struct Earlier {
+    pub(crate) reference: api::Ref,
+    pub(crate) object: Value,
 }
 
 impl Earlier {
-    pub(in crate::commands::run) async fn fetch(
+    pub(crate) async fn fetch(
         client: &Client,
         namespace: &str,
         name: &str,
@@ -40,12 +41,12 @@ impl Earlier {
         }
     }
 
-    pub(in crate::commands::run) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         has_ended(&self.object)
     }
 
     /// Whether a manifest raises the budget of this experiment, which then resumes.
-    pub(super) fn is_continued_by(&self, new: &Value) -> bool {
+    pub(crate) fn is_continued_by(&self, new: &Value) -> bool {
         let mut raised = self.object.clone();
         raised["spec"]["maxTrialCount"] = new["spec"]["maxTrialCount"].clone();
         !has_ended(&raised)
@@ -53,11 +54,7 @@ impl Earlier {
 
     /// Saves the results, and the files that trials wrote on their nodes, and deletes the
     /// experiment.
-    pub(in crate::commands::run) async fn replace(
-        &self,
-        client: &Client,
-        global: &Global,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn replace(&self, client: &Client, global: &Global) -> Result<(), Failure> {
         let api::Ref { namespace, name, .. } = &self.reference;
         let results = Results::fetch(client, &self.object).await?;
         if JobOptions::of(&self.object).sent_folder().is_some() {
@@ -78,12 +75,12 @@ impl Earlier {
         ));
 
         let target = Target { kind: EXPERIMENTS.into(), name: name.clone() };
-        match delete::delete(client, namespace, &target, DeleteOptions::default()).await {
+        match deletion::delete(client, namespace, &target, DeleteOptions::default()).await {
             // Someone else has deleted it.
             Err(error) if error.is_not_found() => return Ok(()),
             other => drop(other?),
         }
 
-        delete::wait_until_gone(client, &self.reference).await
+        deletion::wait_until_gone(client, &self.reference).await
     }
 }

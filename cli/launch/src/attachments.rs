@@ -1,0 +1,166 @@
+//! `--volume` and `--secret`.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path};
+
+use muster_model::is_dns1123_subdomain;
+use serde_json::{Value, json};
+
+use crate::options::Program;
+use crate::variables;
+
+/// The volumes and secrets of a training.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Attachments {
+    volumes: Vec<Volume>,
+    /// Existing Secrets, whose keys become variables.
+    secrets: Vec<String>,
+    /// The variables of this shell that go into the job's own Secret. Their values are read only
+    /// when that is created.
+    pub secret_variables: BTreeSet<String>,
+    /// The name of that Secret. It is unique, because the Secret of a replaced job is deleted in
+    /// the background.
+    pub own_secret: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Volume {
+    source: Source,
+    target: String,
+    is_read_only: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Source {
+    NodePath(String),
+    Claim(String),
+}
+
+impl Attachments {
+    pub(crate) fn read(flags: &Program, problems: &mut Vec<String>) -> Self {
+        let own_secret = format!("run-{}", uuid::Uuid::new_v4().simple());
+        let mut attachments = Self { own_secret, ..Self::default() };
+        for text in &flags.volume {
+            match Volume::parse(text) {
+                Ok(volume) if attachments.volumes.iter().any(|v| v.target == volume.target) => {
+                    problems.push(format!("--volume {text}: {} is mounted twice", volume.target));
+                }
+                Ok(volume) => attachments.volumes.push(volume),
+                Err(problem) => problems.push(format!("--volume {text}: {problem}")),
+            }
+        }
+
+        for text in &flags.secret {
+            if let Some((name, _)) = text.split_once('=') {
+                problems.push(format!(
+                    "--secret {name}=...: other users can read a command line; export {name}, and \
+                     write --secret {name}"
+                ));
+            } else if is_dns1123_subdomain(text) {
+                attachments.secrets.push(text.clone());
+            } else if variables::is_name(text) && std::env::var(text).is_ok() {
+                attachments.secret_variables.insert(text.clone());
+            } else {
+                problems.push(format!(
+                    "--secret {text}: this is neither an exported variable of this shell nor a \
+                     valid name of a Secret"
+                ));
+            }
+        }
+
+        attachments
+    }
+
+    /// Returns the names of the claims that are mounted.
+    pub fn claims(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter_map(|volume| match &volume.source {
+            Source::Claim(name) => Some(name.as_str()),
+            Source::NodePath(_) => None,
+        })
+    }
+
+    /// Adds the volumes and secrets to the spec of a pod with one container.
+    pub(crate) fn add_to(&self, pod: &mut Value) {
+        let mut volumes = Vec::new();
+        let mut mounts = Vec::new();
+        for (index, volume) in self.volumes.iter().enumerate() {
+            let name = format!("volume-{index}");
+            volumes.push(match &volume.source {
+                Source::NodePath(path) => {
+                    let kind = if Path::new(path).is_file() { "File" } else { "Directory" };
+                    json!({"name": name, "hostPath": {"path": path, "type": kind}})
+                }
+                Source::Claim(claim) => {
+                    json!({"name": name, "persistentVolumeClaim": {"claimName": claim}})
+                }
+            });
+            let is_read_only = volume.is_read_only;
+            mounts
+                .push(json!({"name": name, "mountPath": volume.target, "readOnly": is_read_only}));
+        }
+
+        if !volumes.is_empty() {
+            pod["volumes"] = volumes.into();
+            pod["containers"][0]["volumeMounts"] = mounts.into();
+        }
+
+        let own_secret =
+            if self.secret_variables.is_empty() { None } else { Some(&self.own_secret) };
+        let secrets = self.secrets.iter().chain(own_secret);
+        let sources: Vec<Value> =
+            secrets.map(|name| json!({"secretRef": {"name": name}})).collect();
+        if !sources.is_empty() {
+            pod["containers"][0]["envFrom"] = sources.into();
+        }
+    }
+}
+
+impl Volume {
+    /// Parses `SOURCE[:TARGET][:ro|rw]`.
+    fn parse(text: &str) -> Result<Self, String> {
+        let mut parts: Vec<&str> = text.split(':').collect();
+        let mode = parts.pop_if(|last| matches!(*last, "ro" | "rw"));
+        let (source, target) = match parts[..] {
+            [path] if path.starts_with('/') => (path, path),
+            [source, target] => (source, target),
+            _ => return Err("write PATH:TARGET or CLAIM:TARGET, and add :ro for read-only".into()),
+        };
+        let path = Path::new(target);
+        let has_parent_step = path.components().any(|part| part == Component::ParentDir);
+        if !path.is_absolute() || path.parent().is_none() || has_parent_step {
+            return Err("the target must be an absolute path below /, such as /data".into());
+        }
+        let source = if source.starts_with('/') {
+            Source::NodePath(source.to_owned())
+        } else if source.starts_with('.') || source.contains('/') {
+            let path = std::fs::canonicalize(source).map_err(|e| format!("{source}: {e}"))?;
+            Source::NodePath(path.to_string_lossy().into_owned())
+        } else if is_dns1123_subdomain(source) {
+            Source::Claim(source.to_owned())
+        } else {
+            return Err(format!(
+                "{source:?} is not a valid name of a claim; a path begins with / or ./"
+            ));
+        };
+        Ok(Self { source, target: target.to_owned(), is_read_only: mode == Some("ro") })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_are_written_as_for_docker() {
+        let volume = |source, target: &str, is_read_only| {
+            Ok(Volume { source, target: target.into(), is_read_only })
+        };
+        let path = || Source::NodePath("/mnt/a".into());
+        assert_eq!(Volume::parse("/mnt/a:/data:ro"), volume(path(), "/data", true));
+        assert_eq!(Volume::parse("/mnt/a"), volume(path(), "/mnt/a", false));
+        assert_eq!(Volume::parse("sets:/d:rw"), volume(Source::Claim("sets".into()), "/d", false));
+        for text in ["", "ro", "sets", ":/d", "/a:d", "/a:/", "/a:/b/..", "/a:/b:z", "My_Set:/d"] {
+            assert!(Volume::parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Chooses the environment for a program. Without an image, this is the one that the same command
+//! would use in this shell, or else one that Muster builds.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use muster_environments::{PythonMinor, Requirement};
+use muster_model::annotations::{ENVIRONMENT, IMAGE, PACKAGES, VIRTUAL_ENVIRONMENT};
+
+use crate::local_packages::LocalPackages;
+use crate::manifest::Environment;
+use crate::{options, uv};
+
+/// The image from which Muster builds its default environment with PyTorch.
+const PYTORCH_IMAGE: &str = "pytorch/pytorch:latest";
+/// The packages of that image, for environments with other versions of Python.
+const PYTORCH_PACKAGES: &str = "torch, torchvision, numpy";
+/// The requirements file that is used by default.
+const REQUIREMENTS_FILE: &str = "requirements.txt";
+/// The prefixes of the system's Python, which is found without activating an environment.
+const SYSTEM_PREFIXES: [&str; 2] = ["/usr", "/usr/local"];
+
+/// A script that prints where Python is installed, and which of the named packages are missing.
+const PROBE_SCRIPT: &str = "import importlib.metadata as m, sys
+def has(name):
+    try: return bool(m.distribution(name))
+    except m.PackageNotFoundError: return False
+print(sys.prefix)
+print(*(name for name in sys.argv[1:] if not has(name)))";
+
+/// An environment, and a description of it for the user.
+pub(crate) struct ResolvedEnvironment {
+    pub(crate) environment: Environment,
+    pub(crate) description: String,
+    /// The uv project that must be installed first, if any.
+    pub(crate) project: Option<uv::Project>,
+    /// The environment's directory, if it is on this machine and is not the system's Python.
+    pub(crate) prefix: Option<PathBuf>,
+    pub(crate) local_packages: LocalPackages,
+}
+
+/// Chooses an environment from the flags, or else from the shell and the directory. `python` is the
+/// interpreter that the program may use. `is_shared` is whether the nodes share this machine's
+/// files.
+pub(crate) fn find(
+    flags: &options::Program,
+    python: Option<&str>,
+    directory: &Path,
+    is_shared: bool,
+    problems: &mut Vec<String>,
+) -> ResolvedEnvironment {
+    let is_explicit = flags.image.is_some()
+        || flags.python.is_some()
+        || !flags.packages.is_empty()
+        || !flags.requirements.is_empty();
+    if is_explicit {
+        return from_flags(flags, directory, is_shared, problems);
+    }
+
+    // An interpreter that is given by its path is always used.
+    if let Some(python) = python.filter(|python| python.contains('/')) {
+        let prefix =
+            prefix_of(&directory.join(python)).unwrap_or_else(|| SYSTEM_PREFIXES[0].into());
+        return host(&prefix, "the Python of the command");
+    }
+
+    let active = virtual_environment();
+    if !active.is_empty() {
+        let mut resolved = host(Path::new(&active), "the active virtual environment");
+        if !may_have_torch(Path::new(&active)) {
+            resolved.description.push_str(
+                " (it has no torch: if the program needs it, install it there, or use --image \
+                 pytorch/pytorch)",
+            );
+        }
+        return resolved;
+    }
+
+    if let Some(project) = uv::Project::containing(directory) {
+        let resolved = host(&project.environment(), "the uv project");
+        return ResolvedEnvironment { project: Some(project), ..resolved };
+    }
+
+    match python {
+        Some(python) => from_requirements(python, directory, is_shared, problems),
+        None => ResolvedEnvironment {
+            description: "the machine's own programs".to_owned(),
+            ..host(Path::new(SYSTEM_PREFIXES[0]), "")
+        },
+    }
+}
+
+fn from_flags(
+    flags: &options::Program,
+    directory: &Path,
+    is_shared: bool,
+    problems: &mut Vec<String>,
+) -> ResolvedEnvironment {
+    let mut packages: Vec<String> = Vec::new();
+    let mut image = flags.image.clone();
+    if let Some(python) = &flags.python {
+        if PythonMinor::parse(python).is_none() {
+            let conflicting =
+                [("image", image.is_some()), ("packages", !flags.packages.is_empty())];
+            let conflicting =
+                [&conflicting[..], &[("requirements", !flags.requirements.is_empty())]].concat();
+            for (option, _) in conflicting.iter().filter(|(_, given)| *given) {
+                problems.push(format!(
+                    "--{option} cannot be used with --python {python}, which has packages of its \
+                     own; install them there"
+                ));
+            }
+            return from_interpreter(python, directory, problems);
+        }
+
+        if let Some(image) = &image {
+            problems
+                .push(format!("--python {python}: the image {image} has its own; leave one out"));
+        }
+
+        packages.push(PYTORCH_PACKAGES.to_owned());
+        image = Some(format!("python:{python}"));
+    }
+
+    for file in &flags.requirements {
+        // The path is relative to the shell's working directory.
+        match std::path::absolute(file) {
+            Ok(file) if is_shared => packages.push(format!("-r {}", file.display())),
+            Ok(path) => match path.strip_prefix(directory) {
+                Ok(inside) => packages.push(format!("-r {}", inside.display())),
+                Err(_) => problems.push(format!(
+                    "--requirements {}: the nodes get {} only; put the file there",
+                    file.display(),
+                    directory.display()
+                )),
+            },
+            Err(error) => problems.push(format!("--requirements {}: {error}", file.display())),
+        }
+    }
+
+    packages.extend(flags.packages.iter().cloned());
+    let list = packages.join(", ");
+    if let Err(errors) = Requirement::parse_list(&list, Some(directory)) {
+        problems.extend(errors.iter().map(ToString::to_string));
+    }
+
+    let mut resolved = from_image(image.as_deref().unwrap_or(PYTORCH_IMAGE), &list);
+    if image.is_some() {
+        // The user named this image, so no other environment may replace it.
+        resolved.environment.annotations.push((IMAGE, "required".to_owned()));
+    }
+
+    resolved
+}
+
+/// Resolves `--python PATH`.
+fn from_interpreter(
+    python: &str,
+    directory: &Path,
+    problems: &mut Vec<String>,
+) -> ResolvedEnvironment {
+    let path = std::path::absolute(python).unwrap_or_else(|_| directory.join(python));
+    let prefix = if path.is_dir() { prefix_of(&path.join("bin/python")) } else { prefix_of(&path) };
+    if prefix.is_none() {
+        problems.push(format!(
+            "--python {python}: this is neither a version such as 3.12 nor the path of a virtual \
+             environment or its Python"
+        ));
+    }
+    host(&prefix.unwrap_or_default(), "--python")
+}
+
+/// Whether torch is installed in a virtual environment, or may be visible through the system's site
+/// packages.
+fn may_have_torch(environment: &Path) -> bool {
+    let settings = std::fs::read_to_string(environment.join("pyvenv.cfg")).unwrap_or_default();
+    let uses_system_packages = settings.lines().any(|line| {
+        line.starts_with("include-system-site-packages") && line.trim_end().ends_with("true")
+    });
+    let mut versions = std::fs::read_dir(environment.join("lib")).into_iter().flatten().flatten();
+    uses_system_packages
+        || versions.any(|version| version.path().join("site-packages/torch").exists())
+}
+
+/// Returns the prefix of the environment that an interpreter belongs to.
+fn prefix_of(python: &Path) -> Option<PathBuf> {
+    let prefix = python.parent()?.parent()?;
+    (python.exists() && prefix.join("bin/python").exists()).then(|| prefix.to_owned())
+}
+
+/// Uses the shell's Python if it has all required packages, or else an environment that is built
+/// with them.
+fn from_requirements(
+    python: &str,
+    directory: &Path,
+    is_shared: bool,
+    problems: &mut Vec<String>,
+) -> ResolvedEnvironment {
+    let has_file = directory.join(REQUIREMENTS_FILE).is_file();
+    let list = if has_file { format!("-r {REQUIREMENTS_FILE}") } else { String::new() };
+    let requirements = Requirement::parse_list(&list, Some(directory));
+    let names = requirements
+        .iter()
+        .flatten()
+        .filter(|requirement| !requirement.has_marker())
+        .map(Requirement::name);
+    if let Some(prefix) = probe(python, directory, names.chain(["torch"]))
+        && (is_shared || !SYSTEM_PREFIXES.iter().any(|system| Path::new(system) == prefix))
+    {
+        return host(&prefix, &format!("{python} of this shell"));
+    }
+    if let Err(errors) = requirements {
+        problems.extend(errors.iter().map(ToString::to_string));
+        problems.push(format!(
+            "{REQUIREMENTS_FILE} cannot be installed; install it in a virtual environment and \
+             activate that, or choose with --packages or --python"
+        ));
+    }
+    from_image(PYTORCH_IMAGE, &list)
+}
+
+/// Returns the prefix of a Python installation, if it has all of these packages.
+fn probe<'a>(
+    python: &str,
+    directory: &Path,
+    packages: impl Iterator<Item = &'a str>,
+) -> Option<PathBuf> {
+    let mut command = Command::new(python);
+    let output =
+        command.args(["-c", PROBE_SCRIPT]).args(packages).current_dir(directory).output().ok()?;
+    if !output.status.success() {
+        return None;
+    }
+    let text = String::from_utf8(output.stdout).ok()?;
+    let (prefix, missing) =
+        text.trim_end_matches('\n').split_once('\n').unwrap_or((text.trim(), ""));
+    missing.is_empty().then(|| prefix.into())
+}
+
+/// Returns an environment that uses the machine's own programs, with those under `prefix` first.
+fn host(prefix: &Path, label: &str) -> ResolvedEnvironment {
+    let text = prefix.display().to_string();
+    let mut annotations = vec![(ENVIRONMENT, "host".to_owned())];
+    if !SYSTEM_PREFIXES.contains(&&*text) {
+        annotations.push((VIRTUAL_ENVIRONMENT, text.clone()));
+    }
+    let environment = Environment { image: PYTORCH_IMAGE.to_owned(), annotations };
+    let prefix = if !SYSTEM_PREFIXES.contains(&&*text) { Some(prefix.to_owned()) } else { None };
+    ResolvedEnvironment {
+        environment,
+        description: format!("{label}, {text}"),
+        project: None,
+        prefix,
+        local_packages: LocalPackages::default(),
+    }
+}
+
+/// Returns the environment of an image, with additional packages.
+pub(crate) fn from_image(image: &str, packages: &str) -> ResolvedEnvironment {
+    let mut annotations = Vec::new();
+    let mut description = format!("that of the image {image}");
+    if !packages.is_empty() {
+        annotations.push((PACKAGES, packages.to_owned()));
+        description = format!("{description} with {packages}");
+    }
+    let environment = Environment { image: image.to_owned(), annotations };
+    ResolvedEnvironment {
+        environment,
+        description,
+        project: None,
+        prefix: None,
+        local_packages: LocalPackages::default(),
+    }
+}
+
+/// Returns the virtual or conda environment that is active in the caller's shell.
+pub fn virtual_environment() -> String {
+    let named = |name| std::env::var(name).ok().filter(|path| !path.is_empty());
+    named("VIRTUAL_ENV").or_else(|| named("CONDA_PREFIX")).unwrap_or_default()
+}

@@ -1,0 +1,114 @@
+//! Freezes an environment of this machine, so that nodes that do not share it can build the same
+//! one.
+//!
+//! Packages from an index or from conda are installed there by name and version. All others are
+//! sent as they are installed here, so the nodes need neither their sources nor a build.
+
+use std::path::Path;
+use std::process::Command;
+
+use serde::Deserialize;
+
+use crate::environment::{ResolvedEnvironment, from_image};
+use crate::error::Error;
+use crate::local_packages::LocalPackages;
+
+const LIST_PACKAGES_SCRIPT: &str = include_str!("../../../python/scripts/list_packages.py");
+
+/// The output of [`LIST_PACKAGES_SCRIPT`].
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listing {
+    /// The minor version, such as 3.12.
+    python: String,
+    requirements: Vec<String>,
+    /// The names of the packages that are sent.
+    local: Vec<String>,
+    /// The packages that the nodes do not get, each with the reason.
+    left_behind: Vec<String>,
+    #[serde(flatten)]
+    packages: LocalPackages,
+}
+
+/// Returns an environment that the nodes build with the same packages as `environment`. `directory`
+/// is the folder that they get.
+pub(crate) fn freeze(
+    environment: &Path,
+    directory: &Path,
+    description: &str,
+    notify: &dyn Fn(&str),
+) -> Result<ResolvedEnvironment, Error> {
+    let python = environment.join("bin/python");
+    let failed = |reason: String| {
+        let python = python.display();
+        Error::Environment(format!(
+            "{python} cannot list its packages: {reason}; name what the nodes need with \
+                 --packages or --image"
+        ))
+    };
+
+    // `-I` keeps the working directory off the path, because its modules are not installed
+    // packages.
+    let output =
+        Command::new(&python).args(["-I", "-c", LIST_PACKAGES_SCRIPT]).arg(directory).output();
+    let output = output.map_err(|error| failed(error.to_string()))?;
+    if !output.status.success() {
+        return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+    }
+
+    let text = String::from_utf8_lossy(&output.stdout);
+    let listing: Listing = serde_json::from_str(text.lines().last().unwrap_or_default())
+        .map_err(|error| failed(error.to_string()))?;
+    for package in &listing.left_behind {
+        notify(&format!("warning: the nodes do not get {package}"));
+    }
+
+    let version = &listing.python;
+    let count = listing.requirements.len();
+    let resolved = from_image(&format!("python:{version}"), &listing.requirements.join(", "));
+    let mut description =
+        format!("{description}, whose {count} packages for Python {version} the nodes install");
+    if !listing.local.is_empty() {
+        description.push_str(&format!("; sent with the folder: {}", listing.local.join(", ")));
+    }
+
+    Ok(ResolvedEnvironment { description, local_packages: listing.packages, ..resolved })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn conda_packages_are_pinned_and_only_the_gpu_libraries_of_torch_are_left_to_the_node() {
+        let folder = tempfile::tempdir().unwrap();
+        let prefix = folder.path().join("environment");
+        let mut create = Command::new("python3");
+        assert!(
+            create.args(["-m", "venv", "--without-pip"]).arg(&prefix).status().unwrap().success()
+        );
+        let library = fs::read_dir(prefix.join("lib")).unwrap().next().unwrap().unwrap().path();
+        let install = |name: &str, more: &str| {
+            let info = library.join(format!("site-packages/{name}-1.dist-info"));
+            fs::create_dir(&info).unwrap();
+            fs::write(info.join("METADATA"), format!("Name: {name}\nVersion: 1\n{more}")).unwrap();
+            info
+        };
+        install("torch", "Requires-Dist: cuda-toolkit[cublas]==1\n");
+        install("cuda_toolkit", "Requires-Dist: nvidia-cublas; extra == 'cublas'\n");
+        for name in ["nvidia_cublas", "nvidia_ml_py", "setuptools", "pip"] {
+            install(name, "");
+        }
+        // conda's packages name the folder in which they were built.
+        let origin = r#"{"dir_info": {}, "url": "file:///build/work"}"#;
+        fs::write(install("six", "").join("direct_url.json"), origin).unwrap();
+        let record = r#"{"name": "six", "version": "1", "files": ["site-packages/six-1.dist-info/METADATA"]}"#;
+        fs::create_dir(prefix.join("conda-meta")).unwrap();
+        fs::write(prefix.join("conda-meta/six.json"), record).unwrap();
+
+        let frozen = freeze(&prefix, folder.path(), "", &|_| {}).unwrap();
+        let packages = &frozen.environment.annotations[0].1;
+        assert_eq!(packages, "nvidia-ml-py==1, setuptools==1, six==1, torch==1");
+    }
+}

@@ -1,0 +1,32 @@
+//! What git knows about a directory. Without git or a repository, it knows nothing.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Returns the variables that tell a program which commit it runs.
+pub(crate) fn commit_variables(directory: &Path) -> Vec<(String, String)> {
+    let Some(commit) = output(directory, &["rev-parse", "--verify", "HEAD"]) else {
+        return Vec::new();
+    };
+    let commit = String::from_utf8_lossy(&commit).trim().to_owned();
+    // Untracked files do not count, because every run writes some.
+    let changes = output(directory, &["status", "--porcelain", "--untracked-files=no"]);
+    let is_dirty = changes.is_none_or(|changes| !changes.is_empty());
+    vec![("MUSTER_GIT_COMMIT".into(), commit), ("MUSTER_GIT_DIRTY".into(), is_dirty.to_string())]
+}
+
+/// Returns the files below a directory that git tracks, relative to it.
+pub fn tracked_files(directory: &Path) -> Vec<PathBuf> {
+    let listing =
+        output(directory, &["ls-files", "-z", "--recurse-submodules"]).unwrap_or_default();
+    let names = listing.split(|byte| *byte == 0).filter(|name| !name.is_empty());
+    names.map(|name| OsStr::from_bytes(name).into()).collect()
+}
+
+fn output(directory: &Path, arguments: &[&str]) -> Option<Vec<u8>> {
+    let mut git = Command::new("git");
+    git.arg("--no-optional-locks").args(arguments).current_dir(directory);
+    git.output().ok().filter(|output| output.status.success()).map(|output| output.stdout)
+}

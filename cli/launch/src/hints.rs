@@ -1,0 +1,62 @@
+//! Hints about what a program expects and does not get: Slurm's directives and standard input.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use rustix::fs::{FileType, fstat};
+
+use crate::options::Program;
+use crate::sbatch::Directives;
+use crate::shell::shell_line;
+
+/// Larger files are not scripts.
+const MAX_SCRIPT_BYTES: u64 = 1 << 20;
+
+/// Gives the hints for a command that runs in `directory`.
+pub(crate) fn give(flags: &Program, directory: &Path, notify: &dyn Fn(&str)) {
+    if !flags.pty && has_input() {
+        notify("warning: the program does not get standard input; use --pty, or read from a file");
+    }
+    // The script is the program itself, or the first file among the arguments of an interpreter.
+    let script = flags.command.iter().find_map(|word| Some((word, read(&directory.join(word))?)));
+    let Some((name, text)) = script else { return };
+    let directives = Directives::parse(&text);
+    if !directives.options.is_empty() {
+        notify(&format!(
+            "hint: the #SBATCH lines of {name} have no effect; the equivalent options are: {}",
+            shell_line(&directives.options)
+        ));
+    }
+    if !directives.unsupported.is_empty() {
+        notify(&format!(
+            "hint: these #SBATCH options of {name} have no equivalent: {}",
+            shell_line(&directives.unsupported)
+        ));
+    }
+    if !flags.pty && text.lines().any(starts_debugger) {
+        notify(&format!("hint: {name} has a breakpoint; a debugger needs --pty"));
+    }
+}
+
+/// Whether standard input is a pipe or file with data. An empty pipe is usual in scripts, and means
+/// nothing.
+fn has_input() -> bool {
+    let stdin = std::io::stdin();
+    let kind = fstat(&stdin).map(|status| FileType::from_raw_mode(status.st_mode));
+    matches!(kind, Ok(FileType::Fifo | FileType::RegularFile))
+        && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)
+}
+
+fn read(path: &Path) -> Option<String> {
+    // Opening a pipe would block.
+    path.metadata().ok().filter(|file| file.is_file() && file.len() <= MAX_SCRIPT_BYTES)?;
+    let mut bytes = Vec::new();
+    File::open(path).ok()?.read_to_end(&mut bytes).ok()?;
+    muster_environments::decode_text(bytes).ok()
+}
+
+fn starts_debugger(line: &str) -> bool {
+    let code = line.split('#').next().unwrap_or_default().trim_end();
+    code.ends_with("breakpoint()") || code.ends_with("pdb.set_trace()")
+}

@@ -1,0 +1,28 @@
+//! L2: turns a program and its options into a manifest, for `muster run -- PROGRAM`.
+//!
+//! [`training::build`] checks the [options](options::Program), and chooses the size and the
+//! environment. It reads the files and variables of this machine. It does not contact a
+//! coordinator, and it passes messages for the user to its caller.
+
+pub mod attachments;
+pub mod environment;
+pub mod error;
+mod frozen;
+pub mod git;
+mod hints;
+mod limits;
+mod local_packages;
+pub mod manifest;
+pub mod nodes;
+pub mod options;
+mod program;
+mod sbatch;
+pub mod scheduling;
+pub mod search;
+mod selection;
+pub mod shell;
+mod shell_variables;
+mod size;
+pub mod training;
+mod uv;
+mod variables;

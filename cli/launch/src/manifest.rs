@@ -1,0 +1,214 @@
+//! Generates the manifest for `muster run -- PROGRAM`: a PyTorchJob with one replica per node, in
+//! which the agent starts the processes, or an Indexed Job for an array.
+
+use muster_model::annotations::{
+    FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
+};
+use muster_model::{JobOrigin, show_gpu_millis};
+use serde_json::{Map, Value, json};
+
+use crate::attachments::Attachments;
+use crate::limits::Limits;
+use crate::local_packages::LocalPackages;
+use crate::scheduling::{Array, Scheduling};
+use crate::selection::Selection;
+
+/// The image and annotations that select the program's environment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Environment {
+    pub(crate) image: String,
+    /// Annotations of the pod template, by name.
+    pub(crate) annotations: Vec<(&'static str, String)>,
+}
+
+/// The settings from which the manifest is generated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TrainingSpec {
+    pub name: String,
+    /// See [`RUN`].
+    pub run: String,
+    /// The working directory.
+    pub directory: String,
+    /// The digest of the uploaded working directory, if the nodes do not share it.
+    pub folder: Option<String>,
+    pub command: Vec<String>,
+    /// Whether the command starts the processes of a node itself, as torchrun does.
+    pub is_launcher: bool,
+    pub nodes: u32,
+    /// The minimum number of nodes.
+    pub min_nodes: u32,
+    /// The number of processes per node. GPUs, cores and memory are also per node.
+    pub processes: u32,
+    pub gpus: u64,
+    /// The thousandths of the one GPU in `gpus`, if it is shared.
+    pub gpu_share: Option<u16>,
+    pub cpus: Option<String>,
+    pub memory: Option<String>,
+    pub env: Vec<(String, String)>,
+    pub environment: Environment,
+    pub local_packages: LocalPackages,
+    pub limits: Limits,
+    pub selection: Selection,
+    pub scheduling: Scheduling,
+    pub attachments: Attachments,
+    pub origin: JobOrigin,
+}
+
+impl TrainingSpec {
+    pub fn manifest(&self) -> Value {
+        let mut annotations = Map::new();
+        annotations.insert(RUN.to_owned(), self.run.as_str().into());
+        annotations.insert(SUBMIT_DIR.to_owned(), self.directory.as_str().into());
+        if let Some(folder) = &self.folder {
+            annotations.insert(FOLDER.to_owned(), folder.as_str().into());
+        }
+        let mut metadata = json!({"name": self.name, "annotations": annotations});
+        self.scheduling.add_to_metadata(&mut metadata);
+        match &self.scheduling.array {
+            Some(array) => self.indexed_job(metadata, array),
+            None => self.pytorch_job(metadata),
+        }
+    }
+
+    fn indexed_job(&self, metadata: Value, array: &Array) -> Value {
+        let mut spec = json!({
+            "completionMode": "Indexed",
+            "completions": array.count,
+            "parallelism": array.parallelism,
+            "template": self.template(),
+        });
+        spec["template"]["spec"]["restartPolicy"] = "Never".into();
+        // The limits apply to each index. A Job with only one is not an array, and has them itself.
+        let is_array = array.count > 1;
+        let restarts = if is_array { "backoffLimitPerIndex" } else { "backoffLimit" };
+        spec[restarts] = self.limits.restarts.unwrap_or(0).into();
+        if let Some(seconds) = self.limits.seconds {
+            let limited = if is_array { &mut spec["template"]["spec"] } else { &mut spec };
+            limited["activeDeadlineSeconds"] = seconds.into();
+        }
+        if is_array && array.parallelism == array.count {
+            spec["scheduling"] = json!({"schedulingPolicy": {"basic": {}}});
+        }
+        if let Some(seconds) = self.limits.ttl_seconds {
+            spec["ttlSecondsAfterFinished"] = seconds.into();
+        }
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
+    }
+
+    fn pytorch_job(&self, mut metadata: Value) -> Value {
+        if !self.is_launcher {
+            metadata["annotations"][LAUNCHER] = "agent".into();
+        }
+
+        // A number would be multiplied into the world size, even for a launcher that starts no
+        // further processes.
+        let processes = if self.is_launcher && self.gpus > 0 {
+            "gpu".to_owned()
+        } else {
+            self.processes.to_string()
+        };
+
+        let restart = match self.limits.restarts {
+            // An error in the program ends the job. A rank that was killed, or lost with its node,
+            // is restarted.
+            None => "ExitCode",
+            Some(0) => "Never",
+            Some(_) => "OnFailure",
+        };
+
+        let worker = json!({
+            "replicas": self.nodes,
+            "restartPolicy": restart,
+            "template": self.template(),
+        });
+
+        let mut manifest = json!({
+            "apiVersion": "kubeflow.org/v1",
+            "kind": "PyTorchJob",
+            "metadata": metadata,
+            "spec": {
+                "nprocPerNode": processes,
+                "pytorchReplicaSpecs": {"Worker": worker},
+            },
+        });
+
+        if self.min_nodes < self.nodes {
+            manifest["spec"]["elasticPolicy"] =
+                json!({"minReplicas": self.min_nodes, "maxReplicas": self.nodes});
+        }
+
+        if let Some(restarts) = self.limits.restarts {
+            manifest["spec"]["runPolicy"]["backoffLimit"] = restarts.into();
+        }
+        if let Some(seconds) = self.limits.seconds {
+            manifest["spec"]["runPolicy"]["activeDeadlineSeconds"] = seconds.into();
+        }
+        if let Some(seconds) = self.limits.ttl_seconds {
+            manifest["spec"]["runPolicy"]["ttlSecondsAfterFinished"] = seconds.into();
+        }
+
+        manifest
+    }
+
+    fn template(&self) -> Value {
+        let command: Vec<String> = self.command.iter().map(|word| escape(word)).collect();
+        let mut container = json!({
+            "name": "pytorch",
+            "image": self.environment.image,
+            "command": command,
+        });
+
+        let variable =
+            |(name, value): &(String, String)| json!({"name": name, "value": escape(value)});
+        if !self.env.is_empty() {
+            container["env"] = self.env.iter().map(variable).collect();
+        }
+
+        let mut limits = Map::new();
+        if self.gpus > 0 && self.gpu_share.is_none() {
+            limits.insert("nvidia.com/gpu".into(), self.gpus.into());
+        }
+
+        let sizes = [("cpu", &self.cpus), ("memory", &self.memory)];
+        for (name, size) in sizes {
+            if let Some(size) = size {
+                limits.insert(name.into(), size.as_str().into());
+            }
+        }
+
+        if !limits.is_empty() {
+            container["resources"] = json!({"limits": limits});
+        }
+
+        let mut template = json!({});
+        for (name, text) in &self.environment.annotations {
+            template["metadata"]["annotations"][name] = text.as_str().into();
+        }
+        if let Some(signal) = &self.limits.signal {
+            template["metadata"]["annotations"][SIGNAL] = signal.to_string().into();
+        }
+        if self.origin == JobOrigin::CommandLine {
+            template["metadata"]["annotations"][ORIGIN] = JobOrigin::COMMAND_LINE.into();
+        }
+
+        if let Some(share) = self.gpu_share {
+            template["metadata"]["annotations"][GPU_FRACTION] =
+                show_gpu_millis(share.into()).into();
+        }
+
+        if self.nodes > 1 {
+            template["metadata"]["annotations"][SPREAD] = "true".into();
+        }
+        template["spec"] = json!({"containers": [container]});
+        self.selection.add_to(&mut template["spec"]);
+        self.attachments.add_to(&mut template["spec"]);
+        self.scheduling.add_to_template(&mut template);
+        template
+    }
+}
+
+/// Escapes a word for a manifest, in which `$(NAME)` would be expanded and `$$` would become `$`.
+fn escape(word: &str) -> String {
+    let needs_escaping = word.contains("$(") || word.contains("$$");
+    if needs_escaping { word.replace('$', "$$") } else { word.to_owned() }
+}

@@ -1,0 +1,40 @@
+//! The resources of the nodes that a training could use.
+
+use std::collections::BTreeMap;
+
+use muster_agent::agent::default_node_name;
+use muster_agent::machine::{self, Overrides};
+use muster_model::ResourceName;
+
+/// The capacity of one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Node {
+    pub gpus: u64,
+    pub cores: u64,
+}
+
+/// A node that is ready.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LabelledNode {
+    pub size: Node,
+    /// Empty if they are not known.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl LabelledNode {
+    /// Whether the node has the name that an agent on this machine has by default.
+    pub(crate) fn is_this_machine(&self) -> bool {
+        let name = self.labels.get("kubernetes.io/hostname");
+        default_node_name().is_ok_and(|own| name.is_some_and(|name| name == own.as_str()))
+    }
+}
+
+/// Returns the capacity of this machine, as an agent would report it.
+pub fn this_machine() -> Vec<LabelledNode> {
+    let machine = machine::detect(&std::env::temp_dir(), &Overrides::default());
+    let node = machine.map(|machine| Node {
+        gpus: machine.capacity.get(&ResourceName::nvidia_gpu()),
+        cores: machine.capacity.get(&ResourceName::cpu()) / 1000,
+    });
+    node.into_iter().map(|size| LabelledNode { size, labels: BTreeMap::new() }).collect()
+}

@@ -1,0 +1,188 @@
+//! The options for a program. Flags that torchrun, Slurm or Docker also have use the same names.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+/// The variables of the shell that a program gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub enum Export {
+    /// The settings of training libraries, such as NCCL_*, TORCH_*, HF_* and WANDB_*.
+    #[default]
+    Training,
+    /// All but those of the login session.
+    All,
+    /// Only those that --env and --secret name.
+    None,
+}
+
+/// The help heading of the options that do not apply to manifests.
+pub const PROGRAM_OPTIONS_HEADING: &str = "Options for a program";
+
+/// A training program and its options. Values with their own syntax are parsed later, so that all
+/// mistakes are reported at once.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = PROGRAM_OPTIONS_HEADING)]
+pub struct Program {
+    /// The program and its arguments, after --, as with torchrun or srun.
+    #[arg(last = true, value_name = "PROGRAM")]
+    pub command: Vec<String>,
+    /// Run a Python module; its arguments come after --.
+    #[arg(long, short)]
+    pub module: Option<String>,
+    /// How many nodes to train on. With MIN:MAX, the training shrinks and grows with the available
+    /// nodes.
+    #[arg(long, short = 'N', visible_alias = "nnodes", value_name = "N")]
+    pub nodes: Option<String>,
+    /// Processes on each node: a number, gpu (one for each GPU), cpu (one for each core), or auto
+    /// (gpu if there are any, else cpu). [default: one for each GPU, else one]
+    #[arg(long, alias = "nproc_per_node", value_name = "K")]
+    pub nproc_per_node: Option<String>,
+    /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: that of the queue,
+    /// else all; one for each process, if --nproc-per-node is a number; one with --array]
+    #[arg(long, value_name = "N")]
+    pub gpus: Option<String>,
+    /// Cores on each node. [default: those that are free]
+    #[arg(long, value_name = "N")]
+    pub cpus: Option<String>,
+    /// Memory on each node, such as 16G. Processes that use more are killed.
+    #[arg(long, visible_alias = "mem", value_name = "SIZE")]
+    pub memory: Option<String>,
+    /// Use only nodes with this GPU, such as H100, or with one of several: A100,H100.
+    #[arg(long, value_name = "MODEL", value_delimiter = ',')]
+    pub gpu_model: Vec<String>,
+    /// Use only nodes with this label.
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
+    pub node_selector: Vec<String>,
+    /// Mount a path of the nodes, or a claim, which is created if it is missing:
+    /// /mnt/sets:/data:ro, results:/out.
+    #[arg(long, value_name = "SOURCE:TARGET[:ro]")]
+    pub volume: Vec<String>,
+    /// The job's name. [default: that of the script]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// An environment variable for the program; NAME alone passes on its value from this shell.
+    #[arg(long, short, value_name = "NAME[=VALUE]")]
+    pub env: Vec<String>,
+    /// A file with one environment variable per line.
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<PathBuf>,
+    /// Which variables of this shell the program gets. Secrets, and variables that describe this
+    /// machine, stay behind.
+    #[arg(long, value_enum, default_value_t, ignore_case = true, value_name = "WHICH")]
+    pub export: Export,
+    /// A variable of this shell, such as HF_TOKEN, to pass on in a Secret that is deleted with the
+    /// job. A lower-case name is an existing Secret, whose keys become variables.
+    #[arg(long, value_name = "VARIABLE|SECRET")]
+    pub secret: Vec<String>,
+    /// The image to run in. [default: your virtual environment or uv project, or else one with
+    /// PyTorch and your requirements.txt]
+    #[arg(long)]
+    pub image: Option<String>,
+    /// A Python version, such as 3.12, or the path of an interpreter or a virtual environment.
+    #[arg(long, value_name = "VERSION|PATH")]
+    pub python: Option<String>,
+    /// Packages to install in addition to PyTorch or those of the image: "transformers,
+    /// datasets<4".
+    #[arg(long, value_name = "PACKAGES")]
+    pub packages: Vec<String>,
+    /// A file with packages to install, as for pip.
+    #[arg(long, value_name = "FILE")]
+    pub requirements: Vec<PathBuf>,
+    /// End the training after it has run for this time: minutes, HOURS:MINUTES:SECONDS or
+    /// DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
+    #[arg(long, short, value_name = "TIME")]
+    pub time: Option<String>,
+    /// Send the program a signal this many seconds (60 by default) before --time is up or a
+    /// preemption stops it, so that it can save its state: USR1@120.
+    #[arg(long, value_name = "SIGNAL[@SECONDS]")]
+    pub signal: Option<String>,
+    /// Restart the program up to this many times, after any failure. [default: never after an error
+    /// of its own; without a limit for ranks that were killed or lost with their node]
+    #[arg(long, alias = "max_restarts", value_name = "N")]
+    pub max_restarts: Option<u32>,
+    /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or
+    /// 0-90:10. With %8 at the end, at most 8 run at a time.
+    #[arg(
+        long,
+        value_name = "INDEXES",
+        conflicts_with_all = ["nodes", "nproc_per_node", "pty", "resume", "topology"],
+    )]
+    pub array: Option<String>,
+    /// Start after this job has succeeded; failure:JOB after it has failed, any:JOB after it has
+    /// ended.
+    #[arg(long, value_name = "JOB", value_delimiter = ',')]
+    pub after: Vec<String>,
+    /// The queue to wait in; `muster queue` lists them. [default: the queue named default, if there
+    /// is one]
+    #[arg(long, value_name = "QUEUE")]
+    pub queue: Option<String>,
+    /// The name of a priority class.
+    #[arg(long, value_name = "CLASS")]
+    pub priority: Option<String>,
+    /// Use any idle resources, and give way when another job needs them.
+    #[arg(long)]
+    pub preemptible: bool,
+    /// Use nodes that have the same value of this label, such as rack. With preferred:LABEL, use as
+    /// few values as possible instead of waiting.
+    #[arg(long, value_name = "[preferred:]LABEL")]
+    pub topology: Option<String>,
+    /// Run the program in a terminal, such as a shell on a GPU, and delete the job when it ends.
+    #[arg(long, conflicts_with_all = ["detach", "quiet", "output", "dry_run"])]
+    pub pty: bool,
+    /// Print the equivalent manifest, and run nothing. Both `muster run` and kubectl accept it.
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub search: Search,
+}
+
+pub const SEARCH_OPTIONS_HEADING: &str = "Options for a search";
+
+/// A search for the best options of a program.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = SEARCH_OPTIONS_HEADING)]
+pub struct Search {
+    /// Try values for an option: lr=1e-4..0.1:log, layers=2..8, dropout=0.0..0.5:0.1 or
+    /// optimizer=sgd,adam. Each trial gets --NAME=VALUE, or the value in place of {NAME} in the
+    /// command or in --env.
+    #[arg(
+        long = "search",
+        value_name = "NAME=VALUES",
+        conflicts_with_all = ["array", "pty", "resume", "exit_code"],
+    )]
+    pub parameters: Vec<String>,
+    /// The metric to minimize. The program prints METRIC=NUMBER or gives it to muster.step, and its
+    /// last value counts.
+    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    pub minimize: Vec<String>,
+    /// The metric to maximize.
+    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    pub maximize: Vec<String>,
+    /// A further metric to record.
+    #[arg(long, value_name = "METRIC", requires = "parameters")]
+    pub metric: Vec<String>,
+    /// How many trials to run. [default: 30]
+    #[arg(
+        long,
+        value_name = "N",
+        requires = "parameters",
+        value_parser = clap::value_parser!(u32).range(1..=1_000_000),
+    )]
+    pub trials: Option<u32>,
+    /// How many trials run at a time. [default: 3]
+    #[arg(
+        long,
+        value_name = "N",
+        requires = "parameters",
+        value_parser = clap::value_parser!(u32).range(1..),
+    )]
+    pub parallel: Option<u32>,
+    /// The search algorithm, such as random, grid or bayesianoptimization. [default: grid if the
+    /// trials suffice for all combinations, else multivariate-tpe]
+    #[arg(long, value_name = "NAME", requires = "parameters")]
+    pub algorithm: Option<String>,
+    /// Stop trials that are worse than the median of the finished ones.
+    #[arg(long, requires = "parameters")]
+    pub stop_early: bool,
+}

@@ -1,0 +1,160 @@
+//! `--node-selector` and `--gpu-model`: the nodes that a training may use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_model::{LabelChange, is_label_value};
+use serde_json::{Value, json};
+
+use crate::nodes::{LabelledNode, Node};
+use crate::options::Program;
+
+/// The label in which agents report the model of their GPUs.
+const GPU_MODEL_LABEL: &str = "nvidia.com/gpu.product";
+
+/// The requirements on the nodes of a training.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Selection {
+    labels: BTreeMap<String, String>,
+    /// The accepted values of [`GPU_MODEL_LABEL`]; any if empty.
+    gpu_models: BTreeSet<String>,
+}
+
+impl Selection {
+    /// Parses the flags. They are checked against `nodes` if the labels of those are known.
+    pub(crate) fn read(
+        flags: &Program,
+        nodes: &[LabelledNode],
+        problems: &mut Vec<String>,
+    ) -> Self {
+        let are_labels_known = nodes.iter().any(|node| !node.labels.is_empty());
+        let values_of = |key: &str| -> BTreeSet<String> {
+            nodes.iter().filter_map(|node| node.labels.get(key).cloned()).collect()
+        };
+
+        let mut selection = Self::default();
+        for text in &flags.node_selector {
+            let Some((key, value)) = text.split_once('=') else {
+                problems.push(format!("--node-selector {text}: write KEY=VALUE"));
+                continue;
+            };
+            let known = values_of(key);
+            if let Err(error) = LabelChange::new(key, Some(value.to_owned())) {
+                problems.push(format!("--node-selector {text}: {error}"));
+            } else if are_labels_known && !known.contains(value) {
+                let known = describe(&known);
+                problems
+                    .push(format!("--node-selector {text}: no ready node has this label{known}"));
+            } else if selection.labels.insert(key.into(), value.into()).is_some_and(|v| v != value)
+            {
+                problems.push(format!("--node-selector {text}: {key} can have only one value"));
+            }
+        }
+
+        let known = values_of(GPU_MODEL_LABEL);
+        for model in &flags.gpu_model {
+            let matching: Vec<String> =
+                known.iter().filter(|label| names_model(model, label)).cloned().collect();
+            if !matching.is_empty() {
+                selection.gpu_models.extend(matching);
+            } else if !are_labels_known && !model.is_empty() && is_label_value(model) {
+                selection.gpu_models.insert(model.clone());
+            } else {
+                let known = describe(&known);
+                problems.push(format!("--gpu-model {model}: no ready node has such a GPU{known}"));
+            }
+        }
+
+        if are_labels_known && selection.sizes(nodes).is_empty() {
+            problems.push(
+                "no ready node satisfies all of --node-selector and --gpu-model; `muster get nodes \
+                 -o yaml` shows their labels"
+                    .to_owned(),
+            );
+        }
+
+        selection
+    }
+
+    /// Returns the sizes of the selected nodes, in the same order.
+    pub(crate) fn sizes(&self, nodes: &[LabelledNode]) -> Vec<Node> {
+        let is_selected = |node: &&LabelledNode| {
+            let model = node.labels.get(GPU_MODEL_LABEL);
+            self.labels.iter().all(|(key, value)| node.labels.get(key) == Some(value))
+                && (self.gpu_models.is_empty()
+                    || model.is_some_and(|model| self.gpu_models.contains(model)))
+        };
+        nodes.iter().filter(is_selected).map(|node| node.size).collect()
+    }
+
+    /// Adds the requirements to the spec of a pod.
+    pub(crate) fn add_to(&self, pod: &mut Value) {
+        if !self.labels.is_empty() {
+            pod["nodeSelector"] = json!(self.labels);
+        }
+        if !self.gpu_models.is_empty() {
+            let rule = json!({"key": GPU_MODEL_LABEL, "operator": "In", "values": self.gpu_models});
+            pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+                json!({"nodeSelectorTerms": [{"matchExpressions": [rule]}]});
+        }
+    }
+}
+
+/// Whether `model` is a sequence of whole words of a label, so that A10 does not select an A100.
+fn names_model(model: &str, label: &str) -> bool {
+    let words = |text: &str| format!("-{}-", text.to_ascii_lowercase().replace([' ', '_'], "-"));
+    words(label).contains(&words(model))
+}
+
+fn describe(values: &BTreeSet<String>) -> String {
+    let values: Vec<&str> = values.iter().map(String::as_str).collect();
+    if values.is_empty() { String::new() } else { format!("; nodes have {}", values.join(", ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the GPU counts of the selected nodes, or the problems.
+    fn select(labels: &[&str], models: &[&str]) -> Result<Vec<u64>, String> {
+        let node = |gpus, model: &str, zone: &str| LabelledNode {
+            size: Node { gpus, cores: 8 },
+            labels: [(GPU_MODEL_LABEL.into(), model.into()), ("zone".into(), zone.into())].into(),
+        };
+        let nodes = [
+            node(8, "NVIDIA-A100-SXM4-80GB", "a"),
+            node(4, "NVIDIA-A100-PCIE-40GB", "b"),
+            node(1, "NVIDIA-A10", "b"),
+        ];
+        let owned = |words: &[&str]| words.iter().map(ToString::to_string).collect();
+        let flags = Program {
+            node_selector: owned(labels),
+            gpu_model: owned(models),
+            ..Program::default()
+        };
+        let mut problems = Vec::new();
+        let sizes = Selection::read(&flags, &nodes, &mut problems).sizes(&nodes);
+        if problems.is_empty() {
+            Ok(sizes.iter().map(|node| node.gpus).collect())
+        } else {
+            Err(problems.join("\n"))
+        }
+    }
+
+    #[test]
+    fn nodes_are_selected_by_label_and_by_whole_words_of_their_gpu_model() {
+        assert_eq!(select(&[], &[]), Ok(vec![8, 4, 1]));
+        assert_eq!(select(&[], &["a100"]), Ok(vec![8, 4]));
+        assert_eq!(select(&[], &["A10"]), Ok(vec![1]));
+        assert_eq!(select(&[], &["A10", "a100 sxm4"]), Ok(vec![8, 1]));
+        assert_eq!(select(&["zone=b"], &["A100"]), Ok(vec![4]));
+    }
+
+    #[test]
+    fn a_selection_that_no_node_satisfies_is_refused() {
+        assert!(select(&["zone=c"], &[]).unwrap_err().ends_with("nodes have a, b"));
+        assert!(select(&["zone"], &[]).unwrap_err().ends_with("write KEY=VALUE"));
+        assert!(select(&["zone=a", "zone=b"], &[]).unwrap_err().contains("only one value"));
+        assert!(select(&[], &["H100"]).unwrap_err().contains("nodes have NVIDIA-A10, "));
+        assert!(select(&["zone=a"], &["A10"]).unwrap_err().contains("satisfies all"));
+    }
+}

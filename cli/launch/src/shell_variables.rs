@@ -1,0 +1,166 @@
+//! `--export`: the variables of this shell that a program gets without `--env`.
+//!
+//! Everyone who may read a job sees its variables, so secrets stay behind. So do variables that
+//! describe this machine, because they would be wrong on another one.
+
+use std::path::Path;
+
+use crate::options::Export;
+use crate::variables;
+
+// In these lists, `*` at the start or the end of a pattern stands for any text.
+
+/// The settings of training libraries.
+const FAMILIES: &str = "NCCL_* GLOO_* UCX_* FI_* CUDA_* CUBLAS_* CUDNN_* NVIDIA_TF32_OVERRIDE \
+    TORCH_* PYTORCH_* TORCHDYNAMO_* TORCHINDUCTOR_* TRITON_* OMP_* MKL_* HF_* HUGGING_FACE_* \
+    TRANSFORMERS_* TOKENIZERS_* ACCELERATE_* DEEPSPEED_* WANDB_* MLFLOW_* COMET_* NEPTUNE_* JAX_* \
+    XLA_* TF_CPP_* TF_FORCE_* TF_ENABLE_* KERAS_* PYTHONPATH PYTHONHASHSEED PYTHONWARNINGS \
+    PYTHONFAULTHANDLER";
+/// Variables of the login session and of launchers, for which a rank has its own values.
+const SESSION: &str = "_ PATH HOME USER LOGNAME SHELL SHLVL PWD OLDPWD HOSTNAME TERM TMPDIR \
+    DISPLAY LS_COLORS PS1 SSH_* XDG_* DBUS_* TMUX* VIRTUAL_ENV* CONDA_* _CE_* PYTHONHOME MUSTER_* \
+    SLURM_* TORCHELASTIC_* PET_* MASTER_ADDR MASTER_PORT RANK LOCAL_RANK WORLD_SIZE \
+    LOCAL_WORLD_SIZE";
+/// Variables that choose GPUs, which the agent assigns.
+const GPU_CHOICE: &str = "*_VISIBLE_DEVICES CUDA_DEVICE_ORDER";
+/// Variables that name hardware or installed software.
+const MACHINE: &str = "*_IFNAME *_IFACE *_DEVICES *_NUM_THREADS *_PROXY *_proxy *_VERSION \
+    NCCL_IB_* NCCL_NET* NCCL_SOCKET_FAMILY NCCL_COMM_ID NCCL_HOSTID UCX_TLS FI_* OMP_PLACES \
+    TORCH_CUDA_ARCH_LIST WANDB_SERVICE";
+/// The words of a name that mark a secret.
+const SECRET_WORDS: &str = "*TOKEN *KEY *KEYS *SECRET *SECRETS *PASSWORD *PASSWD PASS PASSPHRASE \
+    PWD PAT AUTH AUTHORIZATION CREDENTIAL* COOKIE* HEADERS DSN WEBHOOK";
+
+/// What happens to a variable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Treatment {
+    Ignored,
+    Passed,
+    Secret,
+    GpuChoice,
+    MachineSpecific,
+}
+
+/// Decides which variables are passed on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rules<'a> {
+    pub(crate) export: Export,
+    /// The program's working directory. Paths in it are valid on every node.
+    pub(crate) directory: &'a Path,
+    /// Whether this machine is the only node.
+    pub(crate) is_local: bool,
+}
+
+impl Rules<'_> {
+    /// Returns the variables to pass on, and tells the user about them and those that stay behind.
+    /// `is_given` is whether another option sets a variable.
+    pub(crate) fn select(
+        self,
+        is_given: impl Fn(&str) -> bool,
+        notify: &dyn Fn(&str),
+    ) -> Vec<(String, String)> {
+        let mut shell: Vec<(String, String)> = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+            .filter(|(name, _)| variables::is_name(name) && !is_given(name))
+            .collect();
+        shell.sort();
+        for (treatment, heading, advice) in [
+            (Treatment::Passed, "variables of this shell", ""),
+            (Treatment::Secret, "not passed on, because they may be secret", "; use --secret NAME"),
+            (Treatment::GpuChoice, "not passed on, because Muster assigns GPUs", "; use --gpus N"),
+            (
+                Treatment::MachineSpecific,
+                "not passed on, because they describe this machine",
+                "; use --env NAME",
+            ),
+        ] {
+            let treated = shell.iter().filter(|(name, value)| self.treat(name, value) == treatment);
+            let names: Vec<&str> = treated.map(|(name, _)| name.as_str()).collect();
+            if !names.is_empty() {
+                notify(&format!("{heading}: {}{advice}", names.join(", ")));
+            }
+        }
+        shell.retain(|(name, value)| self.treat(name, value) == Treatment::Passed);
+        shell
+    }
+
+    fn treat(self, name: &str, value: &str) -> Treatment {
+        let is_wanted = match self.export {
+            Export::None => false,
+            Export::Training => matches_any(FAMILIES, name),
+            Export::All => !matches_any(SESSION, name),
+        };
+        let is_outside = |path: &str| {
+            path.starts_with(['/', '~']) && !Path::new(path).starts_with(self.directory)
+        };
+        // The second part of a URL begins with two slashes.
+        let mut paths = value.split([':', '=', ',']).filter(|part| !part.starts_with("//"));
+        let is_machine_specific = matches_any(MACHINE, name)
+            || paths.any(is_outside)
+            || ["localhost", "127.0.0.1", ":///"].iter().any(|local| value.contains(local));
+        if !is_wanted {
+            Treatment::Ignored
+        } else if may_be_secret(name, value) {
+            Treatment::Secret
+        } else if matches_any(GPU_CHOICE, name) {
+            Treatment::GpuChoice
+        } else if is_machine_specific && !self.is_local {
+            Treatment::MachineSpecific
+        } else {
+            Treatment::Passed
+        }
+    }
+}
+
+/// Whether a variable has the name of a secret, or a URL with a login.
+pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
+    let authority = value.split_once("://").and_then(|(_, rest)| rest.split('/').next());
+    let is_switch = matches!(&*value.to_ascii_lowercase(), "" | "0" | "1" | "true" | "false");
+    let name = name.to_ascii_uppercase();
+    authority.is_some_and(|authority| authority.contains('@'))
+        || !is_switch && name.split('_').any(|word| matches_any(SECRET_WORDS, word))
+}
+
+fn matches_any(patterns: &str, name: &str) -> bool {
+    patterns.split_whitespace().any(|pattern| match pattern.split_once('*') {
+        Some((start, end)) => name.starts_with(start) && name.ends_with(end),
+        None => name == pattern,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Treatment::{GpuChoice, Ignored, MachineSpecific, Passed, Secret};
+    use super::*;
+
+    #[test]
+    fn settings_are_passed_on_but_not_secrets_or_facts_about_this_machine() {
+        let remote =
+            Rules { export: Export::Training, directory: Path::new("/p"), is_local: false };
+        let local = Rules { is_local: true, ..remote };
+        let all = Rules { export: Export::All, ..remote };
+        for (name, value, expected) in [
+            ("NCCL_DEBUG", "INFO", [Passed; 3]),
+            ("TOKENIZERS_PARALLELISM", "no", [Passed; 3]),
+            ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1", [Passed; 3]),
+            ("WANDB_BASE_URL", "https://example.org/a", [Passed; 3]),
+            ("PYTHONPATH", "src:/p/lib", [Passed; 3]),
+            ("HF_TOKEN", "x", [Secret; 3]),
+            ("WANDB_API_KEY", "x", [Secret; 3]),
+            ("MLFLOW_TRACKING_URI", "https://me:x@example.org", [Secret; 3]),
+            ("CUDA_VISIBLE_DEVICES", "1", [GpuChoice; 3]),
+            ("HF_HOME", "/cache", [MachineSpecific, Passed, MachineSpecific]),
+            ("NCCL_SOCKET_IFNAME", "eth0", [MachineSpecific, Passed, MachineSpecific]),
+            ("SEED", "1", [Ignored, Ignored, Passed]),
+            ("AWS_SECRET_ACCESS_KEY", "x", [Ignored, Ignored, Secret]),
+            ("PATH", "/bin", [Ignored; 3]),
+        ] {
+            assert_eq!(
+                [remote, local, all].map(|rules| rules.treat(name, value)),
+                expected,
+                "{name}"
+            );
+            assert_eq!(Rules { export: Export::None, ..remote }.treat(name, value), Ignored);
+        }
+    }
+}

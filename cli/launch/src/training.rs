@@ -1,0 +1,200 @@
+//! Builds the settings of a training from a program and its options.
+
+use std::path::Path;
+
+use muster_model::{JobOrigin, NameError, is_dns1035_label};
+
+use crate::attachments::Attachments;
+use crate::error::Error;
+use crate::limits::Limits;
+use crate::manifest::TrainingSpec;
+use crate::nodes::LabelledNode;
+use crate::program::Program;
+use crate::scheduling::{KnownNames, Scheduling};
+use crate::selection::Selection;
+use crate::shell_variables::{self, Rules};
+use crate::size::{DefaultGpus, Size};
+use crate::{environment, frozen, git, hints, variables};
+
+/// What the user asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct Request<'a> {
+    pub flags: &'a crate::options::Program,
+    /// The program's working directory, if it is not the current one.
+    pub workdir: Option<&'a Path>,
+    /// Whether the job is deleted when it has ended, without a client that waits for that.
+    pub deletes_itself: bool,
+}
+
+/// What is known about the cluster that will run the program.
+#[derive(Debug, Clone, Copy)]
+pub struct Cluster<'a> {
+    pub nodes: &'a [LabelledNode],
+    pub known: &'a KnownNames,
+    /// Whether the nodes share this machine's files.
+    pub is_shared: bool,
+}
+
+/// Builds the training from the flags, and reports all problems at once. `notify` gets each message
+/// for the user.
+pub fn build(
+    request: Request<'_>,
+    cluster: Cluster<'_>,
+    notify: &dyn Fn(&str),
+) -> Result<TrainingSpec, Error> {
+    let Request { flags, workdir, deletes_itself } = request;
+    let Cluster { nodes: cluster_nodes, known, is_shared } = cluster;
+    let mut problems = Vec::new();
+    let directory = workdir.unwrap_or(Path::new("."));
+    let directory = std::fs::canonicalize(directory).unwrap_or_else(|error| {
+        problems.push(format!("--workdir {}: {error}", directory.display()));
+        directory.to_owned()
+    });
+    let mut program = Program::new(&flags.command, flags.module.as_deref());
+
+    // With an image, the script may be one of the image's files.
+    let has_no_image = flags.image.is_none() && directory.is_dir();
+    let script = program.script(&directory).filter(|script| has_no_image && !script.exists());
+    if let Some(script) = script {
+        problems.push(format!(
+            "{} does not exist; --workdir names another directory",
+            script.display()
+        ));
+    }
+
+    let outside = program.script(&directory).and_then(|script| std::fs::canonicalize(script).ok());
+    if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(&directory)) {
+        problems.push(format!(
+            "{} is outside of {}, the only folder that is sent to the nodes; use --workdir to \
+             choose a folder that contains it",
+            script.display(),
+            directory.display()
+        ));
+    }
+
+    let is_launcher = muster_kinds::is_launcher(&program.command);
+    if let Some(number) = flags.nproc_per_node.as_ref()
+        && is_launcher
+    {
+        let program = &program.command[0];
+        problems.push(format!(
+            "--nproc-per-node {number}: {program} starts the processes itself; pass their number \
+             to it instead"
+        ));
+    }
+
+    if let Some(number) = flags.nproc_per_node.as_ref()
+        && flags.pty
+    {
+        problems.push(format!(
+            "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus \
+             says how many GPUs it has, and torchrun starts processes there"
+        ));
+    }
+
+    let per_gpu = program.python().is_some() && !is_launcher;
+    let selection = Selection::read(flags, cluster_nodes, &mut problems);
+    let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
+    let sizes = selection.sizes(cluster_nodes);
+    let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes);
+    let Size { nodes, min_nodes, processes, gpus, gpu_share, cpus, memory } =
+        Size::read(&default_gpus.apply(flags), &sizes, per_gpu, &mut problems);
+    let given = variables::read(&flags.env, &flags.env_file, &mut problems);
+    let attachments = Attachments::read(flags, &mut problems);
+    if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
+        problems.push(format!("--name: {}", NameError::Label(name.clone())));
+    }
+
+    let limits = Limits::read(flags, &mut problems).with_self_deletion(deletes_itself);
+    let resolved =
+        environment::find(flags, program.interpreter(), &directory, is_shared, &mut problems);
+    if !problems.is_empty() {
+        return Err(Error::InvalidOptions(problems));
+    }
+
+    hints::give(flags, &directory, notify);
+    if let Some(message) = default_gpus.describe(gpus) {
+        notify(&message);
+    }
+
+    let is_local = is_shared
+        && !cluster_nodes.is_empty()
+        && cluster_nodes.iter().all(LabelledNode::is_this_machine);
+    let rules = Rules { export: flags.export, directory: &directory, is_local };
+    let env = all_variables(given, &attachments, rules, notify);
+    match &resolved.project {
+        Some(project) if !flags.dry_run => project.sync()?,
+        Some(project) if !project.is_installed() => notify("`uv sync` installs it"),
+        _ => {}
+    }
+
+    let resolved = match resolved.prefix.as_deref().filter(|_| !is_shared) {
+        Some(prefix) => frozen::freeze(prefix, &directory, &resolved.description, notify)?,
+        None => resolved,
+    };
+    notify(&format!("environment: {}", resolved.description));
+    if !is_shared && program.python().is_some_and(|python| python.contains('/')) {
+        // The local path does not exist on the nodes; use the interpreter of the environment that
+        // they build.
+        "python3".clone_into(&mut program.command[0]);
+    }
+
+    let name = flags.name.clone().unwrap_or_else(|| match scheduling.array {
+        // An array is a job of another kind, and one name for two jobs would be ambiguous.
+        Some(_) => format!("{}-array", program.name()),
+        None => program.name(),
+    });
+
+    Ok(TrainingSpec {
+        run: name.clone(),
+        name,
+        directory: directory.to_string_lossy().into_owned(),
+        folder: None,
+        command: program.command,
+        is_launcher,
+        nodes,
+        min_nodes,
+        processes,
+        gpus,
+        gpu_share,
+        cpus,
+        memory,
+        env,
+        environment: resolved.environment,
+        local_packages: resolved.local_packages,
+        limits,
+        selection,
+        scheduling,
+        attachments,
+        // A user who saves the printed manifest works with its fields from then on, and not with
+        // flags.
+        origin: if flags.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
+    })
+}
+
+/// Returns the job's variables: those of the shell, the commit, and the `given` ones, which take
+/// precedence.
+fn all_variables(
+    given: Vec<(String, String)>,
+    attachments: &Attachments,
+    rules: Rules<'_>,
+    notify: &dyn Fn(&str),
+) -> Vec<(String, String)> {
+    for (name, _) in
+        given.iter().filter(|(name, value)| shell_variables::may_be_secret(name, value))
+    {
+        notify(&format!(
+            "warning: everyone who may read the job sees {name}; if it is secret, export it and \
+             use --secret {name}"
+        ));
+    }
+    let is_given = |name: &str| {
+        attachments.secret_variables.contains(name) || given.iter().any(|(other, _)| other == name)
+    };
+    let mut env = rules.select(is_given, notify);
+    env.extend(
+        git::commit_variables(rules.directory).into_iter().filter(|(name, _)| !is_given(name)),
+    );
+    env.extend(given);
+    env
+}

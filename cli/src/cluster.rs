@@ -1,0 +1,8 @@
+//! Requests to the coordinator that several commands share.
+
+pub(crate) mod deletion;
+pub(crate) mod edit;
+pub(crate) mod folder;
+pub(crate) mod nodes;
+pub(crate) mod objects;
+pub(crate) mod submit;

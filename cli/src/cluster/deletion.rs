@@ -1,0 +1,68 @@
+//! Deletes objects, and waits until they are gone.
+
+use muster_client::{Client, api};
+
+use crate::exit::Failure;
+use crate::output::Spinner;
+use crate::target::Target;
+
+/// Options for a deletion. By default, owned objects are deleted too, and ranks get their
+/// configured grace period.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DeleteOptions {
+    pub(crate) orphan: bool,
+    pub(crate) grace_seconds: Option<u64>,
+}
+
+impl DeleteOptions {
+    /// Kills the ranks without a grace period.
+    pub(crate) const IMMEDIATE: Self = Self { orphan: false, grace_seconds: Some(0) };
+}
+
+/// Deletes an object. The ranks of a job may still be stopping when this returns.
+pub(crate) async fn delete(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    options: DeleteOptions,
+) -> Result<api::Ref, muster_client::Error> {
+    let request = api::DeleteRequest {
+        kind: target.kind.clone(),
+        namespace: namespace.to_owned(),
+        name: target.name.clone(),
+        orphan: options.orphan,
+        grace_seconds: options.grace_seconds,
+        ..api::DeleteRequest::default()
+    };
+    Ok(client.delete(request).await?.r#ref.unwrap_or_default())
+}
+
+/// Waits until an object that is being deleted is gone.
+pub(crate) async fn wait_until_gone(client: &Client, object: &api::Ref) -> Result<(), Failure> {
+    let request = api::WatchRequest {
+        kind: object.kind.clone(),
+        namespace: object.namespace.clone(),
+        name: object.name.clone(),
+        ..api::WatchRequest::default()
+    };
+    let mut events = client.watch(request).await?;
+    let mut spinner = None;
+    let mut seen = false;
+    while let Some(event) = events.next().await? {
+        let is_target =
+            event.object.and_then(|changed| changed.r#ref).is_some_and(|r| r.uid == object.uid);
+        match (event.r#type, is_target) {
+            (kind, true) if kind == i32::from(api::watch_event::Type::Deleted) => return Ok(()),
+            (_, true) => seen = true,
+            (kind, false) if kind == i32::from(api::watch_event::Type::Synced) => {
+                if !seen {
+                    return Ok(());
+                }
+                let message = format!("waiting for {} to be deleted", object.name);
+                spinner.get_or_insert_with(|| Spinner::start(&message));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! Changes one field of a job.
+
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+use serde_json::Value;
+
+use super::submit::{ApplyOptions, refused, submit};
+use crate::exit::Failure;
+use crate::files::Manifest;
+use crate::target::Target;
+
+/// How many times to try an edit that fails with a conflict.
+const MAX_ATTEMPTS: usize = 5;
+
+/// Applies `change` to a job that has not ended. Returns whether `change` modified the job.
+pub(crate) async fn edit(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    change: impl Fn(&mut Value) -> Result<bool, Failure>,
+) -> Result<bool, Failure> {
+    let unless_ended = |job: &mut Value, phase: &str| {
+        let advice = match phase {
+            "Succeeded" => "delete it and create it again to run it once more",
+            "Failed" => "`muster resume` continues it",
+            _ => return change(job),
+        };
+        let message = format!("{} has ended ({}); {advice}", target.name, phase.to_lowercase());
+        Err(Failure::refused(ErrorCode::JOB_ENDED, message))
+    };
+    edit_in_any_phase(client, namespace, target, unless_ended).await
+}
+
+/// Applies `change`, which also gets the job's phase, and retries on conflicts.
+pub(crate) async fn edit_in_any_phase(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    change: impl Fn(&mut Value, &str) -> Result<bool, Failure>,
+) -> Result<bool, Failure> {
+    for _ in 1..MAX_ATTEMPTS {
+        match try_edit(client, namespace, target, &change).await {
+            Err(failure) if failure.code() == Some(ErrorCode::CONFLICT) => {}
+            other => return other,
+        }
+    }
+    try_edit(client, namespace, target, &change).await
+}
+
+async fn try_edit(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    change: impl Fn(&mut Value, &str) -> Result<bool, Failure>,
+) -> Result<bool, Failure> {
+    let request = api::GetRequest {
+        kind: target.kind.clone(),
+        namespace: namespace.to_owned(),
+        name: target.name.clone(),
+    };
+
+    let object = client.get(request).await?;
+    let mut job: Value = serde_json::from_slice(&object.json).map_err(|error| {
+        Failure::refused(
+            ErrorCode::UNEXPECTED_MESSAGE,
+            format!("the coordinator sent invalid JSON: {error}"),
+        )
+    })?;
+
+    let phase = object.summary.unwrap_or_default().phase;
+    if !change(&mut job, &phase)? {
+        return Ok(false);
+    }
+
+    let manifest = Manifest {
+        name: target.name.clone(),
+        bytes: job.to_string().into_bytes(),
+        directory: std::env::current_dir()?,
+        folder: None,
+    };
+
+    let mut reply = submit(
+        client,
+        &manifest,
+        namespace,
+        ApplyOptions { update_only: true, ..ApplyOptions::default() },
+    )
+    .await?;
+
+    // The user did not write this manifest, so a position in it would only confuse.
+    reply.refused.iter_mut().for_each(|refusal| refusal.document.clear());
+    if reply.refused.is_empty() { Ok(true) } else { Err(refused(&manifest, &reply.refused)) }
+}

@@ -1,0 +1,344 @@
+//! Uploads a job's working directory if the nodes do not share it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use muster_client::{Client, Error as ClientError, api};
+use muster_folders::{Additions, Digest, Error, Limits, Scan};
+use muster_launch::git;
+use muster_model::ErrorCode;
+use muster_model::annotations::{Folder, JobOptions, PACKAGES};
+use muster_shim::names_file_in;
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use super::nodes;
+use crate::args::Global;
+use crate::connect::data_dir;
+use crate::exit::Failure;
+use crate::files::Manifest;
+use crate::output::{SPINNER_DELAY, Spinner, counted, print_message, stderr_is_terminal};
+
+/// The limits for an uploaded folder. Larger data belongs on a volume.
+const FOLDER_LIMITS: Limits = Limits { bytes: 4_000_000_000, entries: 100_000 };
+/// How often the progress is updated.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// Without a terminal, only one of this many progress updates is printed.
+const TICKS_PER_PLAIN_UPDATE: u32 = 20;
+/// How many times to try an upload if the folder changes or the connection breaks.
+const MAX_ATTEMPTS: usize = 5;
+/// How many messages may wait for the network.
+const CHANNEL_CAPACITY: usize = 4;
+/// How many names of excluded files and outside links are shown.
+const MAX_NAMES_SHOWN: usize = 5;
+
+/// A temporary file that is used to find out which nodes share its directory.
+struct ProbeFile(PathBuf);
+
+impl ProbeFile {
+    fn create(directory: &Path) -> Option<Self> {
+        let path = directory.join(format!(".muster-{}", uuid::Uuid::new_v4().simple()));
+        File::create_new(&path).ok().map(|_| Self(path))
+    }
+}
+
+impl Drop for ProbeFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Returns whether all nodes share a directory of this machine.
+pub(crate) async fn is_shared(
+    client: &Client,
+    namespace: &str,
+    directory: &Path,
+) -> Result<bool, Failure> {
+    // A directory that cannot be written to counts as not shared, and is uploaded.
+    let Some(probe) = ProbeFile::create(directory) else { return Ok(false) };
+    let path = probe.0.to_string_lossy().into_owned();
+    let request = api::FindFileRequest { path, namespace: namespace.to_owned() };
+    match client.find_file(request).await {
+        Ok(found) => Ok(found.nodes > 0 && found.with == found.nodes),
+        // Older coordinators do not store folders, so assume that the directory is shared.
+        Err(error) if error.is_unimplemented() => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Uploads the directory of each manifest that requests it. With `auto_detect`, also uploads
+/// directories that the nodes do not share, if the manifest refers to files in them.
+pub(crate) async fn attach(
+    client: &Client,
+    global: &Global,
+    manifests: &mut [Manifest],
+    auto_detect: bool,
+) -> Result<(), Failure> {
+    // Several manifests may be in the same directory.
+    let mut handled: Vec<(PathBuf, Option<String>)> = Vec::new();
+    for manifest in manifests {
+        // An unreadable manifest is refused later, when it is submitted.
+        let documents = muster_kinds::parse_documents(&manifest.bytes).unwrap_or_default();
+        let directory = manifest.directory.clone();
+        let options: Vec<_> = documents.iter().map(|doc| JobOptions::of(&doc.value)).collect();
+        let is_requested = options.iter().find_map(|job| job.folder) == Some(Folder::ToSend);
+        let is_needed = auto_detect
+            && options.iter().all(|job| job.folder.is_none() && job.submit_dir.is_none())
+            && documents.iter().any(|document| refers_to_files(&document.value, &directory));
+        if !is_requested && !is_needed {
+            continue;
+        }
+
+        if let Some((_, folder)) = handled.iter().find(|(path, _)| *path == directory) {
+            manifest.folder.clone_from(folder);
+            continue;
+        }
+
+        if !is_requested {
+            // If Muster has just started, wait for its node to join.
+            nodes::of(client).await?;
+        }
+
+        let is_sent = is_requested || !is_shared(client, &global.namespace, &directory).await?;
+        if is_sent {
+            manifest.folder = Some(send(client, global, &directory).await?);
+        }
+
+        handled.push((directory, manifest.folder.clone()));
+    }
+
+    Ok(())
+}
+
+/// Returns whether a container's command or package list refers to a file in a directory.
+fn refers_to_files(manifest: &Value, directory: &Path) -> bool {
+    // Split into words, because an argument may be a shell command line.
+    let is_file = |text: &str| names_file_in(directory, text.split_whitespace());
+    match manifest {
+        Value::Object(fields) => fields.iter().any(|(name, value)| match (&**name, value) {
+            ("command" | "args", Value::Array(words)) => {
+                words.iter().filter_map(Value::as_str).any(is_file)
+            }
+            (PACKAGES, Value::String(list)) => is_file(list),
+            _ => refers_to_files(value, directory),
+        }),
+        Value::Array(items) => items.iter().any(|item| refers_to_files(item, directory)),
+        _ => false,
+    }
+}
+
+/// Returns whether a directory is, or contains, the user's home directory.
+pub(crate) fn contains_home(directory: &Path) -> bool {
+    let home = std::env::var_os("HOME").and_then(|home| std::fs::canonicalize(home).ok());
+    home.is_some_and(|home| home.starts_with(directory))
+}
+
+/// Uploads a folder and prints a summary. Returns the folder's name, `sha256:DIGEST`.
+pub(crate) async fn send(
+    client: &Client,
+    global: &Global,
+    directory: &Path,
+) -> Result<String, Failure> {
+    send_with(client, global, directory, BTreeMap::new()).await
+}
+
+/// Like [`send`], with [further files](Additions::files).
+pub(crate) async fn send_with(
+    client: &Client,
+    global: &Global,
+    directory: &Path,
+    files: BTreeMap<PathBuf, PathBuf>,
+) -> Result<String, Failure> {
+    if contains_home(directory) {
+        let reason = format!(
+            "the nodes do not see {}, and it is not sent, because it may contain keys and \
+             passwords; put the program into a folder of its own",
+            directory.display()
+        );
+        return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
+    }
+    let additions = Additions { tracked: git::tracked_files(directory), files };
+    scan_and_send(client, global, directory, directory, additions).await
+}
+
+/// Uploads a folder that has only [these files](Additions::files). Messages call it `origin`.
+pub(crate) async fn send_files(
+    client: &Client,
+    global: &Global,
+    origin: &Path,
+    files: BTreeMap<PathBuf, PathBuf>,
+) -> Result<String, Failure> {
+    let empty = tempfile::tempdir()?;
+    let additions = Additions { files, ..Additions::default() };
+    scan_and_send(client, global, empty.path(), origin, additions).await
+}
+
+async fn scan_and_send(
+    client: &Client,
+    global: &Global,
+    root: &Path,
+    directory: &Path,
+    additions: Additions,
+) -> Result<String, Failure> {
+    let scan_cache = Digest::of(directory.as_os_str().as_encoded_bytes());
+    let scan_cache = data_dir(global)?.join("folders").join(scan_cache.digits());
+    let mut attempts = 0;
+    loop {
+        let scan = scan_folder(root, additions.clone(), &scan_cache).await?;
+        attempts += 1;
+        let reason = match upload_missing(client, global, &scan, directory).await {
+            Ok(sent_bytes) => {
+                print_summary(directory, &scan, sent_bytes);
+                return Ok(scan.digest.to_string());
+            }
+            Err(error) => match changed_file(&scan, &error.to_string()) {
+                Some(file) => {
+                    let file = file.display();
+                    format!("{file} changes while it is sent; add it to .musterignore")
+                }
+                None if error.is_transient() => error.to_string(),
+                None => return Err(error.into()),
+            },
+        };
+
+        if attempts == MAX_ATTEMPTS {
+            return Err(Failure::refused(ErrorCode::FOLDER_NOT_SENT, reason));
+        }
+    }
+}
+
+async fn scan_folder(
+    directory: &Path,
+    additions: Additions,
+    scan_cache: &Path,
+) -> Result<Arc<Scan>, Failure> {
+    let from = directory.to_owned();
+    let scan_cache = scan_cache.to_owned();
+    let reading = tokio::task::spawn_blocking(move || {
+        Scan::read_with(&from, &additions, &scan_cache, FOLDER_LIMITS).map(Arc::new)
+    });
+    let read = Spinner::show_during(&format!("reading {}", directory.display()), reading).await;
+    let read = read.map_err(std::io::Error::other)?;
+    read.map_err(|error: Error| Failure::refused(ErrorCode::FOLDER_NOT_SENT, error.to_string()))
+}
+
+/// Uploads the parts that the coordinator is missing. Returns the number of bytes sent.
+async fn upload_missing(
+    client: &Client,
+    global: &Global,
+    scan: &Arc<Scan>,
+    directory: &Path,
+) -> Result<usize, ClientError> {
+    let digest = scan.digest.to_bytes();
+    let namespace = global.namespace.clone();
+    let name = api::FolderName { digest, namespace };
+    let sent = Arc::new(AtomicUsize::new(0));
+
+    let mut missing = client.missing_parts(name.clone()).await?;
+    while !missing.is_empty() {
+        let parts: Vec<Digest> =
+            missing.iter().filter_map(|bytes| Digest::from_bytes(bytes)).collect();
+        let (sender, messages) = mpsc::channel(CHANNEL_CAPACITY);
+        let from = Arc::clone(scan);
+        let first = name.clone();
+
+        let count = Arc::clone(&sent);
+        let reading = tokio::task::spawn_blocking(move || {
+            let first = api::FolderPart { folder: Some(first), ..api::FolderPart::default() };
+            // If the request has already ended, its reply carries the error.
+            let _ = sender.blocking_send(first);
+            from.send(&parts, &sender, |length| {
+                count.fetch_add(length, Ordering::Relaxed);
+            })
+        });
+
+        missing = with_progress(client.send_folder(messages), scan, directory, &sent).await?;
+        if let Ok(Err(error)) = reading.await {
+            // The file was deleted after the scan; the next scan picks that up.
+            tracing::debug!(%error, "a file could not be sent");
+        }
+    }
+
+    Ok(sent.load(Ordering::Relaxed))
+}
+
+/// Waits for an upload, and shows its progress if it takes long.
+async fn with_progress<T>(
+    sending: impl Future<Output = T>,
+    scan: &Scan,
+    directory: &Path,
+    sent: &AtomicUsize,
+) -> T {
+    let mut sending = std::pin::pin!(sending);
+    if let Ok(sent) = tokio::time::timeout(SPINNER_DELAY, &mut sending).await {
+        return sent;
+    }
+    let message = format!("sending {}", directory.display());
+    let spinner = Spinner::start(&format!("{message}, {}", format_size(scan.bytes)));
+    for tick in 1.. {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut sending).await {
+            Ok(sent) => return sent,
+            Err(_) if stderr_is_terminal() || tick % TICKS_PER_PLAIN_UPDATE == 0 => {
+                let done = format_size(sent.load(Ordering::Relaxed) as u64);
+                spinner.set_message(&format!("{message}: {done} of {}", format_size(scan.bytes)));
+            }
+            Err(_) => {}
+        }
+    }
+    sending.await
+}
+
+/// Returns the file whose digest an error message mentions, which means that it changed after the
+/// scan.
+fn changed_file<'s>(scan: &'s Scan, refusal: &str) -> Option<&'s Path> {
+    refusal.split_whitespace().find_map(|word| scan.path(word.parse().ok()?))
+}
+
+/// Prints a summary of the uploaded folder.
+fn print_summary(directory: &Path, scan: &Scan, sent: usize) {
+    let directory = directory.display();
+    let transfer = if sent == 0 {
+        "already uploaded".into()
+    } else {
+        format!("{} sent", format_size(sent as u64))
+    };
+
+    let files = counted(scan.files, "file");
+    let mut text = format!("folder: a copy of {directory}, {files}, {transfer}");
+    if !scan.left_out.is_empty() {
+        let more = match scan.left_out.len().saturating_sub(MAX_NAMES_SHOWN) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let names =
+            scan.left_out.iter().take(MAX_NAMES_SHOWN).map(String::as_str).collect::<Vec<_>>();
+        text.push_str(&format!("; without {}{more}", names.join(", ")));
+    }
+
+    print_message(text);
+    if !scan.credentials.is_empty() {
+        print_message(format!(
+            "warning: files that may hold secrets are sent, and stay in the caches of the cluster: \
+             {}; add them to .musterignore, and use --secret",
+            scan.credentials[..scan.credentials.len().min(MAX_NAMES_SHOWN)].join(", ")
+        ));
+    }
+
+    for link in scan.links_out.iter().take(MAX_NAMES_SHOWN) {
+        print_message(format!(
+            "warning: {link} links out of the folder; the link is sent, but not its target"
+        ));
+    }
+}
+
+fn format_size(bytes: u64) -> String {
+    match bytes {
+        0..10_000 => format!("{bytes} bytes"),
+        10_000..10_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
+        _ => format!("{} MB", bytes / 1_000_000),
+    }
+}

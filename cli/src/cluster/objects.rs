@@ -1,0 +1,113 @@
+//! Reads and writes the objects that `muster team` and `muster account` manage.
+
+use std::path::PathBuf;
+
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+use serde_json::Value;
+
+use super::submit::{ApplyOptions, refused, show_warnings, submit};
+use crate::args::Format;
+use crate::exit::Failure;
+use crate::files::Manifest;
+use crate::output::{line, print_one};
+
+/// How many times to try a change that fails with a conflict.
+const MAX_ATTEMPTS: usize = 5;
+
+/// Names a cluster-scoped object.
+pub(crate) fn request(kind: &str, name: &str) -> api::GetRequest {
+    api::GetRequest { kind: kind.into(), namespace: String::new(), name: name.into() }
+}
+
+pub(crate) fn parse(object: &api::Object) -> Value {
+    serde_json::from_slice(&object.json).unwrap_or_default()
+}
+
+/// Returns a cluster-scoped object, if it exists.
+pub(crate) async fn find(
+    client: &Client,
+    kind: &str,
+    name: &str,
+) -> Result<Option<Value>, Failure> {
+    match client.get(request(kind, name)).await {
+        Ok(object) => Ok(Some(parse(&object))),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Lists the objects of a kind in a namespace, or everywhere if `namespace` is empty.
+pub(crate) async fn list(
+    client: &Client,
+    kind: &str,
+    namespace: &str,
+) -> Result<Vec<api::Object>, Failure> {
+    let request =
+        api::ListRequest { kind: kind.into(), namespace: namespace.into(), ..Default::default() };
+    Ok(client.list(request).await?.items)
+}
+
+/// Applies objects atomically. Errors start with `subject`, since the user wrote no manifest.
+pub(crate) async fn write(
+    client: &Client,
+    subject: &str,
+    objects: &[Value],
+    options: ApplyOptions,
+) -> Result<(), Failure> {
+    let bytes = objects.iter().flat_map(|object| format!("{object}\n").into_bytes()).collect();
+    let manifest =
+        Manifest { name: subject.into(), bytes, directory: PathBuf::new(), folder: None };
+    let mut reply = submit(client, &manifest, "", options).await?;
+    reply.applied.iter().for_each(show_warnings);
+    reply.refused.iter_mut().for_each(|refusal| refusal.document.clear());
+    if reply.refused.is_empty() { Ok(()) } else { Err(refused(&manifest, &reply.refused)) }
+}
+
+/// Applies the objects that `change` reads and modifies, and starts over if somebody else was
+/// faster.
+pub(crate) async fn update(
+    client: &Client,
+    subject: &str,
+    change: impl AsyncFn() -> Result<Vec<Value>, Failure>,
+) -> Result<(), Failure> {
+    update_with(client, subject, ApplyOptions::default(), change).await
+}
+
+/// Like [`update`], with options.
+pub(crate) async fn update_with(
+    client: &Client,
+    subject: &str,
+    options: ApplyOptions,
+    change: impl AsyncFn() -> Result<Vec<Value>, Failure>,
+) -> Result<(), Failure> {
+    let mut attempts = 1;
+    loop {
+        let objects = change().await?;
+        if objects.is_empty() {
+            return Ok(());
+        }
+        match write(client, subject, &objects, options).await {
+            Err(failure)
+                if failure.code() == Some(ErrorCode::CONFLICT) && attempts < MAX_ATTEMPTS =>
+            {
+                attempts += 1;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Prints what was done, or in other formats than a table the object that it was done to.
+pub(crate) async fn report(
+    client: &Client,
+    object: api::GetRequest,
+    summary: &str,
+    format: Format,
+) -> Result<(), Failure> {
+    match format {
+        Format::Table | Format::Wide => line(summary),
+        _ => print_one(&client.get(object).await?, format)?,
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! The flags of `muster nodes`, as in kubectl.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::args::Output;
+use crate::args::duration::seconds;
+use crate::args::size::bytes;
+
+/// `muster nodes`
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Nodes {
+    #[command(subcommand)]
+    pub(crate) command: Option<NodesCommand>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// The subcommands of `muster nodes`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodesCommand {
+    /// Mark nodes as unschedulable. Running gangs are not affected.
+    Cordon(NodeNames),
+    /// Mark nodes as schedulable.
+    Uncordon(NodeNames),
+    /// Cordon nodes and evict all gangs that have ranks there. A gang stops as a whole and is
+    /// scheduled again, which does not count as a failure. Returns when nothing runs on the nodes
+    /// any more.
+    Drain(Drain),
+    /// Run an all-reduce across nodes, with NCCL on their free GPUs or otherwise over TCP, and find
+    /// the node or link that makes it fail.
+    Check(CheckNodes),
+    /// Set (key=value) or remove (key-) labels of a node. They survive restarts of the agent.
+    Label(NodeChanges),
+    /// Set (key=value:EFFECT, key:EFFECT) or remove (key:EFFECT-, key-) taints of a node. Effects
+    /// are NoSchedule, PreferNoSchedule and NoExecute.
+    Taint(NodeChanges),
+    /// Permanently remove an unreachable node. Make sure that nothing runs on it any more.
+    Remove {
+        /// The name of the node.
+        name: String,
+    },
+}
+
+/// The arguments of `muster nodes cordon` and `uncordon`.
+#[derive(Debug, Args)]
+pub(crate) struct NodeNames {
+    /// The names of the nodes.
+    #[arg(value_name = "NAME", required = true)]
+    pub(crate) names: Vec<String>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// The arguments of `muster nodes label` and `taint`.
+#[derive(Debug, Args)]
+pub(crate) struct NodeChanges {
+    /// The name of the node.
+    pub(crate) name: String,
+    /// The labels or taints to set or remove.
+    #[arg(value_name = "CHANGE", required = true)]
+    pub(crate) changes: Vec<String>,
+    /// Replace existing values.
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// `muster nodes drain`
+#[derive(Debug, Args)]
+pub(crate) struct Drain {
+    /// The names of the nodes.
+    #[arg(value_name = "NAME", required = true)]
+    pub(crate) names: Vec<String>,
+    /// The time between SIGTERM and SIGKILL. [default: that of each pod template]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub(crate) grace_period: Option<Duration>,
+    /// Give up after this time; the nodes stay cordoned. [default: never]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub(crate) timeout: Option<Duration>,
+    /// Also evict jobs with restartPolicy Never, which start again on other nodes.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Evict all gangs at once instead of one after the other.
+    #[arg(long)]
+    pub(crate) parallel: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// `muster nodes check`
+#[derive(Debug, Args)]
+pub(crate) struct CheckNodes {
+    /// The names of the nodes. [default: all that are connected]
+    #[arg(value_name = "NAME")]
+    pub(crate) names: Vec<String>,
+    /// Fail below this bus bandwidth, in bytes per second, such as 10G. Default: half of what is
+    /// usual for the nodes.
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    pub(crate) min_bandwidth: Option<u64>,
+    /// How long to wait for a node to respond. [default: 10]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub(crate) timeout: Option<Duration>,
+    /// Cordon the nodes that make the check fail.
+    #[arg(long)]
+    pub(crate) cordon: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}

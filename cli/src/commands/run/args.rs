@@ -1,0 +1,47 @@
+//! The arguments of `muster run`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_launch::options::Program;
+
+use crate::args::Output;
+
+/// `muster run`
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "muster run [OPTIONS] -- PROGRAM [ARG]...\n       muster run [OPTIONS] -m \
+                      MODULE [-- ARG...]\n       muster run [OPTIONS] FILE..."
+)]
+pub(crate) struct Run {
+    /// Manifest files or directories; - is standard input.
+    #[arg(value_name = "FILE")]
+    pub(crate) files: Vec<PathBuf>,
+    /// Submit the jobs and exit.
+    #[arg(long, short)]
+    pub(crate) detach: bool,
+    /// Do not print the ranks' output.
+    #[arg(long, short)]
+    pub(crate) quiet: bool,
+    /// Delete the jobs when they have ended.
+    #[arg(long)]
+    pub(crate) rm: bool,
+    /// If a program fails, exit with its exit code instead of 1; 128 + N after signal N.
+    #[arg(long, conflicts_with = "detach")]
+    pub(crate) exit_code: bool,
+    /// When the jobs have ended, copy the files that the ranks wrote into this directory. Applies
+    /// if the jobs' folder was sent to the nodes.
+    #[arg(long, value_name = "DIR", conflicts_with = "detach")]
+    pub(crate) fetch: Option<PathBuf>,
+    /// Continue an earlier run from its latest checkpoint, with the present files and options.
+    /// [default: the run of this program with the newest checkpoint; the jobs of the manifests]
+    #[arg(long, value_name = "RUN", conflicts_with_all = ["pty", "dry_run"])]
+    pub(crate) resume: Option<Option<String>>,
+    /// The working directory of ranks. [default: the current one; that of the manifest]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) workdir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) program: Program,
+}

@@ -1,0 +1,94 @@
+//! The job that already has the name that a new job needs.
+
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+
+use super::node_files;
+use crate::args::Global;
+use crate::cluster::deletion::{self, DeleteOptions};
+use crate::exit::Failure;
+use crate::jobs::training;
+use crate::output::print_message;
+use crate::target::{Target, is_job};
+
+/// Returns the jobs among the applied objects.
+pub(super) fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
+    let references = applied.into_iter().filter_map(|applied| applied.r#ref);
+    references.filter(|reference| is_job(&reference.kind)).collect()
+}
+
+/// Whether a job of that name exists, or is being deleted.
+pub(super) fn is_name_taken(code: &str) -> bool {
+    matches!(ErrorCode::parse(code), Some(ErrorCode::ALREADY_EXISTS | ErrorCode::BEING_DELETED))
+}
+
+/// The state of an existing job whose name a new job needs.
+pub(super) enum Existing {
+    Gone,
+    Suspended,
+    Active,
+}
+
+/// Fetches the job that holds a name, or returns `None` if it is gone. If the job is being deleted,
+/// waits until it is gone.
+pub(super) async fn fetch_existing(
+    client: &Client,
+    job: &api::Ref,
+) -> Result<Option<api::Object>, Failure> {
+    let request = api::GetRequest {
+        kind: job.kind.clone(),
+        namespace: job.namespace.clone(),
+        name: job.name.clone(),
+    };
+    let object = match client.get(request).await {
+        Ok(object) => object,
+        Err(error) if error.is_not_found() => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    if object.summary.as_ref().is_some_and(|summary| summary.deleting) {
+        deletion::wait_until_gone(client, job).await?;
+        return Ok(None);
+    }
+    Ok(Some(object))
+}
+
+/// Deletes a job if it has ended.
+pub(super) async fn delete_ended(
+    client: &Client,
+    global: &Global,
+    job: &api::Ref,
+) -> Result<Existing, Failure> {
+    let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
+    let phase = object.summary.unwrap_or_default().phase;
+    match &*phase {
+        "Succeeded" | "Failed" => {
+            node_files::save(client, global, job).await?;
+            replace(client, job, &phase.to_lowercase()).await
+        }
+        "Suspended" => Ok(Existing::Suspended),
+        _ => Ok(Existing::Active),
+    }
+}
+
+pub(super) async fn replace(
+    client: &Client,
+    job: &api::Ref,
+    phase: &str,
+) -> Result<Existing, Failure> {
+    print_message(format!("replacing {} from an earlier run ({phase})", job.name));
+    if let Ok(Some(checkpoint)) = training::latest_checkpoint(client, job).await {
+        print_message(format!(
+            "the earlier run had a checkpoint of step {}, whose files are kept; without --resume, \
+             this run starts from the beginning",
+            checkpoint.step
+        ));
+    }
+    let target = Target { kind: job.kind.clone(), name: job.name.clone() };
+    match deletion::delete(client, &job.namespace, &target, DeleteOptions::default()).await {
+        // Someone else has deleted it.
+        Err(error) if error.is_not_found() => return Ok(Existing::Gone),
+        other => drop(other?),
+    }
+    deletion::wait_until_gone(client, job).await?;
+    Ok(Existing::Gone)
+}

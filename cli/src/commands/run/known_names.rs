@@ -1,0 +1,40 @@
+//! Looks up the queue, the priority class and the jobs that the options of a program name.
+
+use muster_client::{Client, api};
+use muster_launch::options::Program;
+use muster_launch::scheduling::KnownNames;
+use muster_model::Dependency;
+use muster_model::annotations::DEFAULT_GPUS;
+use serde_json::Value;
+
+/// Whatever cannot be read is left to the coordinator, which warns about names that it does not
+/// know.
+pub(super) async fn look_up(client: &Client, namespace: &str, flags: &Program) -> KnownNames {
+    let get = |kind: &str, name: &str| {
+        client.get(api::GetRequest {
+            kind: kind.into(),
+            namespace: namespace.into(),
+            name: name.into(),
+        })
+    };
+    let mut known = KnownNames::default();
+    if flags.gpus.is_none()
+        && let Ok(queue) = get("localqueues", flags.queue.as_deref().unwrap_or("default")).await
+    {
+        let queue: Value = serde_json::from_slice(&queue.json).unwrap_or_default();
+        known.default_gpus = queue["metadata"]["annotations"][DEFAULT_GPUS]
+            .as_str()
+            .map(|text| text.trim().to_owned());
+    }
+    if let Some(class) = &flags.priority {
+        known.is_workload_class = get("workloadpriorityclasses", class).await.is_ok();
+    }
+    for dependency in flags.after.iter().filter_map(|text| text.parse::<Dependency>().ok()) {
+        let job =
+            get(dependency.kind.as_deref().unwrap_or_default(), dependency.name.as_str()).await;
+        if job.is_err_and(|error| error.is_not_found()) && !flags.dry_run {
+            known.missing_jobs.push(dependency);
+        }
+    }
+    known
+}

@@ -1,0 +1,79 @@
+//! The arguments of `muster team`.
+
+use clap::{Args, Subcommand};
+
+use crate::args::{Output, user};
+
+/// `muster team`
+#[derive(Debug, Args)]
+pub(crate) struct Team {
+    #[command(subcommand)]
+    pub(crate) command: TeamCommand,
+}
+
+/// The subcommands of `muster team`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TeamCommand {
+    /// Create a team: a Profile, which makes a namespace with its roles, quota and queue.
+    Create {
+        /// The name of the team and of its namespace.
+        team: String,
+        /// The user who administers the namespace and its members.
+        #[arg(long, value_name = "USER", value_parser = user)]
+        owner: String,
+        /// How many GPUs the team's jobs may use at once. Further jobs wait. [default: no limit]
+        #[arg(long, value_name = "COUNT")]
+        gpus: Option<u32>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Change the owner of a team, or its number of GPUs.
+    Update {
+        /// The name of the team.
+        team: String,
+        /// The new owner.
+        #[arg(long, value_name = "USER", value_parser = user, required_unless_present = "gpus")]
+        owner: Option<String>,
+        /// How many GPUs the team's jobs may use at once.
+        #[arg(long, value_name = "COUNT")]
+        gpus: Option<u32>,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List the teams.
+    List(Output),
+    /// Delete a team, and its namespace with all jobs unless the namespace is older than the team.
+    Delete {
+        /// The name of the team.
+        team: String,
+    },
+    /// List the members of a team.
+    Members {
+        /// The name of the team.
+        team: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Add members to a team, or change their role.
+    Add {
+        #[command(flatten)]
+        members: TeamMembers,
+        /// Their role in the team's namespace.
+        #[arg(long, value_parser = ["viewer", "editor", "admin"], default_value = "editor")]
+        role: String,
+    },
+    /// Remove members from a team. Their jobs go on.
+    Remove(TeamMembers),
+}
+
+/// The users to add to a team or to remove from it.
+#[derive(Debug, Args)]
+pub(crate) struct TeamMembers {
+    /// The name of the team.
+    pub(crate) team: String,
+    /// The names of the users, as in their tokens.
+    #[arg(required = true, value_name = "USER")]
+    pub(crate) users: Vec<String>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}

@@ -1,0 +1,8 @@
+//! What several commands do with a job: follow it, read its logs, suspend it and reopen it.
+
+pub(crate) mod follow;
+pub(crate) mod log_stream;
+mod printed;
+pub(crate) mod reopen;
+pub(crate) mod suspension;
+pub(crate) mod training;

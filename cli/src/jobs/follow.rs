@@ -1,0 +1,545 @@
+//! Follows a job until it ends: shows its status, and its ranks' output above it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_client::api::watch_event::Type;
+use muster_client::{Client, Error as ClientError, LogStream, WatchStream, api};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::printed::PrintedLines;
+use super::suspension;
+use crate::connect::Reconnect;
+use crate::exit::Failure;
+use crate::interrupts::Interrupts;
+use crate::output::{LogFormatter, StatusBar, elapsed};
+use crate::target::Target;
+
+/// Without a terminal, minor changes of the status are printed at most this often.
+const MINOR_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a minor change is delayed, so that ranks that start together appear in one update.
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(300);
+
+/// The pause before reconnecting.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// How long to wait for the last output of a job that has ended.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How a job ended.
+#[derive(Debug, Clone)]
+pub(crate) enum Ended {
+    Succeeded(api::JobSummary),
+    Failed(api::JobSummary),
+    /// The job was deleted.
+    Gone,
+    /// The user pressed Ctrl-C.
+    Interrupted,
+}
+
+/// Follows one job.
+pub(crate) struct Follower {
+    job: api::Ref,
+    quiet: bool,
+    status_bar: Arc<Mutex<StatusBar>>,
+    formatter: LogFormatter,
+    /// The prefix of status messages if several jobs are followed.
+    prefix: String,
+    printed: PrintedLines,
+    summary: api::JobSummary,
+    deletes_job: bool,
+    /// Phase, generation and detail when the status was last printed.
+    printed_status: (String, u32, String),
+    /// The status as it was last printed.
+    printed_line: String,
+    /// When a minor change was last printed.
+    last_minor_update: Option<Instant>,
+    /// When the pending minor change is printed, if there is one.
+    next_update: Option<Instant>,
+    /// The warnings that were shown.
+    warned: BTreeSet<String>,
+    interrupts: Interrupts,
+    interrupted: bool,
+}
+
+/// Why watching ended before the job did.
+enum WatchError {
+    /// The connection broke, and can be opened again.
+    Connection(ClientError),
+    Failure(Failure),
+}
+
+impl From<ClientError> for WatchError {
+    fn from(error: ClientError) -> Self {
+        if error.is_transient() { Self::Connection(error) } else { Self::Failure(error.into()) }
+    }
+}
+
+impl Follower {
+    pub(crate) fn new(
+        job: api::Ref,
+        quiet: bool,
+        status_bar: Arc<Mutex<StatusBar>>,
+        interrupts: Interrupts,
+    ) -> Self {
+        Self {
+            prefix: String::new(),
+            formatter: LogFormatter::new(false, None),
+            job,
+            quiet,
+            status_bar,
+            printed: PrintedLines::default(),
+            summary: api::JobSummary::default(),
+            deletes_job: false,
+            printed_status: Default::default(),
+            printed_line: String::new(),
+            last_minor_update: None,
+            next_update: None,
+            warned: BTreeSet::new(),
+            interrupts,
+            interrupted: false,
+        }
+    }
+
+    /// Adds the job's name to status and output, if several jobs are followed.
+    pub(crate) fn with_prefix(self) -> Self {
+        let name = self.job.name.clone();
+        Self {
+            prefix: format!("{name}: "),
+            formatter: LogFormatter::new(false, Some(name)),
+            ..self
+        }
+    }
+
+    /// Sets whether the job is deleted once following ends, as with `--rm`.
+    pub(crate) fn with_deletion(self, deletes_job: bool) -> Self {
+        Self { deletes_job, ..self }
+    }
+
+    pub(crate) async fn run(mut self, reconnect: &Reconnect) -> Result<Ended, Failure> {
+        let mut client = reconnect.client().await?;
+        loop {
+            match self.watch(&client).await {
+                Ok(ended) => return Ok(ended),
+                Err(WatchError::Failure(failure)) => return Err(failure),
+                Err(WatchError::Connection(error)) => {
+                    let text = format!("{}{error}; the ranks keep running, retrying", self.prefix);
+                    self.status_bar.lock().await.print_message(&text);
+                    tokio::time::sleep(RECONNECT_PAUSE).await;
+                    client = reconnect.reconnect().await?;
+                }
+            }
+        }
+    }
+
+    async fn watch(&mut self, client: &Client) -> Result<Ended, WatchError> {
+        let mut events = client.watch(self.watch_request()).await?;
+        self.printed.rewind();
+        let mut logs = self.open_logs(client).await?;
+        let request = api::WatchRequest {
+            kind: "events".into(),
+            namespace: self.job.namespace.clone(),
+            name: String::new(),
+            job_uid: self.job.uid.clone(),
+        };
+
+        // A user who may read jobs may not be allowed to read events.
+        let mut warnings = client.watch(request).await.ok();
+        loop {
+            tokio::select! {
+                event = events.next() => {
+                    let Some(event) = event? else {
+                        return Err(WatchError::Connection(watch_ended(client)));
+                    };
+                    if self.handle_event(event).await {
+                        return Ok(Ended::Gone);
+                    }
+                }
+                chunk = next_chunk(&mut logs) => match chunk {
+                    Ok(Some(chunk)) => self.print(chunk).await,
+                    Ok(None) => logs = None,
+                    Err(error) if error.is_transient() => return Err(error.into()),
+                    // Continue to watch the job without logs.
+                    Err(error) => {
+                        let message = format!("{}{error}", self.prefix);
+                        self.status_bar.lock().await.print_message(&message);
+                        logs = None;
+                    }
+                },
+                event = next_event(&mut warnings) => match event {
+                    Ok(Some(event)) => self.warn(event).await,
+                    _ => warnings = None,
+                },
+                () = sleep_until_deadline(self.next_update) => self.show().await,
+                () = self.interrupts.next() => {
+                    if self.interrupted {
+                        return Ok(Ended::Interrupted);
+                    }
+                    self.interrupt(client).await?;
+                }
+            }
+
+            if let Some(ended) = self.ended(logs.is_none()) {
+                self.drain(&mut logs).await;
+                return Ok(ended);
+            }
+        }
+    }
+
+    fn watch_request(&self) -> api::WatchRequest {
+        api::WatchRequest {
+            kind: self.job.kind.clone(),
+            namespace: self.job.namespace.clone(),
+            name: self.job.name.clone(),
+            job_uid: String::new(),
+        }
+    }
+
+    /// Prints a warning event, unless the status already conveys it.
+    async fn warn(&mut self, event: api::WatchEvent) {
+        let event = event.object.map(|object| object.json).unwrap_or_default();
+        let event: Value = serde_json::from_slice(&event).unwrap_or_default();
+        let text = |field: &str| event[field].as_str().unwrap_or_default();
+        let is_in_status = ["Manifest", "Failed", "FailedScheduling", "Restarting"]
+            .iter()
+            .any(|r| text("reason").ends_with(r));
+        let is_ours = event["involvedObject"]["uid"] == *self.job.uid;
+        if is_ours
+            && text("type") == "Warning"
+            && !is_in_status
+            && self.warned.insert(text("message").to_owned())
+        {
+            let message = text("message");
+            if message != self.summary.detail {
+                self.status_bar
+                    .lock()
+                    .await
+                    .print_message(&format!("{}warning: {message}", self.prefix));
+            }
+        }
+    }
+
+    async fn open_logs(&self, client: &Client) -> Result<Option<LogStream>, WatchError> {
+        if self.quiet {
+            return Ok(None);
+        }
+        let request = api::LogsRequest {
+            kind: self.job.kind.clone(),
+            namespace: self.job.namespace.clone(),
+            name: self.job.name.clone(),
+            follow: true,
+            ..api::LogsRequest::default()
+        };
+        match client.logs(request).await {
+            Ok(stream) => Ok(Some(stream)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Handles an event. Returns whether the job was deleted.
+    async fn handle_event(&mut self, event: api::WatchEvent) -> bool {
+        let kind = event.r#type();
+        let is_ours = event
+            .object
+            .as_ref()
+            .and_then(|object| object.r#ref.as_ref())
+            .is_some_and(|reference| reference.uid == self.job.uid);
+        match kind {
+            Type::Deleted => return is_ours,
+            // The job was deleted before the watch started.
+            Type::Synced => return self.summary.phase.is_empty(),
+            _ if !is_ours => return false,
+            _ => {}
+        }
+        if let Some(api::Object { summary: Some(summary), json, .. }) = event.object {
+            if summary.restarts > self.summary.restarts
+                && let Some(reason) = restart_reason(&json)
+            {
+                self.status_bar.lock().await.print_message(&format!("{}{reason}", self.prefix));
+            }
+            self.summary = summary;
+            self.show().await;
+        }
+        false
+    }
+
+    /// Updates the status line. Major changes are printed at once; minor ones are debounced.
+    async fn show(&mut self) {
+        let summary = &self.summary;
+        let is_waiting = summary.gang_phase == "Waiting";
+        let detail = if is_waiting { summary.detail.clone() } else { String::new() };
+        let status = (summary.phase.clone(), summary.generation, detail);
+        let line = format!("{}{}", self.prefix, status_line(summary));
+        let now = Instant::now();
+        // The first reason to wait is often outdated: `muster run` creates claims and Secrets after
+        // the job.
+        let is_provisional = is_waiting && self.printed_line.is_empty();
+        let is_major = status != self.printed_status && !is_provisional;
+        let is_minor = !is_major && line != self.printed_line;
+        let is_due = is_major || self.next_update.is_some_and(|next_update| now >= next_update);
+        self.status_bar.lock().await.show(&line, is_major || is_minor && is_due);
+        if is_minor && !is_due {
+            let settled = now + DEBOUNCE_DELAY;
+            let next_update =
+                self.last_minor_update.map_or(settled, |at| settled.max(at + MINOR_INTERVAL));
+            self.next_update.get_or_insert(next_update);
+            return;
+        }
+        if is_minor {
+            self.last_minor_update = Some(now);
+        }
+        self.next_update = None;
+        (self.printed_status, self.printed_line) = (status, line);
+    }
+
+    async fn print(&mut self, mut chunk: api::LogChunk) {
+        self.printed.skip_printed(&mut chunk);
+        // A log that ends may leave an unterminated line.
+        let bytes = self.formatter.format_chunk(&chunk);
+        if !bytes.is_empty() {
+            self.status_bar.lock().await.print(&bytes);
+        }
+    }
+
+    /// Handles the first Ctrl-C by suspending the job.
+    async fn interrupt(&mut self, client: &Client) -> Result<(), WatchError> {
+        self.interrupted = true;
+        let target = Target { kind: self.job.kind.clone(), name: self.job.name.clone() };
+        let name = &self.job.name;
+        let hint = if self.deletes_job {
+            "it is then deleted".to_owned()
+        } else {
+            format!("`muster resume {name}` resumes it, `muster delete {name}` deletes it")
+        };
+        self.status_bar.lock().await.print_message(&format!(
+            "\nsuspending {name}; {hint}. Press Ctrl-C again to exit without waiting."
+        ));
+        let set = suspension::set(client, &self.job.namespace, &target, true).await;
+        set.map(|_| ()).map_err(WatchError::Failure)
+    }
+
+    /// Returns the job's outcome once its gang is released and, unless it was interrupted, its logs
+    /// have ended.
+    fn ended(&self, logs_ended: bool) -> Option<Ended> {
+        let released = self.summary.gang_phase == "Released";
+        match &*self.summary.phase {
+            "Suspended" if self.interrupted && released => Some(Ended::Interrupted),
+            "Succeeded" if released && logs_ended => Some(Ended::Succeeded(self.summary.clone())),
+            "Failed" if released && logs_ended => Some(Ended::Failed(self.summary.clone())),
+            _ => None,
+        }
+    }
+
+    /// Prints the remaining output. The logs of a job that has ended are closed; those of a
+    /// suspended job stay open for its next generation.
+    async fn drain(&mut self, logs: &mut Option<LogStream>) {
+        let rest = async {
+            while let Ok(Some(chunk)) = next_chunk_if_open(logs).await {
+                self.print(chunk).await;
+            }
+        };
+        // The timeout is expected for a suspended job, whose logs stay open.
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, rest).await;
+    }
+}
+
+/// Returns the reason for a job's last restart: the first line of the condition's message. The
+/// other lines are program output.
+fn restart_reason(job: &[u8]) -> Option<String> {
+    let job: Value = serde_json::from_slice(job).ok()?;
+    let conditions = job["status"]["conditions"].as_array()?;
+    let restarting = conditions.iter().find(|condition| condition["type"] == "Restarting")?;
+    Some(restarting["message"].as_str()?.lines().next()?.to_owned())
+}
+
+/// Sleeps until a deadline, or forever if there is none.
+async fn sleep_until_deadline(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns the next chunk; waits forever if there is no log stream.
+async fn next_chunk(logs: &mut Option<LogStream>) -> Result<Option<api::LogChunk>, ClientError> {
+    match logs {
+        Some(logs) => logs.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns the next event; waits forever if there is no event stream.
+async fn next_event(
+    events: &mut Option<WatchStream>,
+) -> Result<Option<api::WatchEvent>, ClientError> {
+    match events {
+        Some(events) => events.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns the next chunk, or `None` if there is no log stream.
+async fn next_chunk_if_open(
+    logs: &mut Option<LogStream>,
+) -> Result<Option<api::LogChunk>, ClientError> {
+    match logs {
+        Some(logs) => logs.next().await,
+        None => Ok(None),
+    }
+}
+
+fn watch_ended(client: &Client) -> ClientError {
+    ClientError::Unreachable { address: client.address(), reason: "it ended the watch".into() }
+}
+
+/// Formats a job's state as one line: `Starting: Master 1/1 ready, Worker 2/3 ready (fetching
+/// torch)`.
+fn status_line(summary: &api::JobSummary) -> String {
+    let counts = |count: fn(&api::RoleSummary) -> u32, suffix: &str| {
+        let roles = summary.roles.iter();
+        let roles: Vec<String> = roles
+            .map(|role| format!("{} {}/{}{suffix}", role.name, count(role), role.replicas))
+            .collect();
+        roles.join(", ")
+    };
+
+    let mut line = match &*summary.gang_phase {
+        "Preparing" => {
+            format!("{}: {}", summary.phase, counts(|role| role.ready, " ready"))
+        }
+        "Running" => format!("{}: {}", summary.phase, counts(|role| role.running, " running")),
+        "Stopping" => format!("{}: stopping ranks", summary.phase),
+        "Draining" => {
+            format!("{}: {}", summary.phase, counts(|role| role.running, " still running"))
+        }
+        _ => summary.phase.clone(),
+    };
+
+    if let ("Running", [role]) = (&*summary.gang_phase, &summary.roles[..]) {
+        let ended = [(role.succeeded, "succeeded"), (role.failed, "failed")];
+        for (count, outcome) in ended.into_iter().filter(|(count, _)| *count > 0) {
+            line.push_str(&format!(", {count} {outcome}"));
+        }
+    }
+
+    if summary.generation > 1 {
+        line.push_str(&format!(" [generation {}]", summary.generation));
+    }
+
+    let ended = matches!(&*summary.phase, "Succeeded" | "Failed");
+    if !summary.detail.is_empty() && !ended {
+        line.push_str(&format!(" - {}", summary.detail));
+    }
+    if !summary.outlook.is_empty() {
+        line.push_str(&format!("; {}", summary.outlook));
+    }
+
+    line
+}
+
+impl Ended {
+    /// Describes the outcome for the user.
+    pub(crate) fn describe(&self, job: &api::Ref) -> String {
+        let name = format!("{} {}", job.kind, job.name);
+        match self {
+            Self::Succeeded(summary) => {
+                format!("{name} succeeded{}", format_duration_and_restarts(summary))
+            }
+            Self::Failed(summary) => {
+                format!(
+                    "{name} failed{}: {}",
+                    format_duration_and_restarts(summary),
+                    summary.detail
+                )
+            }
+            Self::Gone => format!("{name} was deleted"),
+            Self::Interrupted => format!("stopped following {name}"),
+        }
+    }
+
+    /// Describes the outcome as JSON.
+    pub(crate) fn to_json(&self, job: &api::Ref) -> Value {
+        let (phase, summary) = match self {
+            Self::Succeeded(summary) => ("Succeeded", Some(summary)),
+            Self::Failed(summary) => ("Failed", Some(summary)),
+            Self::Gone => ("Deleted", None),
+            Self::Interrupted => ("Interrupted", None),
+        };
+        json!({
+            "kind": job.kind,
+            "namespace": job.namespace,
+            "name": job.name,
+            "uid": job.uid,
+            "phase": phase,
+            "restarts": summary.map(|summary| summary.restarts),
+            "generation": summary.map(|summary| summary.generation),
+            "durationMs": summary.map(|s| s.completed_ms.saturating_sub(s.started_ms)),
+            "detail": summary.map(|summary| summary.detail.clone()),
+        })
+    }
+}
+
+fn format_duration_and_restarts(summary: &api::JobSummary) -> String {
+    let restarts = match summary.restarts {
+        0 => String::new(),
+        1 => ", 1 restart".into(),
+        more => format!(", {more} restarts"),
+    };
+    if summary.started_ms == 0 {
+        return restarts;
+    }
+    let span = Duration::from_millis(summary.completed_ms.saturating_sub(summary.started_ms));
+    if span < Duration::from_secs(60) {
+        format!(" in {:.1}s{restarts}", span.as_secs_f64())
+    } else {
+        format!(" in {}{restarts}", elapsed(span))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_line_depends_on_the_phase() {
+        let role = |name: &str, replicas, ready, running| api::RoleSummary {
+            name: name.into(),
+            replicas,
+            ready,
+            running,
+            ..Default::default()
+        };
+        let mut summary = api::JobSummary {
+            phase: "Starting".into(),
+            gang_phase: "Preparing".into(),
+            generation: 1,
+            roles: vec![role("Master", 1, 1, 0), role("Worker", 3, 2, 0)],
+            detail: "fetching torch".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            status_line(&summary),
+            "Starting: Master 1/1 ready, Worker 2/3 ready - fetching torch"
+        );
+        summary.phase = "Restarting".into();
+        summary.gang_phase = "Stopping".into();
+        summary.generation = 2;
+        summary.detail = String::new();
+        assert_eq!(status_line(&summary), "Restarting: stopping ranks [generation 2]");
+    }
+
+    #[test]
+    fn the_line_of_a_waiting_job_ends_with_its_outlook() {
+        let summary = api::JobSummary {
+            phase: "Queued".into(),
+            gang_phase: "Waiting".into(),
+            detail: "needs 8 GPUs".into(),
+            outlook: "first in line".into(),
+            ..Default::default()
+        };
+        assert!(status_line(&summary).ends_with(" - needs 8 GPUs; first in line"));
+    }
+}

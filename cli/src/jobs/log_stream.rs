@@ -1,0 +1,134 @@
+//! Prints the logs of a job, and reconnects if the stream breaks.
+
+use std::io::Write;
+use std::time::Duration;
+
+use muster_client::{Client, Error, api};
+
+use super::printed::PrintedLines;
+use crate::exit::Failure;
+use crate::output::{LogFormatter, print_message};
+use crate::target::Target;
+
+/// How much of a log was printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Printed {
+    /// It is empty.
+    Nothing,
+    All,
+    /// The user interrupted the command, or standard output was closed.
+    Interrupted,
+}
+
+/// Prints the logs of a job. When it follows them, it reconnects until the job ends.
+pub(crate) async fn print(
+    client: &Client,
+    mut request: api::LogsRequest,
+    formatter: LogFormatter,
+) -> Result<Printed, Failure> {
+    let mut reader = LogReader { formatter, has_output: false, printed: PrintedLines::default() };
+    let mut last_error = String::new();
+    loop {
+        match reader.read(client, &request).await {
+            Ok(End::Reader) => return Ok(Printed::Interrupted),
+            // A coordinator that shuts down also ends its streams.
+            Ok(End::Logs) if !request.follow || is_over(client, &request).await? => break,
+            Ok(End::Logs) => {
+                request.tail = None;
+                reader.printed.rewind();
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+            }
+            Err(error) if request.follow && error.is_transient() => {
+                let text = format!("{error}; the ranks keep running, retrying");
+                if text != last_error {
+                    print_message(&text);
+                    last_error = text;
+                }
+                // Read everything again; lines that were printed are skipped.
+                request.tail = None;
+                reader.printed.rewind();
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+
+    Ok(if reader.has_output { Printed::All } else { Printed::Nothing })
+}
+
+/// The pause before reconnecting.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+
+/// Why reading ended.
+enum End {
+    /// The stream has ended.
+    Logs,
+    /// The user interrupted the command, or standard output was closed.
+    Reader,
+}
+
+/// Returns whether there will be no more output: the job has ended, or a specific generation was
+/// requested.
+async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Failure> {
+    if request.generation != 0 {
+        return Ok(true);
+    }
+    let kind = request.kind.clone();
+    let namespace = request.namespace.clone();
+    let job = api::GetRequest { kind, namespace, name: request.name.clone() };
+    match client.get(job).await {
+        Ok(object) => {
+            let summary = object.summary.unwrap_or_default();
+            Ok(matches!(&*summary.phase, "Succeeded" | "Failed")
+                && summary.gang_phase == "Released")
+        }
+        Err(error) if error.is_not_found() => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+struct LogReader {
+    formatter: LogFormatter,
+    has_output: bool,
+    printed: PrintedLines,
+}
+
+impl LogReader {
+    /// Prints until the logs end, or until it is interrupted.
+    async fn read(&mut self, client: &Client, request: &api::LogsRequest) -> Result<End, Error> {
+        let mut stream = client.logs(request.clone()).await?;
+        loop {
+            let chunk = tokio::select! {
+                chunk = stream.next() => chunk?,
+                _ = tokio::signal::ctrl_c() => return Ok(End::Reader),
+            };
+            let Some(mut chunk) = chunk else { return Ok(End::Logs) };
+            self.printed.skip_printed(&mut chunk);
+            self.has_output |= !chunk.lines.is_empty();
+            let mut out = std::io::stdout().lock();
+            if out
+                .write_all(&self.formatter.format_chunk(&chunk))
+                .and_then(|()| out.flush())
+                .is_err()
+            {
+                // A closed pipe, as in `muster logs ddp | head`.
+                return Ok(End::Reader);
+            }
+        }
+    }
+}
+
+/// Returns the generation before the current one, if there is one.
+pub(crate) async fn previous_generation(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+) -> Result<Option<u32>, Failure> {
+    let request = api::GetRequest {
+        kind: target.kind.clone(),
+        namespace: namespace.to_owned(),
+        name: target.name.clone(),
+    };
+    let generation = client.get(request).await?.summary.unwrap_or_default().generation;
+    Ok(generation.checked_sub(1).filter(|before| *before > 0))
+}

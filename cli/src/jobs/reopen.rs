@@ -1,0 +1,71 @@
+//! Lets a job that has ended run again, for `muster resume` and `muster run --resume`.
+
+use std::time::{Duration, Instant};
+
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+use muster_model::annotations::RESUME;
+use serde_json::Value;
+
+use crate::exit::Failure;
+use crate::output::Spinner;
+
+/// How long ranks may take to save and stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Turns a job's manifest into a request to run again.
+pub(crate) fn request(manifest: &mut Value) {
+    let annotations = &mut manifest["metadata"]["annotations"];
+    // Anything else is refused when the manifest is validated.
+    if annotations.is_null() || annotations.is_object() {
+        annotations[RESUME] = jiff::Timestamp::now().to_string().into();
+    }
+}
+
+pub(crate) async fn summary(client: &Client, job: &api::Ref) -> Result<api::JobSummary, Failure> {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    Ok(client.get(api::GetRequest { kind, namespace, name }).await?.summary.unwrap_or_default())
+}
+
+/// Whether a job has ended or is suspended, while some of its ranks still run.
+pub(crate) fn is_stopping(summary: &api::JobSummary) -> bool {
+    matches!(&*summary.phase, "Succeeded" | "Failed" | "Suspended")
+        && summary.gang_phase != "Released"
+}
+
+pub(crate) async fn wait_until_stopped(client: &Client, job: &api::Ref) -> Result<(), Failure> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let waiting = async {
+        while is_stopping(&summary(client, job).await?) {
+            if Instant::now() > deadline {
+                let message = format!(
+                    "the ranks of {0} are still stopping; `muster describe {0}` says why",
+                    job.name
+                );
+                return Err(Failure::refused(ErrorCode::CONFLICT, message));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    Spinner::show_during(&format!("waiting for the ranks of {} to stop", job.name), waiting).await
+}
+
+/// Checks that the coordinator has acted on a [`request`], and returns the job's new summary.
+pub(crate) async fn confirm(
+    client: &Client,
+    job: &api::Ref,
+    before: &api::JobSummary,
+) -> Result<api::JobSummary, Failure> {
+    let after = summary(client, job).await?;
+    if before.completed_ms != 0 && after.completed_ms == before.completed_ms {
+        let message = format!(
+            "{} cannot run again: it belongs to an experiment or a pipeline, its kind cannot be \
+             suspended, or the coordinator is older than 0.3",
+            job.name
+        );
+        return Err(Failure::refused(ErrorCode::JOB_ENDED, message));
+    }
+    Ok(after)
+}

@@ -1,0 +1,33 @@
+//! Suspends and resumes a job.
+
+use muster_client::Client;
+use muster_kinds::Resource;
+use muster_model::ErrorCode;
+use serde_json::Value;
+
+use crate::cluster::edit::edit;
+use crate::exit::Failure;
+use crate::target::Target;
+
+/// Sets `suspend` of an existing job, and nothing else. Returns whether it has changed.
+pub(crate) async fn set(
+    client: &Client,
+    namespace: &str,
+    target: &Target,
+    suspend: bool,
+) -> Result<bool, Failure> {
+    let change = |job: &mut Value| {
+        let resource = Resource::of_manifest(job).ok();
+        let name = if suspend { "suspend" } else { "resume" };
+        match resource.and_then(|resource| resource.action(name)) {
+            Some(action) => Ok(action.apply(job, None)),
+            None if suspend => {
+                let kind = job["kind"].as_str().unwrap_or_default();
+                let message = format!("{kind} {} cannot be suspended; only jobs can", target.name);
+                Err(Failure::refused(ErrorCode::IMMUTABLE_FIELD, message))
+            }
+            None => Ok(false),
+        }
+    };
+    edit(client, namespace, target, change).await
+}

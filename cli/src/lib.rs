@@ -1,0 +1,53 @@
+//! L3: the command line and the daemons of the `muster` binary.
+//!
+//! Internal subcommands such as `muster shim DIR` are dispatched first: a shim starts for every
+//! replica, and does not need the setup of other commands. `muster rsh` also bypasses clap, because
+//! it takes the command line of ssh.
+
+mod allocator;
+mod args;
+mod cluster;
+mod commands;
+mod connect;
+mod daemon;
+mod exit;
+mod files;
+mod inference;
+mod interrupts;
+mod jobs;
+mod last_member;
+mod login;
+mod output;
+mod program;
+mod runs;
+mod runtime;
+mod startup;
+mod target;
+#[cfg(test)]
+mod variables_reference;
+
+use std::process::ExitCode;
+
+use crate::commands::Cli;
+use crate::exit::Failure;
+
+/// Runs the command that the arguments of this process name.
+pub fn main() -> ExitCode {
+    let mut arguments = std::env::args_os().skip(1);
+    let words = || std::env::args().skip(2).collect::<Vec<_>>();
+    let result = match arguments.next().as_ref().and_then(|first| first.to_str()) {
+        Some("shim") => match (arguments.next(), arguments.next()) {
+            (Some(directory), None) => Ok(muster_shim_services::run(directory.as_ref())),
+            _ => Err(Failure::usage("usage: muster shim DIRECTORY")),
+        },
+        Some("warm") => Ok(muster_shim::warm::run(&arguments.collect::<Vec<_>>())),
+        Some("step") => Ok(muster_step::run(&words())),
+        Some(muster_models::COMMAND) => Ok(muster_models::run()),
+        Some("copier") => Ok(muster_copier::run(&words().concat())),
+        Some("image-worker") => Ok(muster_images::worker::run(&words())),
+        Some("all-reduce") => Ok(muster_agent::all_reduce(&words().concat())),
+        Some("rsh") => commands::rsh(words()),
+        _ => commands::run(Cli::read()),
+    };
+    result.unwrap_or_else(|failure| failure.report())
+}

@@ -1,0 +1,201 @@
+//! The history of runs whose jobs were replaced or deleted. The data directory holds a record of
+//! each run and, if it was replaced, its output.
+
+use std::ffi::OsStr;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_client::{Client, api};
+use muster_model::ErrorCode;
+
+use super::record::Record;
+use crate::args::Global;
+use crate::connect::data_dir;
+use crate::exit::Failure;
+use crate::output::LogFormatter;
+
+/// How many runs of each name are kept.
+const MAX_RUNS_KEPT: usize = 10;
+/// How many log lines of each rank are saved.
+const MAX_SAVED_LINES: u64 = 100_000;
+/// How long the nodes may take to send their logs.
+const LOG_COPY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The earlier runs of one job name.
+pub(crate) struct RunHistory {
+    folder: PathBuf,
+}
+
+/// A run and its saved output.
+pub(crate) struct StoredRun {
+    pub(crate) run: Record,
+    /// The file with the output, if it was saved when the job was replaced.
+    pub(crate) log: Option<PathBuf>,
+}
+
+impl RunHistory {
+    /// Returns the history of a job name.
+    pub(crate) fn of(global: &Global, namespace: &str, name: &str) -> Result<Self, Failure> {
+        Ok(Self { folder: data_dir(global)?.join("runs").join(namespace).join(name) })
+    }
+
+    /// Returns the earlier runs of all names in a namespace.
+    pub(crate) fn all(global: &Global, namespace: &str) -> Result<Vec<StoredRun>, Failure> {
+        let folders = entries(&data_dir(global)?.join("runs").join(namespace))?;
+        let mut runs = Vec::new();
+        for folder in folders.into_iter().filter(|folder| folder.is_dir()) {
+            for file in files(&folder, "json")? {
+                // Skip records that cannot be parsed, such as those of another version.
+                if let Ok(run) = serde_json::from_slice(&fs::read(&file)?) {
+                    let log = Some(file.with_extension("log")).filter(|log| log.exists());
+                    runs.push(StoredRun { run, log });
+                }
+            }
+        }
+        Ok(runs)
+    }
+
+    /// Returns the file with the output of the most recent earlier run.
+    pub(crate) fn last(&self) -> io::Result<Option<PathBuf>> {
+        Ok(files(&self.folder, "log")?.pop())
+    }
+
+    /// Returns the folder for the files that replaced runs wrote on their nodes.
+    pub(crate) fn files_folder(&self) -> PathBuf {
+        self.folder.join("files")
+    }
+
+    /// Returns a new path in [`Self::files_folder`] for one run.
+    pub(crate) fn new_files_folder(&self) -> PathBuf {
+        self.files_folder().join(now())
+    }
+
+    /// Saves the results of an experiment that is about to be replaced, and returns their file.
+    pub(crate) fn save_results(&self, csv: &str) -> io::Result<PathBuf> {
+        fs::create_dir_all(&self.folder)?;
+        for old in files(&self.folder, "csv")?.iter().rev().skip(MAX_RUNS_KEPT - 1) {
+            fs::remove_file(old)?;
+        }
+        let file = self.folder.join(format!("{}.csv", now()));
+        create_private(&file)?.write_all(csv.as_bytes())?;
+        Ok(file)
+    }
+
+    /// Saves the record, but not the output, of a run whose job the user asked to delete.
+    pub(crate) async fn save_record(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
+        let request = api::GetRequest {
+            kind: job.kind.clone(),
+            namespace: job.namespace.clone(),
+            name: job.name.clone(),
+        };
+        match client.get(request).await {
+            Ok(object) => self.write_record(&object, &now()),
+            Err(error) if error.is_not_found() => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Saves the output of a job that is about to be replaced, and its record.
+    pub(crate) async fn save(&self, client: &Client, job: &api::Object) -> Result<(), Failure> {
+        let now = now();
+        self.write_record(job, &now)?;
+        // A job that never started has no output.
+        let has_run = Record::of(job).is_some_and(|run| run.started_ms.is_some());
+        let (Some(reference), Some(summary), true) = (&job.r#ref, &job.summary, has_run) else {
+            return Ok(());
+        };
+        let mut file = io::BufWriter::new(create_private(&self.folder.join(format!("{now}.log")))?);
+        let copied = tokio::time::timeout(LOG_COPY_TIMEOUT, async {
+            let mut generation = summary.generation;
+            // A generation that was interrupted before it started has no output, so try the one
+            // before it.
+            while !copy_logs(client, reference, generation, &mut file).await? {
+                generation -= 1;
+            }
+            Ok::<_, Failure>(())
+        });
+        let copied = copied.await;
+        file.flush()?;
+        copied.unwrap_or_else(|_| {
+            let seconds = LOG_COPY_TIMEOUT.as_secs();
+            Err(Failure::unreachable(
+                ErrorCode::NO_COORDINATOR,
+                format!("a node has not sent it within {seconds} s"),
+            ))
+        })
+    }
+
+    fn write_record(&self, job: &api::Object, now: &str) -> Result<(), Failure> {
+        let Some(run) = Record::of(job) else { return Ok(()) };
+        fs::create_dir_all(&self.folder)?;
+        let text = serde_json::to_vec(&run).map_err(io::Error::other)?;
+        create_private(&self.folder.join(format!("{now}.json")))?.write_all(&text)?;
+        for extension in ["json", "log"] {
+            let paths = files(&self.folder, extension)?;
+            for old in paths.iter().take(paths.len().saturating_sub(MAX_RUNS_KEPT)) {
+                fs::remove_file(old)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Copies the output of a generation. Returns `false` if it has none and there is an earlier
+/// generation.
+async fn copy_logs(
+    client: &Client,
+    job: &api::Ref,
+    generation: u32,
+    file: &mut impl Write,
+) -> Result<bool, Failure> {
+    let request = api::LogsRequest {
+        kind: job.kind.clone(),
+        namespace: job.namespace.clone(),
+        name: job.name.clone(),
+        tail: Some(MAX_SAVED_LINES),
+        generation,
+        ..api::LogsRequest::default()
+    };
+    let mut formatter = LogFormatter::plain(false, None);
+    let mut is_empty = true;
+    let mut logs = client.logs(request).await?;
+    loop {
+        match logs.next().await {
+            Ok(Some(chunk)) => {
+                is_empty = false;
+                file.write_all(&formatter.format_chunk(&chunk))?;
+            }
+            Ok(None) => return Ok(true),
+            Err(error) if error.is_not_found() && is_empty && generation > 1 => return Ok(false),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn now() -> String {
+    jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3f").to_string()
+}
+
+/// Creates a file that only its owner can read, because a program's output and arguments may be
+/// secret.
+fn create_private(path: &Path) -> io::Result<fs::File> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Lists the files with an extension, oldest first.
+fn files(folder: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
+    let mut files = entries(folder)?;
+    files.retain(|file| file.extension() == Some(OsStr::new(extension)));
+    files.sort();
+    Ok(files)
+}
+
+fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}

@@ -1,0 +1,7 @@
+//! What `muster up`, `muster coordinator` and `muster agent` share.
+
+pub(crate) mod agent;
+pub(crate) mod coordinator;
+mod gateway;
+pub(crate) mod node_options;
+pub(crate) mod supervision;

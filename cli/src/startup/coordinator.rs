@@ -1,0 +1,100 @@
+//! The configuration of a coordinator, for `muster up` and `muster coordinator`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use muster_coordinator::{Addresses, Config};
+use muster_model::ErrorCode;
+
+use super::gateway;
+use crate::args::duration::seconds;
+use crate::args::size::bytes;
+use crate::daemon::Endpoint;
+use crate::exit::{EXIT_REFUSED, Failure};
+
+/// Where a coordinator listens.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Listeners {
+    /// The address of the gRPC API. Port 0 selects a free port.
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7450")]
+    pub(crate) listen: SocketAddr,
+    /// The address of the HTTP API: Kubernetes API, /healthz, /readyz, /metrics.
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7451")]
+    pub(crate) http_listen: SocketAddr,
+    #[command(flatten)]
+    pub(crate) gateway: gateway::Gateway,
+    /// Mark a node as unreachable after this time without contact to its agent.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "10")]
+    pub(crate) lease: Duration,
+    /// Use TLS on loopback too. It is always used on other addresses.
+    #[arg(long)]
+    pub(crate) tls: bool,
+    /// The address at which other members, agents and clients reach the gRPC API. [default: that of
+    /// --listen]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) advertise: Option<String>,
+    /// Where to store pipeline artifacts: s3://BUCKET/PREFIX, or a directory that all nodes share.
+    /// [default: artifacts in the data directory]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) pipeline_root: Option<PathBuf>,
+    /// The size limit for pipeline artifacts, such as 200GB. The least recently used are deleted
+    /// first, and never those of unfinished runs. [default: no limit]
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    pub(crate) artifact_limit: Option<u64>,
+}
+
+/// Builds a coordinator's configuration from the flags.
+pub(crate) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config {
+    Config {
+        grpc: listeners.listen,
+        http: listeners.http_listen,
+        gateway: listeners.gateway.config(),
+        lease: listeners.lease,
+        tls: listeners.tls,
+        advertise: listeners.advertise.clone(),
+        pipeline_root: listeners.pipeline_root.clone(),
+        artifact_limit: listeners.artifact_limit,
+        on_idle: crate::allocator::release_unused_memory,
+        ..Config::new(data)
+    }
+}
+
+/// Converts an error from starting the coordinator.
+pub(crate) fn start_failure(error: &muster_coordinator::Error) -> Failure {
+    let failure = Failure::unreachable(code_of(error), error.to_string());
+    match error {
+        muster_coordinator::Error::Join { answered: true, .. } => failure.with_exit(EXIT_REFUSED),
+        _ => failure,
+    }
+}
+
+fn code_of(error: &muster_coordinator::Error) -> ErrorCode {
+    match error {
+        muster_coordinator::Error::Config(_) => ErrorCode::INVALID_CONFIG,
+        muster_coordinator::Error::Listen { .. } => ErrorCode::CANNOT_LISTEN,
+        muster_coordinator::Error::Data { .. } => ErrorCode::DATA_DIR_UNUSABLE,
+        muster_coordinator::Error::Store(_) => ErrorCode::STATE_UNUSABLE,
+        muster_coordinator::Error::Join { .. } => ErrorCode::MEMBER_REFUSED,
+        muster_coordinator::Error::Token => ErrorCode::UNAUTHENTICATED,
+        muster_coordinator::Error::Trust(_) => ErrorCode::TLS_UNAVAILABLE,
+    }
+}
+
+/// Returns the endpoint that clients on this machine use to reach the daemon.
+pub(crate) fn endpoint(addresses: &Addresses, advertised: Option<&str>) -> Endpoint {
+    let scheme = if addresses.tls { "https" } else { "http" };
+    let grpc = match advertised {
+        Some(advertised) if addresses.grpc.ip().is_unspecified() => advertised.to_owned(),
+        _ => addresses.grpc.to_string(),
+    };
+    let http = if addresses.http.ip().is_loopback() { "http" } else { "https" };
+    Endpoint {
+        pid: std::process::id(),
+        grpc: format!("{scheme}://{grpc}"),
+        http: format!("{http}://{}", addresses.http),
+        gateway: addresses.gateway.clone(),
+        arguments: Vec::new(),
+    }
+}

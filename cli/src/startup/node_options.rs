@@ -1,0 +1,190 @@
+//! The agent's configuration from the flags of `muster up` and `muster agent`.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_agent::agent::{
+    Access, Config, CutOff, EnvironmentOptions, NodeCaches, RuntimeChoice, default_node_name,
+};
+use muster_agent::machine::{CgroupOptions, Overrides};
+use muster_agent::runtime::ShimCommand;
+use muster_environments::{EnvironmentStore, Machine};
+use muster_model::{ErrorCode, NodeName};
+
+use crate::args::duration::{DurationError, seconds};
+use crate::args::registries::Registries;
+use crate::args::size::disk_budget;
+use crate::exit::Failure;
+
+/// The agent's part of the data directory.
+pub(crate) const AGENT_DIRECTORY: &str = "agent";
+
+/// How an agent reaches and authenticates to its coordinator.
+pub(crate) struct Membership {
+    pub(crate) coordinator: String,
+    pub(crate) access: Access,
+    pub(crate) address: Option<IpAddr>,
+}
+
+/// Builds an agent's configuration from the flags.
+pub(crate) fn agent_config(
+    data: &Path,
+    node: &Node,
+    membership: Membership,
+) -> Result<Config, Failure> {
+    let node_name = match &node.node_name {
+        Some(name) => NodeName::new(name.clone()),
+        None => default_node_name(),
+    };
+    let node_name = node_name.map_err(|error| Failure::usage(format!("--node-name: {error}")))?;
+
+    let overrides = match &node.capacity {
+        Some(text) => text
+            .parse::<Overrides>()
+            .map_err(|error| Failure::usage(format!("--capacity: {error}")))?,
+        None => Overrides::default(),
+    };
+
+    Ok(Config {
+        data: data.join(AGENT_DIRECTORY),
+        coordinator: membership.coordinator,
+        access: membership.access,
+        node_name,
+        address: membership.address,
+        overrides,
+        environments: EnvironmentOptions {
+            root: environments_root(data),
+            map: image_map(data, node.images.as_deref()),
+        },
+        disk_budget: node.disk_budget,
+        log_limit: node.log_limit,
+        runtime: node.runtime,
+        engine: node.engine.clone(),
+        registries: registry_config(&node.registries),
+        claims: node.claims_dir.as_deref().map(absolute).transpose()?,
+        cgroups: CgroupOptions { disabled: node.no_cgroups, ..CgroupOptions::default() },
+        isolates_users: false,
+        shim: ShimCommand::own(),
+        cut_off: node.cut_off_after.unwrap_or_default(),
+        witness_port: node.witness_port,
+        variables: variables(),
+    })
+}
+
+/// Returns the caches as the agent of this data directory last configured them, or else the
+/// defaults.
+pub(crate) fn node_caches(data: &Path) -> Result<NodeCaches, Failure> {
+    let agent = data.join(AGENT_DIRECTORY);
+    let saved = NodeCaches::load(&agent).map_err(|error| unreadable_data_dir(data, &error))?;
+    Ok(saved.unwrap_or_else(|| NodeCaches {
+        data: agent,
+        environments: environments_root(data),
+        budget: None,
+    }))
+}
+
+pub(crate) fn unreadable_data_dir(data: &Path, error: &std::io::Error) -> Failure {
+    let message = format!(
+        "cannot read the data directory {}: {error}; run this command as its owner",
+        data.display()
+    );
+    Failure::unreachable(ErrorCode::DATA_DIR_UNUSABLE, message)
+}
+
+/// Builds the registry configuration from the flags.
+pub(crate) fn registry_config(args: &Registries) -> muster_images::Registries {
+    muster_images::Registries {
+        mirrors: args.mirrors.clone(),
+        plain_http: args.insecure.clone(),
+        ..muster_images::Registries::default()
+    }
+}
+
+/// Shims have another working directory, so the path must be absolute. It need not exist yet, if it
+/// is mounted later.
+fn absolute(path: &Path) -> Result<std::path::PathBuf, Failure> {
+    std::path::absolute(path).map_err(|error| Failure::usage(format!("--claims-dir: {error}")))
+}
+
+/// The directory of the environments. All data directories of a user share it, because environments
+/// are large.
+pub(crate) fn environments_root(data: &Path) -> std::path::PathBuf {
+    if let Some(root) = std::env::var_os("MUSTER_ENVIRONMENTS").filter(|root| !root.is_empty()) {
+        return root.into();
+    }
+    EnvironmentStore::default_root(&Machine::from_process())
+        .unwrap_or_else(|| data.join("environments"))
+}
+
+/// Returns the path of the given image map, or else of the one in the data directory.
+pub(crate) fn image_map(data: &Path, explicit: Option<&Path>) -> Option<std::path::PathBuf> {
+    let default_path = data.join("images.yaml");
+    explicit.map(Path::to_path_buf).or_else(|| default_path.is_file().then_some(default_path))
+}
+
+fn variables() -> Vec<(String, String)> {
+    let text = |value: std::ffi::OsString| value.into_string().ok();
+    std::env::vars_os().filter_map(|(name, value)| Some((text(name)?, text(value)?))).collect()
+}
+
+/// The settings of a node.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Node {
+    /// The node's name. [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) node_name: Option<String>,
+    /// Resources that override or extend the detected ones: cpu=8,nvidia.com/gpu=4.
+    #[arg(long, value_name = "NAME=QUANTITY,..")]
+    pub(crate) capacity: Option<String>,
+    /// A YAML file that maps images to environments. [default: DATA_DIR/images.yaml if it exists]
+    #[arg(long, value_name = "FILE", env = "MUSTER_IMAGES")]
+    pub(crate) images: Option<PathBuf>,
+    /// How to run containers: process (in an environment for the image), container (from the
+    /// image), or auto (from the image if there is no environment for it).
+    #[arg(long, value_name = "RUNTIME", default_value = "auto", env = "MUSTER_RUNTIME")]
+    pub(crate) runtime: RuntimeChoice,
+    /// The socket of the Docker or Podman daemon to run images with. [default: the first usual one
+    /// that responds]
+    #[arg(long, value_name = "SOCKET", env = "MUSTER_ENGINE")]
+    pub(crate) engine: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) registries: Registries,
+    /// The directory for PersistentVolumeClaims. Use a file system that all nodes mount to share
+    /// them between nodes. [default: DATA_DIR/agent/claims]
+    #[arg(long, value_name = "DIR", env = "MUSTER_CLAIMS_DIR")]
+    pub(crate) claims_dir: Option<PathBuf>,
+    /// The limit for cached environments, images, folders and models together, such as 200GB. The
+    /// least recently used are deleted first, and never those in use. [default: 70 % of the file
+    /// system]
+    #[arg(long, value_name = "SIZE", env = "MUSTER_DISK_BUDGET", value_parser = disk_budget)]
+    pub(crate) disk_budget: Option<u64>,
+    /// The limit for the log of each replica and start, such as 1GB. A longer log keeps its first
+    /// MiB and at least half of this size at its end. [default: 128Mi]
+    #[arg(long, value_name = "SIZE", env = "MUSTER_LOG_LIMIT", value_parser = disk_budget)]
+    pub(crate) log_limit: Option<u64>,
+    /// Do not use control groups. Resource limits are then not enforced.
+    #[arg(long)]
+    pub(crate) no_cgroups: bool,
+    /// Stop all ranks this long after the last contact to a leader, unless there is no leader: 60s,
+    /// 5m, or never. The coordinator then restarts them on other nodes. Setting it turns off the
+    /// faster detection by the other nodes of a gang. [default: 60s; never, if the coordinator is
+    /// on this machine]
+    #[arg(long, value_parser = cut_off, value_name = "TIME")]
+    pub(crate) cut_off_after: Option<CutOff>,
+    /// The port on which other agents ask this agent whether it can reach a leader. [default: any]
+    #[arg(long, value_name = "PORT")]
+    pub(crate) witness_port: Option<u16>,
+}
+
+/// Parses the time after which a disconnected agent has stopped all ranks, or `never`.
+fn cut_off(text: &str) -> Result<CutOff, DurationError> {
+    if text == "never" {
+        return Ok(CutOff::Never);
+    }
+    let after = seconds(text)?;
+    if after < CutOff::MIN_TIMEOUT {
+        return Err(DurationError::CutOffBelow(CutOff::MIN_TIMEOUT));
+    }
+    Ok(CutOff::After(after))
+}

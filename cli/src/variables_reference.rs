@@ -1,0 +1,233 @@
+//! Generates `docs/environment-variables.md`, and checks it against the source code.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::{Command, CommandFactory as _};
+
+use crate::commands::Cli;
+
+const PREFIX: &str = "MUSTER_";
+const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p muster variables_reference";
+const PRODUCT_FOLDERS: [&str; 6] =
+    ["cli", "coordinator", "operators", "python", "service", "worker"];
+
+/// Variables that no flag stands for, as pairs of name and description.
+struct Section {
+    heading: &'static str,
+    variables: &'static [(&'static str, &'static str)],
+}
+
+const SECTIONS: [Section; 4] = [
+    Section {
+        heading: "Other settings",
+        variables: &[
+            ("MUSTER_ENVIRONMENTS", "The directory of a node's cached [environments](images.md)"),
+            ("MUSTER_UV", "The `uv` program that builds environments, or `off` to use pip"),
+            (
+                "MUSTER_ISOLATE_GPUS",
+                "With `1` or `true`, the agent keeps a replica from opening the GPUs of other jobs",
+            ),
+            (
+                "MUSTER_FATAL_XIDS",
+                "XIDs to add to or remove from those that [withdraw a GPU](gpus.md#broken-gpus), \
+                 such as `109,-74`",
+            ),
+            (
+                "MUSTER_STANDBY_AFTER",
+                "The seconds after which the agent prepares a job's [standby](warm-starts.md), or \
+                 `never`; 10 by default",
+            ),
+            (
+                "MUSTER_SYSFS",
+                "Where the agent reads the machine's [topology](gpus.md); `/sys` by default",
+            ),
+            (
+                "MUSTER_CHECKPOINT_UPLOAD",
+                "In a job: the default of `upload` in `muster.init`; see [checkpoint \
+                 storage](checkpoint-storage.md)",
+            ),
+            (
+                "MUSTER_ALLOW_EPHEMERAL_CHECKPOINTS",
+                "On Kubernetes: with `1` or `true`, `muster.init` accepts a folder that is deleted \
+                 with the pod",
+            ),
+            (
+                "OTEL_EXPORTER_OTLP_ENDPOINT",
+                "Turns on the export of [traces](operations.md); the other standard `OTEL_` \
+                 variables apply too",
+            ),
+        ],
+    },
+    Section {
+        heading: "Set by Muster in every replica",
+        variables: &[
+            ("MUSTER_JOB", "The name of the job"),
+            ("MUSTER_JOB_KIND", "The kind of the job, such as `PyTorchJob`"),
+            (
+                "MUSTER_JOB_UID",
+                "The UID of the job, which differs between two jobs of the same name",
+            ),
+            ("MUSTER_NAMESPACE", "The namespace of the job"),
+            ("MUSTER_REPLICA", "The name of the replica, such as `mnist-worker-1`"),
+            ("MUSTER_ROLE", "The role of the replica, such as `Worker`"),
+            ("MUSTER_ROLE_INDEX", "The index of the replica within its role"),
+            (
+                "MUSTER_RANK",
+                "The index of the replica within the gang. It equals torch's `RANK` only with one \
+                 process per replica",
+            ),
+            ("MUSTER_LOCAL_RANK", "The index of the process within its replica"),
+            ("MUSTER_GANG_SIZE", "The number of replicas in the gang"),
+            ("MUSTER_ATTEMPT", "Increases each time the gang is placed on nodes"),
+            ("MUSTER_GENERATION", "Increases each time the gang starts or restarts"),
+            ("MUSTER_CONTAINER", "The name of the container"),
+            ("MUSTER_NODE", "The name of the node"),
+        ],
+    },
+    Section {
+        heading: "Set by Muster where they apply",
+        variables: &[
+            (
+                "MUSTER_RESUME_DIR",
+                "The directory of the latest committed checkpoint, if the job has one",
+            ),
+            ("MUSTER_RESUME_STEP", "The step of that checkpoint"),
+            ("MUSTER_ARRAY_INDEX", "With `muster run --array`: the replica's index"),
+            (
+                "MUSTER_GPU_FRACTION",
+                "The fraction of a shared GPU that the replica has requested, such as `0.5`",
+            ),
+            ("MUSTER_FOLDER_COPY", "The path of the node's copy of the folder that was sent"),
+            ("MUSTER_SIGNAL", "The signal that announces the time limit, such as `USR1`"),
+            ("MUSTER_SIGNAL_TIME", "When that signal is due, in seconds since the epoch"),
+            ("MUSTER_SOCKET", "The Unix socket of the [training protocol](training-protocol.md)"),
+            ("MUSTER_ENDPOINT_SOCKET", "In the stock model server: the Unix socket to listen on"),
+            (
+                "MUSTER_GATEWAY",
+                "In a [notebook](notebooks.md#jobs-from-a-cell): the URL at which it calls \
+                 services",
+            ),
+            ("MUSTER_GIT_COMMIT", "With `muster run -- PROGRAM` in a git repository: its commit"),
+            ("MUSTER_GIT_DIRTY", "`true` if tracked files differed from that commit, else `false`"),
+            ("MUSTER_BINARY", "The path of the `muster` binary"),
+            (
+                "MUSTER_ENDPOINTS",
+                "In an XGBoostJob: `host:port` of all replicas, separated by commas",
+            ),
+            ("MUSTER_ENDPOINT", "In an XGBoostJob: `host:port` of this replica"),
+            (
+                "MUSTER_ENVIRONMENT",
+                "The key of the cached environment that stands in for the image",
+            ),
+            ("MUSTER_LAYER", "The directory of the replica's writable layer over that environment"),
+        ],
+    },
+    Section {
+        heading: "Internal",
+        variables: &[
+            ("MUSTER_AGENT_SOCKET", "The socket through which `muster rsh` reaches the agent"),
+            (
+                "MUSTER_RECORD_SOCKET",
+                "On Kubernetes: the socket through which rank 0 stores the commit record for its \
+                 sidecar",
+            ),
+            (
+                "MUSTER_SIDECAR_KEY",
+                "The key with which the sidecars of a gang authenticate each other",
+            ),
+            (
+                "MUSTER_REPLICA_TOKEN",
+                "Marks the processes of a replica, so that none is left behind. Do not unset it",
+            ),
+        ],
+    },
+];
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Collects a table row for each variable that a flag of `command` or its subcommands reads.
+fn collect_flag_rows(command: &Command, rows: &mut BTreeMap<String, String>) {
+    for argument in command.get_arguments() {
+        let (Some(name), Some(flag)) = (argument.get_env(), argument.get_long()) else { continue };
+        let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+        let help = help.replace('|', "\\|");
+        rows.entry(name.to_string_lossy().into_owned()).or_insert(format!("`--{flag}` | {help}"));
+    }
+    for subcommand in command.get_subcommands() {
+        collect_flag_rows(subcommand, rows);
+    }
+}
+
+fn render() -> String {
+    let mut page = format!(
+        "# Environment variables\n\n<!-- Generated: {REGENERATE} -->\n\n\
+         Each job kind also gets the variables of its Kubeflow operator, such as `MASTER_ADDR` and \
+         `TF_CONFIG`.\n\n\
+         ## Defaults for flags\n\nA flag on the command line takes precedence.\n\n\
+         | variable | flag | meaning |\n|---|---|---|\n"
+    );
+    let mut rows = BTreeMap::new();
+    collect_flag_rows(&Cli::command(), &mut rows);
+    for (name, row) in rows {
+        let _ = writeln!(page, "| `{name}` | {row} |");
+    }
+    for Section { heading, variables } in SECTIONS {
+        let _ = writeln!(page, "\n## {heading}\n\n| variable | meaning |\n|---|---|");
+        for (name, description) in variables {
+            let _ = writeln!(page, "| `{name}` | {description} |");
+        }
+    }
+    page
+}
+
+/// Returns the names with [`PREFIX`] that stand in `text` between a pair of `quote` characters.
+fn quoted_names(text: &str, quote: char) -> impl Iterator<Item = String> {
+    let is_name = |word: &&str| {
+        word.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
+    };
+    text.split(quote)
+        .filter(|word| word.len() > PREFIX.len() && word.starts_with(PREFIX))
+        .filter(is_name)
+        .map(str::to_owned)
+}
+
+/// Collects the variables that the product's code under `path` names. Tests are left out.
+fn collect_used_names(path: &Path, names: &mut BTreeSet<String>) {
+    if path.file_stem().is_some_and(|stem| stem == "tests" || stem == "variables_reference") {
+        return;
+    }
+    if let Ok(entries) = fs::read_dir(path) {
+        for entry in entries {
+            collect_used_names(&entry.expect("the entry is readable").path(), names);
+        }
+    } else if path.extension().is_some_and(|extension| extension == "rs" || extension == "py") {
+        let text = fs::read_to_string(path).expect("source files are UTF-8");
+        let product_code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        names.extend(quoted_names(product_code, '"'));
+    }
+}
+
+#[test]
+fn the_page_is_up_to_date() {
+    let path = repository().join("docs/environment-variables.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        fs::write(&path, render()).expect("the page is writable");
+    }
+    assert!(fs::read_to_string(path).is_ok_and(|page| page == render()), "run: {REGENERATE}");
+}
+
+#[test]
+fn the_page_lists_exactly_the_variables_that_the_code_names() {
+    let mut used = BTreeSet::new();
+    for folder in PRODUCT_FOLDERS {
+        collect_used_names(&repository().join(folder), &mut used);
+    }
+    let documented: BTreeSet<_> = quoted_names(&render(), '`').collect();
+    let differing: Vec<_> = used.symmetric_difference(&documented).collect();
+    assert!(differing.is_empty(), "add to or remove from SECTIONS: {differing:?}");
+}
