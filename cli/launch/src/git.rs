@@ -5,6 +5,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The variable with the commit that a program runs.
+pub const COMMIT_VARIABLE: &str = "MUSTER_GIT_COMMIT";
+/// The variable that says whether tracked files differ from that commit.
+pub const DIRTY_VARIABLE: &str = "MUSTER_GIT_DIRTY";
+
 /// Returns the variables that tell a program which commit it runs.
 pub(crate) fn commit_variables(directory: &Path) -> Vec<(String, String)> {
     let Some(commit) = output(directory, &["rev-parse", "--verify", "HEAD"]) else {
@@ -14,7 +19,7 @@ pub(crate) fn commit_variables(directory: &Path) -> Vec<(String, String)> {
     // Untracked files do not count, because every run writes some.
     let changes = output(directory, &["status", "--porcelain", "--untracked-files=no"]);
     let is_dirty = changes.is_none_or(|changes| !changes.is_empty());
-    vec![("MUSTER_GIT_COMMIT".into(), commit), ("MUSTER_GIT_DIRTY".into(), is_dirty.to_string())]
+    vec![(COMMIT_VARIABLE.into(), commit), (DIRTY_VARIABLE.into(), is_dirty.to_string())]
 }
 
 /// Returns the files below a directory that git tracks, relative to it.

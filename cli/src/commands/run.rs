@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub(crate) mod argument_order;
 mod attachments;
+mod configuration;
 mod earlier_run;
 mod existing;
 mod experiment;
@@ -28,6 +29,7 @@ use tokio::task::JoinSet;
 
 use self::args::Run;
 use self::existing::{Existing, delete_ended, is_name_taken, jobs_of, replace};
+use self::resume::Source;
 use super::cp;
 use super::pipeline::start;
 use crate::args::{Format, Global};
@@ -104,7 +106,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
         Ok(jobs)
     };
 
-    Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
+    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Program, submit)).await
 }
 
 async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<ExitCode, Failure> {
@@ -142,13 +144,14 @@ async fn run_files(global: &Global, args: &Run, files: &[PathBuf]) -> Result<Exi
         Ok(jobs)
     };
 
-    Box::pin(submit_and_follow(&reconnect, &client, args, submit)).await
+    Box::pin(submit_and_follow(&reconnect, &client, args, Source::Manifests, submit)).await
 }
 
 async fn submit_and_follow(
     reconnect: &Reconnect,
     client: &Client,
     args: &Run,
+    source: Source,
     submit: impl Future<Output = Result<Vec<api::Ref>, Failure>>,
 ) -> Result<ExitCode, Failure> {
     let interrupts = Interrupts::listen()?;
@@ -199,7 +202,7 @@ async fn submit_and_follow(
         }
         for (job, ended) in jobs.iter().zip(&ended) {
             if !args.rm && matches!(ended, Ended::Failed(_) | Ended::Interrupted) {
-                resume::advise(client, job).await;
+                resume::advise(client, job, source).await;
             }
         }
     };

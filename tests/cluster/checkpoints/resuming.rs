@@ -31,8 +31,14 @@ impl<'a> Project<'a> {
     }
 
     fn run(&self, options: &[&str]) -> Outcome {
+        self.run_with(options, &[])
+    }
+
+    /// `arguments` are those of the script, which ignores them.
+    fn run_with(&self, options: &[&str], arguments: &[&str]) -> Outcome {
         let program = ["--image", "busybox", "--", "python3", "train.py"];
-        let mut command = self.instance.command(&[&["run"], options, &program[..]].concat());
+        let mut command =
+            self.instance.command(&[&["run"], options, &program[..], arguments].concat());
         command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX").current_dir(&self.folder);
         Outcome::of(command.output().expect("muster runs"))
     }
@@ -59,6 +65,68 @@ fn a_corrected_program_continues_from_the_checkpoint_of_a_failed_run() {
     for line in ["starts after 30.", "world size of 1", "rank 1 total 820"] {
         contains(&resumed.stdout, line);
     }
+}
+
+#[test]
+fn resume_continues_the_run_with_the_same_arguments_and_refuses_to_guess() {
+    let instance = Instance::up();
+    let project = Project::new(&instance, "bug");
+    let checkpoints = |job| instance.muster(&["checkpoints", "ls", job, "-o", "name"]).ok().stdout;
+    contains(&project.run_with(&[], &["big"]).stderr, "`muster run --resume train`");
+    let medium = project.run_with(&[], &["medium"]);
+    contains(&medium.stderr, "`muster run --resume train-2`");
+    assert!(!medium.stderr.contains("`--resume train`"), "{medium:#?}");
+
+    // Both failed runs stay, although the run that succeeds has the newest checkpoint.
+    project.remove("bug");
+    contains(&project.run_with(&[], &["small"]).ok().stderr, "this run is train-3");
+    let of_small = checkpoints("train-3");
+    assert_eq!(of_small.lines().count(), 3, "{of_small}");
+
+    // A gap in the numbers hides no run.
+    instance.muster(&["delete", "train-2"]).ok();
+    let refused = project.run_with(&["--resume"], &["huge"]);
+    assert_eq!(refused.code, 2, "{refused:#?}");
+    contains(&refused.stderr, "train (Failed, checkpoint of step 30): python3 train.py big");
+    contains(&refused.stderr, "train-3 (Succeeded, checkpoint of step 30): python3 train.py small");
+    contains(&refused.stderr, "--resume RUN");
+
+    let resumed = project.run_with(&["--resume"], &["big"]).ok();
+    contains(&resumed.stderr, "resuming train from step 30");
+    assert!(!resumed.stderr.contains("differ"), "{resumed:#?}");
+    assert_eq!(checkpoints("train-3"), of_small);
+}
+
+#[test]
+fn resume_with_other_arguments_warns_and_keeps_the_earlier_checkpoint() {
+    const SCRIPT: &str = "
+import sys, muster
+resume = muster.init(keep=1)
+for step in range(resume.step + 1 if resume else 1, int(sys.argv[1]) + 1):
+    with muster.checkpoint(step) as checkpoint:
+        checkpoint.path('state').write_text(sys.argv[1])
+";
+    let instance = Instance::up();
+    let project = Project::new(&instance, "unused");
+    fs::write(project.folder.join("train.py"), SCRIPT).unwrap();
+    project.run_with(&[], &["1"]).ok();
+    project.run_with(&[], &["2"]).ok();
+
+    // The second run has replaced the first one, and is not resumed in its place.
+    let refused = project.run_with(&["--resume"], &["1"]);
+    assert_eq!(refused.code, 2, "{refused:#?}");
+    contains(&refused.stderr, "the run with these arguments was replaced");
+
+    let resumed = project.run_with(&["--resume"], &["5"]).ok();
+    contains(&resumed.stderr, "the arguments differ: train ran `python3 train.py 2`");
+    contains(&resumed.stderr, "resuming train from step 2");
+
+    let listing = instance.muster(&["checkpoints", "ls", "train", "-o", "json"]).ok().json();
+    let kept = listing["checkpoints"].as_array().unwrap();
+    let steps: Vec<_> = kept.iter().map(|checkpoint| checkpoint["step"].clone()).collect();
+    assert_eq!(steps, [2, 5]);
+    assert_eq!(kept[0]["pins"], json!(["resumed-2"]));
+    instance.muster(&["checkpoints", "verify", "train", "2"]).ok();
 }
 
 #[test]

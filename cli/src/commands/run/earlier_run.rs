@@ -1,11 +1,14 @@
 //! A job that a new run may continue.
 
+use std::cmp::Reverse;
+
 use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
+use super::configuration::Configuration;
 use super::existing::fetch_existing;
 use super::node_files;
 use crate::args::Global;
@@ -15,58 +18,63 @@ use crate::jobs::{reopen, suspension};
 use crate::output::print_message;
 use crate::target::Target;
 
+/// The kind of the job of `muster run -- PROGRAM`.
+const PROGRAM_KIND: &str = "PyTorchJob";
+
 /// A job that a new run may continue.
 pub(super) struct EarlierRun {
     pub(super) job: api::Ref,
     pub(super) latest: Option<Checkpoint>,
-    summary: api::JobSummary,
+    pub(super) configuration: Configuration,
+    pub(super) summary: api::JobSummary,
     pub(super) manifest: Value,
 }
 
 impl EarlierRun {
     async fn fetch(client: &Client, job: api::Ref) -> Result<Option<Self>, Failure> {
         let Some(object) = fetch_existing(client, &job).await? else { return Ok(None) };
+        let manifest = training::decode(&object.json)?;
         Ok(Some(Self {
             latest: training::latest_checkpoint(client, &job).await?,
             job,
             summary: object.summary.unwrap_or_default(),
-            manifest: serde_json::from_slice(&object.json).unwrap_or_default(),
+            configuration: Configuration::of(&manifest),
+            manifest,
         }))
     }
 
-    /// Returns the run of this program from this directory that has the newest checkpoint, or else
-    /// its first run.
-    pub(super) async fn of_program(
+    /// Returns the runs of this program from this directory, the one with the newest checkpoint first.
+    pub(super) async fn all_of_program(
         client: &Client,
         global: &Global,
         training: &TrainingSpec,
-    ) -> Result<Option<Self>, Failure> {
-        let committed = |run: &Self| run.latest.as_ref().map(|latest| latest.committed.clone());
-        let mut newest: Option<Self> = None;
-        for number in 1_u32.. {
-            let name = match number {
-                1 => training.run.clone(),
-                _ => format!("{}-{number}", training.run),
-            };
-            let run = match Self::fetch(client, program_job(global, name)).await {
-                Ok(Some(run)) => run,
-                // The first run may have been deleted.
-                Ok(None) if number == 1 => continue,
-                Err(failure) if number == 1 => return Err(failure),
-                // A numbered name may also be too long to be valid.
-                Ok(None) | Err(_) => break,
-            };
+    ) -> Result<Vec<Self>, Failure> {
+        let request = api::ListRequest {
+            kind: PROGRAM_KIND.into(),
+            namespace: global.namespace.clone(),
+            refs_only: true,
+            skip_owned: true,
+            ..api::ListRequest::default()
+        };
 
+        let mut runs = Vec::new();
+        for job in client.list(request).await?.items.into_iter().filter_map(|item| item.r#ref) {
+            if !is_name_of(&training.run, &job.name) {
+                continue;
+            }
+            let Some(run) = Self::fetch(client, program_job(global, job.name)).await? else {
+                continue;
+            };
             let options = JobOptions::of(&run.manifest);
             if options.run == Some(&*training.run)
                 && options.submit_dir == Some(&*training.directory)
-                && newest.as_ref().is_none_or(|newest| committed(newest) < committed(&run))
             {
-                newest = Some(run);
+                runs.push(run);
             }
         }
 
-        Ok(newest)
+        runs.sort_by_key(|run| Reverse(run.latest.as_ref().map(|latest| latest.committed.clone())));
+        Ok(runs)
     }
 
     /// Whether the run has stopped before its end, and can continue from a checkpoint.
@@ -115,6 +123,39 @@ impl EarlierRun {
         JobOptions::of(&self.manifest).sent_folder().is_some()
     }
 
+    /// Warns if the run continues with other arguments or variables. With other arguments, it also pins
+    /// the latest checkpoint, which those of the new configuration would displace.
+    pub(super) async fn announce_change(&self, client: &Client, new: &Configuration) {
+        let name = &self.job.name;
+        if let Some(variables) = self.configuration.differing_variables(new) {
+            print_message(format!("warning: {name} ran with other values of {variables}"));
+        }
+        if self.configuration.has_same_arguments(new) {
+            return;
+        }
+
+        print_message(format!(
+            "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its checkpoint \
+         and replaces the older ones",
+            self.configuration.command_line(),
+            new.command_line()
+        ));
+
+        let Some(Checkpoint { name: checkpoint, step, .. }) = &self.latest else { return };
+        let pin = format!("resumed-{step}");
+        let api::Ref { kind, namespace, .. } = self.job.clone();
+        let job = api::TrainingRequest { kind, namespace, name: name.clone() };
+        match client.pin_checkpoint(job, pin.clone(), Some(checkpoint.clone())).await {
+            Ok(_) => {
+                print_message(format!("the checkpoint of step {step} is kept, with the pin {pin}"))
+            }
+            Err(error) => print_message(format!(
+                "warning: the checkpoint of step {step} may be replaced too, because it cannot be \
+             pinned: {error}"
+            )),
+        }
+    }
+
     /// Completes the resumption after the job was updated.
     pub(super) async fn confirm(&self, client: &Client) -> Result<(), Failure> {
         let job = &self.job;
@@ -132,5 +173,11 @@ impl EarlierRun {
 
 pub(super) fn program_job(global: &Global, name: String) -> api::Ref {
     let namespace = global.namespace.clone();
-    api::Ref { kind: "PyTorchJob".into(), namespace, name, ..api::Ref::default() }
+    api::Ref { kind: PROGRAM_KIND.into(), namespace, name, ..api::Ref::default() }
+}
+
+/// Whether a job's name is that of a program, or a numbered one such as `train-2`.
+fn is_name_of(program: &str, job: &str) -> bool {
+    let Some(rest) = job.strip_prefix(program) else { return false };
+    rest.is_empty() || rest.strip_prefix('-').is_some_and(|number| number.parse::<u32>().is_ok())
 }

@@ -1,5 +1,5 @@
 //! Names repeated runs of a program. A run that has ended is replaced by the next one of the same
-//! name. While a run is still active, or is the one that `--resume` would continue, the next one
+//! name. While a run is still active, or is one that `--resume` would continue, the next one
 //! gets a numbered name.
 
 use std::fs::File;
@@ -10,6 +10,7 @@ use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
+use super::configuration::Configuration;
 use super::earlier_run::EarlierRun;
 use super::existing::{fetch_existing, is_name_taken, replace};
 use super::node_files;
@@ -44,18 +45,10 @@ pub(super) async fn create(
     let namespace = &global.namespace;
     let _lock = lock_names(global).await?;
     let resumable = match explicit_name {
-        Some(_) => None,
-        None => EarlierRun::of_program(client, global, &training).await.ok().flatten(),
+        Some(_) => Vec::new(),
+        None => resumable_runs(client, global, &training).await?,
     };
-    let resumable = resumable.filter(EarlierRun::is_unfinished);
-
-    if let Some(EarlierRun { job, latest: Some(checkpoint), .. }) = &resumable {
-        print_message(format!(
-            "this run starts from the beginning; {0} has a checkpoint of step {1}, and `--resume \
-             {0}` continues from it",
-            job.name, checkpoint.step
-        ));
-    }
+    mention_checkpoint(&resumable, &training);
 
     let mut number = 1;
     let mut running = None;
@@ -85,7 +78,7 @@ pub(super) async fn create(
         match holder(client, &job, &training).await? {
             NameHolder::Gone => continue,
             NameHolder::Ended(..)
-                if resumable.as_ref().is_some_and(|run| run.job.name == job.name)
+                if resumable.iter().any(|run| run.job.name == job.name)
                     || training.scheduling.depends_on(&job.name) => {}
             NameHolder::Ended(phase, object) => {
                 match node_files::save(client, global, &job).await {
@@ -119,6 +112,43 @@ pub(super) async fn create(
         number += 1;
         training.name = format!("{}-{number}", training.run);
     }
+}
+
+/// Returns the runs that must stay for `--resume`: of each configuration, the one with the newest
+/// checkpoint, if it is unfinished.
+async fn resumable_runs(
+    client: &Client,
+    global: &Global,
+    training: &TrainingSpec,
+) -> Result<Vec<EarlierRun>, Failure> {
+    let mut newest: Vec<EarlierRun> = Vec::new();
+    for run in EarlierRun::all_of_program(client, global, training).await? {
+        if newest.iter().all(|other| other.configuration != run.configuration) {
+            newest.push(run);
+        }
+    }
+    newest.retain(EarlierRun::is_unfinished);
+    Ok(newest)
+}
+
+/// Tells the user if a run with the same arguments could be continued instead.
+fn mention_checkpoint(resumable: &[EarlierRun], training: &TrainingSpec) {
+    let wanted = Configuration::of(&training.manifest());
+    let identical = resumable.iter().find(|run| run.configuration == wanted);
+    let similar = resumable.iter().find(|run| run.configuration.has_same_arguments(&wanted));
+    let Some(run) = identical.or(similar) else { return };
+    let Some(checkpoint) = &run.latest else { return };
+
+    let name = &run.job.name;
+    let difference = match run.configuration.differing_variables(&wanted) {
+        Some(variables) => format!(", which ran with other values of {variables},"),
+        None => String::new(),
+    };
+    print_message(format!(
+        "this run starts from the beginning; {name}{difference} has a checkpoint of step {}, and \
+         `--resume {name}` continues from it",
+        checkpoint.step
+    ));
 }
 
 /// Takes the lock that lets concurrent commands choose their names one at a time. Otherwise one

@@ -1,0 +1,166 @@
+//! What tells the runs of one program apart, and the choice of the run that `--resume` continues.
+
+use std::collections::BTreeSet;
+
+use muster_launch::git::{COMMIT_VARIABLE, DIRTY_VARIABLE};
+use muster_launch::shell::shell_line;
+use serde_json::Value;
+
+/// The commands and the variables of a job's containers.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Configuration {
+    /// A set, so that the number and the roles of the replicas do not matter.
+    commands: BTreeSet<Vec<String>>,
+    variables: BTreeSet<(String, String)>,
+}
+
+impl Configuration {
+    /// Reads the manifest of a job of any kind.
+    pub(super) fn of(manifest: &Value) -> Self {
+        let mut configuration = Self::default();
+        configuration.collect(&manifest["spec"]);
+        configuration
+    }
+
+    fn collect(&mut self, value: &Value) {
+        let mut command = Vec::new();
+        for word in items(&value["command"]).iter().chain(items(&value["args"])) {
+            command.extend(word.as_str().map(str::to_owned));
+        }
+        if !command.is_empty() {
+            self.commands.insert(command);
+        }
+
+        for variable in items(&value["env"]) {
+            let Some(name) = variable["name"].as_str() else { continue };
+            // A correction of the script changes the commit, and not the configuration.
+            if name != COMMIT_VARIABLE && name != DIRTY_VARIABLE {
+                let text = variable["value"].as_str().unwrap_or_default();
+                self.variables.insert((name.to_owned(), text.to_owned()));
+            }
+        }
+
+        let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
+        for child in fields.chain(items(value)) {
+            self.collect(child);
+        }
+    }
+
+    pub(super) fn has_same_arguments(&self, other: &Self) -> bool {
+        self.commands == other.commands
+    }
+
+    /// Returns the command, quoted for a shell.
+    pub(super) fn command_line(&self) -> String {
+        let lines: Vec<String> = self.commands.iter().map(|words| shell_line(words)).collect();
+        lines.join("; ")
+    }
+
+    /// Names the variables that differ, if any. Their values are left out, because they may be
+    /// secret.
+    pub(super) fn differing_variables(&self, other: &Self) -> Option<String> {
+        let differing = self.variables.symmetric_difference(&other.variables);
+        let names: BTreeSet<&str> = differing.map(|(name, _)| name.as_str()).collect();
+        if names.is_empty() {
+            return None;
+        }
+        Some(Vec::from_iter(names).join(", "))
+    }
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The earlier run that a command continues.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    NoRun,
+    /// The run at this position.
+    Run(usize),
+    /// The runs at these positions fit equally well, and differ from each other.
+    Ambiguous(Vec<usize>),
+}
+
+/// Chooses among the runs of a program, which are ordered by their newest checkpoint, latest first.
+///
+/// Runs with the same arguments and variables are preferred, then those with the same arguments.
+pub(super) fn choose(wanted: &Configuration, runs: &[&Configuration]) -> Choice {
+    if let Some(position) = runs.iter().position(|run| *run == wanted) {
+        return Choice::Run(position);
+    }
+
+    let mut closest: Vec<usize> = (0..runs.len()).collect();
+    if runs.iter().any(|run| run.has_same_arguments(wanted)) {
+        closest.retain(|position| runs[*position].has_same_arguments(wanted));
+    }
+
+    let Some(&first) = closest.first() else { return Choice::NoRun };
+    if closest.iter().all(|position| runs[*position] == runs[first]) {
+        Choice::Run(first)
+    } else {
+        Choice::Ambiguous(closest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Reads a line such as `SEED=1 train big`.
+    fn configuration(line: &str) -> Configuration {
+        let mut env = Vec::new();
+        let mut command = Vec::new();
+        for word in line.split(' ') {
+            match word.split_once('=') {
+                Some((name, value)) => env.push(json!({"name": name, "value": value})),
+                None => command.push(word),
+            }
+        }
+        let pod = json!({"containers": [{"command": command, "env": env}]});
+        Configuration::of(&json!({"spec": {"template": {"spec": pod}}}))
+    }
+
+    fn choice(wanted: &str, runs: &[&str]) -> Choice {
+        let runs: Vec<Configuration> = runs.iter().copied().map(configuration).collect();
+        choose(&configuration(wanted), &runs.iter().collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_newest_run_with_the_same_arguments_is_chosen() {
+        assert_eq!(choice("train big", &["train small", "train big", "train big"]), Choice::Run(1));
+        assert_eq!(choice("train big", &["train small", "FAIL_AT=9 train big"]), Choice::Run(1));
+    }
+
+    #[test]
+    fn changed_arguments_choose_a_run_only_if_all_runs_are_alike() {
+        assert_eq!(choice("train 20", &[]), Choice::NoRun);
+        assert_eq!(choice("train 20", &["train 10"]), Choice::Run(0));
+        assert_eq!(choice("train 20", &["train 10", "train 10"]), Choice::Run(0));
+        assert_eq!(choice("train 20", &["train 10", "train 15"]), Choice::Ambiguous(vec![0, 1]));
+    }
+
+    #[test]
+    fn variables_decide_among_runs_with_the_same_arguments() {
+        let runs = ["SEED=1 train", "train other", "SEED=2 train"];
+        assert_eq!(choice("SEED=2 train", &runs), Choice::Run(2));
+        assert_eq!(choice("SEED=3 train", &runs), Choice::Ambiguous(vec![0, 2]));
+    }
+
+    #[test]
+    fn differing_variables_are_named_without_their_values_or_the_commit() {
+        let earlier = configuration("A=1 B=secret MUSTER_GIT_COMMIT=1 train");
+        let wanted = configuration("A=1 B=other C=1 MUSTER_GIT_COMMIT=2 train");
+        assert_eq!(earlier.differing_variables(&wanted).as_deref(), Some("B, C"));
+        assert_eq!(earlier.differing_variables(&earlier), None);
+    }
+
+    #[test]
+    fn the_arguments_of_a_manifest_include_args_and_ignore_the_roles() {
+        let role = json!({"containers": [{"command": ["train"], "args": ["big"]}]});
+        let manifest = json!({"spec": {"Master": role, "Worker": role}});
+        assert_eq!(Configuration::of(&manifest), configuration("train big"));
+    }
+}
