@@ -1,6 +1,6 @@
 //! `--time`, `--signal` and `--max-restarts`.
 
-use muster_model::EarlySignal;
+use muster_model::{BareNumber, EarlySignal, parse_duration};
 
 use crate::options::Program;
 
@@ -54,29 +54,10 @@ impl Limits {
     }
 }
 
-/// Parses a time as Slurm does: MINUTES, MINUTES:SECONDS, HOURS:MINUTES:SECONDS, DAYS-HOURS,
-/// DAYS-HOURS:MINUTES or DAYS-HOURS:MINUTES:SECONDS. A number may also have a unit: 90s, 30m, 2h,
-/// 1d.
+/// Parses a whole number of seconds, written as for Slurm or with units.
 fn seconds(text: &str) -> Option<u64> {
-    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
-    if let Some((unit, factor)) = UNITS.into_iter().find(|(unit, _)| text.ends_with(*unit)) {
-        return text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor);
-    }
-    let (days, rest) = match text.split_once('-') {
-        Some((days, rest)) => (Some(days.parse::<u64>().ok()?), rest),
-        None => (None, text),
-    };
-    let parts = rest.split(':').map(str::parse::<u64>).collect::<Result<Vec<_>, _>>().ok()?;
-    let factors: &[u64] = match (days, parts.len()) {
-        (None, 1 | 2) => &[60, 1],
-        (None, 3) | (Some(_), 1..=3) => &[3600, 60, 1],
-        _ => return None,
-    };
-    let days = days.unwrap_or(0).checked_mul(86_400)?;
-    parts
-        .iter()
-        .zip(factors)
-        .try_fold(days, |sum, (part, factor)| sum.checked_add(part.checked_mul(*factor)?))
+    let span = parse_duration(text, BareNumber::SlurmMinutes).ok()?;
+    (span.subsec_nanos() == 0).then_some(span.as_secs())
 }
 
 #[cfg(test)]
@@ -94,6 +75,8 @@ mod tests {
             ("1-02:03:04", Some(93_784)),
             ("90s", Some(90)),
             ("2h", Some(7200)),
+            ("1h30m", Some(5400)),
+            ("1.5s", None),
             ("", None),
             ("1:2:3:4", None),
             ("-5", None),
@@ -112,7 +95,10 @@ mod tests {
             let mut problems = Vec::new();
             let limits =
                 Limits::read(&Program { time, signal, ..Program::default() }, &mut problems);
-            limits.signal.filter(|_| problems.is_empty()).ok_or(problems)
+            if !problems.is_empty() {
+                return Err(problems);
+            }
+            limits.signal.ok_or(problems)
         };
         assert!(read(Some("2"), "USR1@60").is_ok());
         assert!(read(None, "USR1").is_ok(), "a preemption sends it, too");
