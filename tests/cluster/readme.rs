@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use muster_tests::{Instance, Net, Role, environments, muster_binary, until};
+use muster_tests::{Gpus, Instance, Net, Outcome, Role, environments, muster_binary, until};
 use tempfile::TempDir;
 
 use crate::kubernetes::programs;
@@ -130,7 +130,7 @@ fn the_pipeline() {
     let mut run =
         outside.command(&["pipeline", "run", &example("preprocess_train").replace(".yaml", ".py")]);
     run.env("PATH", &machines.path).env("MUSTER_ENVIRONMENTS", environments());
-    muster_tests::Outcome::of(run.output().expect("muster runs")).ok();
+    Outcome::of(run.output().expect("muster runs")).ok();
     machines.run(0, &block("muster pipeline run"));
     machines.run(0, "muster down");
     for line in ["Output=3", "epoch 29: slope", "train.model"] {
@@ -139,12 +139,43 @@ fn the_pipeline() {
 }
 
 #[test]
+#[ignore = "verify: needs torch"]
+fn the_first_command_trains_a_model_with_no_one_or_many_gpus() {
+    let command = block("cargo run -- run");
+    let arguments: Vec<&str> = command.split_whitespace().skip(3).collect();
+
+    for cards in [0, 1, 8] {
+        let gpus = Gpus::new(cards);
+        let mut instance = if cards == 0 { Instance::new() } else { gpus.instance() };
+        instance.start(Role::Up);
+        instance.wait_until_ready();
+
+        let mut run = instance.command(&arguments);
+        run.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+        let output = Outcome::of(run.output().unwrap()).ok().stdout;
+        assert!(output.contains("rank 3 of 4 on cpu"), "{cards} GPUs: {output}");
+        let (_, rest) = output.split_once("test accuracy ").expect(&output);
+        let accuracy: f64 = rest.split(' ').next().unwrap().parse().unwrap();
+        assert!(accuracy > 0.9, "{cards} GPUs: {output}");
+    }
+}
+
+#[test]
+fn status_says_whether_the_coordinator_is_unoptimized() {
+    let instance = Instance::up();
+    let is_unoptimized = muster_binary().parent().unwrap().ends_with("debug");
+
+    let status = instance.muster(&["status", "-o", "json"]).ok().json();
+    assert_eq!(status["unoptimized"], is_unoptimized);
+    let text = instance.muster(&["status"]).ok().stdout;
+    assert_eq!(text.contains("cargo install --locked --path cli"), is_unoptimized, "{text}");
+}
+
+#[test]
 #[ignore = "verify: needs root and torch"]
-fn the_first_training() {
+fn the_training_of_a_script() {
     let Some(machines) = Machines::new(1) else { return };
-    let commands = block("cargo install --locked --path cli\nmuster run");
-    let (_, training) = commands.split_once('\n').expect("it is installed first");
-    machines.run(0, training);
+    machines.run(0, &block("-- python examples/train.py"));
     machines.run(0, "muster down");
     for rank in 0..2 {
         let line = format!("[worker-0 {rank}] rank {rank} of 2 on cpu: loss 0.0");

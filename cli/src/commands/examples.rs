@@ -84,8 +84,8 @@ const FILES: &[(&str, &str)] = files![
     "xgboostjob/xgboostjob.yaml",
 ];
 
-/// The example that the README starts with.
-const README_EXAMPLE: &str = "train.py";
+/// The example that the command suggests running.
+const SUGGESTED_EXAMPLE: &str = "train.py";
 
 pub(super) fn run(args: &Examples) -> Result<ExitCode, Failure> {
     let folder = args.directory.as_deref();
@@ -109,7 +109,7 @@ pub(super) fn run(args: &Examples) -> Result<ExitCode, Failure> {
     match folder {
         Some(folder) => print_message(format!(
             "run one: muster run -- python {}",
-            folder.join(README_EXAMPLE).display()
+            folder.join(SUGGESTED_EXAMPLE).display()
         )),
         None => print_message("write them to a directory: muster examples DIR"),
     }
@@ -156,6 +156,6 @@ mod tests {
         }
         let refused = write(&folder).expect_err("it exists");
         assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
-        assert!(folder.join(README_EXAMPLE).exists());
+        assert!(folder.join(SUGGESTED_EXAMPLE).exists());
     }
 }
