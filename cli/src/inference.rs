@@ -15,7 +15,7 @@ use crate::args::{Format, Global};
 use crate::cluster::objects::parse;
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_field, print_rows, print_value};
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 /// Whether a type on the command line names this resource.
 pub(crate) fn is_type(kind: &str, resource: &str) -> bool {
@@ -25,11 +25,7 @@ pub(crate) fn is_type(kind: &str, resource: &str) -> bool {
 /// Resolves a bare name that no unfinished job has: to the service of that name, or to the pod of
 /// such a notebook.
 pub(crate) async fn qualify(client: &Client, global: &Global, target: Target) -> Target {
-    let get = |kind: &str| {
-        let kind = kind.to_owned();
-        let namespace = global.namespace.clone();
-        client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
-    };
+    let get = |kind: &str| client.get(get_request(kind, &global.namespace, &target.name));
     if !target.kind.is_empty() {
         return target;
     }
@@ -54,11 +50,7 @@ pub(crate) async fn fetch(
     global: &Global,
     target: &Target,
 ) -> Result<Value, Failure> {
-    let kind = target.kind.clone();
-    let name = target.name.clone();
-    Ok(parse(
-        &client.get(api::GetRequest { kind, namespace: global.namespace.clone(), name }).await?,
-    ))
+    Ok(parse(&client.get(get_request(&target.kind, &global.namespace, &target.name)).await?))
 }
 
 /// Reads the status of a service, or the part of it that a graph has, too.

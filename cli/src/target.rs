@@ -1,5 +1,6 @@
 //! Objects on the command line: NAME, TYPE/NAME, or, as in kubectl, TYPE NAME...
 
+use muster_client::api;
 use muster_kinds::{Resource, Source};
 
 use crate::exit::Failure;
@@ -100,6 +101,12 @@ fn expand_category(word: &str) -> Vec<String> {
         }
     }
     kinds
+}
+
+/// Returns the request for one object. An empty kind means any job, and the namespace of a
+/// cluster-scoped object is empty.
+pub(crate) fn get_request(kind: &str, namespace: &str, name: &str) -> api::GetRequest {
+    api::GetRequest { kind: kind.into(), namespace: namespace.into(), name: name.into() }
 }
 
 #[cfg(test)]

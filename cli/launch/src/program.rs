@@ -35,7 +35,10 @@ impl Program {
 
     /// Returns the interpreter, if the command starts with one.
     pub(crate) fn python(&self) -> Option<&str> {
-        self.command.first().filter(|_| is_python(&self.command)).map(String::as_str)
+        if !is_python(&self.command) {
+            return None;
+        }
+        self.command.first().map(String::as_str)
     }
 
     /// Returns the interpreter that the program would use: the one it names, or `python3` for

@@ -87,7 +87,11 @@ impl Translation {
         self.rename("--signal", "--signal", |signal| signal.rsplit(':').next().and_then(same));
         self.rename("--array", "--array", same);
         self.rename("--dependency", "--after", dependencies);
-        self.rename("--partition", "--queue", |name| same(name).filter(|_| !name.contains(',')));
+        self.rename(
+            "--partition",
+            "--queue",
+            |name| if name.contains(',') { None } else { same(name) },
+        );
         self.rename("--qos", "--priority", same);
         self.rename("--chdir", "--workdir", same);
         self.rename("--export", "--export", |value| {

@@ -5,6 +5,7 @@ use std::path::Path;
 use muster_model::{JobOrigin, NameError, is_dns1035_label};
 
 use crate::attachments::Attachments;
+use crate::environment::{self, ResolvedEnvironment};
 use crate::error::Error;
 use crate::limits::Limits;
 use crate::manifest::TrainingSpec;
@@ -14,12 +15,12 @@ use crate::scheduling::{KnownNames, Scheduling};
 use crate::selection::Selection;
 use crate::shell_variables::{self, Rules};
 use crate::size::{DefaultGpus, Size};
-use crate::{environment, frozen, git, hints, variables};
+use crate::{frozen, git, hints, options, variables};
 
 /// What the user asks for.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    pub flags: &'a crate::options::Program,
+    pub flags: &'a options::Program,
     /// The program's working directory, if it is not the current one.
     pub workdir: Option<&'a Path>,
     /// Whether the job is deleted when it has ended, without a client that waits for that.
@@ -52,45 +53,9 @@ pub fn build(
     });
     let mut program = Program::new(&flags.command, flags.module.as_deref());
 
-    // With an image, the script may be one of the image's files.
-    let has_no_image = flags.image.is_none() && directory.is_dir();
-    let script = program.script(&directory).filter(|script| has_no_image && !script.exists());
-    if let Some(script) = script {
-        problems.push(format!(
-            "{} does not exist; --workdir names another directory",
-            script.display()
-        ));
-    }
-
-    let outside = program.script(&directory).and_then(|script| std::fs::canonicalize(script).ok());
-    if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(&directory)) {
-        problems.push(format!(
-            "{} is outside of {}, the only folder that is sent to the nodes; use --workdir to \
-             choose a folder that contains it",
-            script.display(),
-            directory.display()
-        ));
-    }
-
+    check_script(&program, flags, &directory, is_shared, &mut problems);
     let is_launcher = muster_kinds::is_launcher(&program.command);
-    if let Some(number) = flags.nproc_per_node.as_ref()
-        && is_launcher
-    {
-        let program = &program.command[0];
-        problems.push(format!(
-            "--nproc-per-node {number}: {program} starts the processes itself; pass their number \
-             to it instead"
-        ));
-    }
-
-    if let Some(number) = flags.nproc_per_node.as_ref()
-        && flags.pty
-    {
-        problems.push(format!(
-            "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus \
-             says how many GPUs it has, and torchrun starts processes there"
-        ));
-    }
+    check_processes(&program, flags, is_launcher, &mut problems);
 
     let per_gpu = program.python().is_some() && !is_launcher;
     let selection = Selection::read(flags, cluster_nodes, &mut problems);
@@ -122,17 +87,8 @@ pub fn build(
         && cluster_nodes.iter().all(LabelledNode::is_this_machine);
     let rules = Rules { export: flags.export, directory: &directory, is_local };
     let env = all_variables(given, &attachments, rules, notify);
-    match &resolved.project {
-        Some(project) if !flags.dry_run => project.sync()?,
-        Some(project) if !project.is_installed() => notify("`uv sync` installs it"),
-        _ => {}
-    }
 
-    let resolved = match resolved.prefix.as_deref().filter(|_| !is_shared) {
-        Some(prefix) => frozen::freeze(prefix, &directory, &resolved.description, notify)?,
-        None => resolved,
-    };
-    notify(&format!("environment: {}", resolved.description));
+    let resolved = prepare_environment(resolved, flags, &directory, is_shared, notify)?;
     if !is_shared && program.python().is_some_and(|python| python.contains('/')) {
         // The local path does not exist on the nodes; use the interpreter of the environment that
         // they build.
@@ -170,6 +126,80 @@ pub fn build(
         // flags.
         origin: if flags.dry_run { JobOrigin::Manifest } else { JobOrigin::CommandLine },
     })
+}
+
+/// Checks that the program's script exists, and that the nodes will have it.
+fn check_script(
+    program: &Program,
+    flags: &options::Program,
+    directory: &Path,
+    is_shared: bool,
+    problems: &mut Vec<String>,
+) {
+    // With an image, the script may be one of the image's files.
+    let has_no_image = flags.image.is_none() && directory.is_dir();
+    let script = program.script(directory).filter(|script| has_no_image && !script.exists());
+    if let Some(script) = script {
+        problems.push(format!(
+            "{} does not exist; --workdir names another directory",
+            script.display()
+        ));
+    }
+
+    let outside = program.script(directory).and_then(|script| std::fs::canonicalize(script).ok());
+    if let Some(script) = outside.filter(|script| !is_shared && !script.starts_with(directory)) {
+        problems.push(format!(
+            "{} is outside of {}, the only folder that is sent to the nodes; use --workdir to \
+             choose a folder that contains it",
+            script.display(),
+            directory.display()
+        ));
+    }
+}
+
+/// Checks that `--nproc-per-node` applies to the program.
+fn check_processes(
+    program: &Program,
+    flags: &options::Program,
+    is_launcher: bool,
+    problems: &mut Vec<String>,
+) {
+    let Some(number) = &flags.nproc_per_node else { return };
+    if is_launcher {
+        let program = &program.command[0];
+        problems.push(format!(
+            "--nproc-per-node {number}: {program} starts the processes itself; pass their number \
+             to it instead"
+        ));
+    }
+
+    if flags.pty {
+        problems.push(format!(
+            "--nproc-per-node {number}: with --pty, the program runs once, in the terminal; --gpus \
+             says how many GPUs it has, and torchrun starts processes there"
+        ));
+    }
+}
+
+/// Installs a uv project, and freezes an environment of this machine that the nodes do not share.
+fn prepare_environment(
+    mut resolved: ResolvedEnvironment,
+    flags: &options::Program,
+    directory: &Path,
+    is_shared: bool,
+    notify: &dyn Fn(&str),
+) -> Result<ResolvedEnvironment, Error> {
+    match &resolved.project {
+        Some(project) if !flags.dry_run => project.sync()?,
+        Some(project) if !project.is_installed() => notify("`uv sync` installs it"),
+        _ => {}
+    }
+
+    if !is_shared && let Some(prefix) = &resolved.prefix {
+        resolved = frozen::freeze(prefix, directory, &resolved.description, notify)?;
+    }
+    notify(&format!("environment: {}", resolved.description));
+    Ok(resolved)
 }
 
 /// Returns the job's variables: those of the shell, the commit, and the `given` ones, which take

@@ -1,13 +1,13 @@
 //! Changes one field of a job.
 
-use muster_client::{Client, api};
+use muster_client::Client;
 use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::submit::{ApplyOptions, refused, submit};
 use crate::exit::Failure;
 use crate::files::Manifest;
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 /// How many times to try an edit that fails with a conflict.
 const MAX_ATTEMPTS: usize = 5;
@@ -53,11 +53,7 @@ async fn try_edit(
     target: &Target,
     change: impl Fn(&mut Value, &str) -> Result<bool, Failure>,
 ) -> Result<bool, Failure> {
-    let request = api::GetRequest {
-        kind: target.kind.clone(),
-        namespace: namespace.to_owned(),
-        name: target.name.clone(),
-    };
+    let request = get_request(&target.kind, namespace, &target.name);
 
     let object = client.get(request).await?;
     let mut job: Value = serde_json::from_slice(&object.json).map_err(|error| {

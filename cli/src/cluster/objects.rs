@@ -11,13 +11,14 @@ use crate::args::Format;
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::{line, print_one};
+use crate::target::get_request;
 
 /// How many times to try a change that fails with a conflict.
 const MAX_ATTEMPTS: usize = 5;
 
 /// Names a cluster-scoped object.
 pub(crate) fn request(kind: &str, name: &str) -> api::GetRequest {
-    api::GetRequest { kind: kind.into(), namespace: String::new(), name: name.into() }
+    get_request(kind, "", name)
 }
 
 pub(crate) fn parse(object: &api::Object) -> Value {

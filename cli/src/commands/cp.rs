@@ -18,6 +18,7 @@ use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{Spinner, counted, print_message};
+use crate::target::get_request;
 
 /// How many received pieces may wait to be written.
 const CHANNEL_CAPACITY: usize = 16;
@@ -175,11 +176,7 @@ impl<'a> WrittenFiles<'a> {
     /// Returns `None` if the job's folder was not sent, because the nodes share it.
     pub(super) async fn of(client: &'a Client, job: &'a api::Ref) -> Result<Option<Self>, Failure> {
         let api::Ref { kind, namespace, name, .. } = job.clone();
-        let get = api::GetRequest {
-            kind: kind.clone(),
-            namespace: namespace.clone(),
-            name: name.clone(),
-        };
+        let get = get_request(&kind, &namespace, &name);
 
         let object = client.get(get).await?;
         let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();

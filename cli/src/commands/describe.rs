@@ -16,15 +16,14 @@ use crate::output::age;
 use crate::output::{
     TableOptions, TextTable, counted, line, print_field, print_rows, print_value, table_of,
 };
+use crate::target::get_request;
 
 pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
     let target = args.target()?;
     let client = connect(global)?;
     let target = inference::qualify(&client, global, target).await;
     let kind = target.kind.clone();
-    let name = target.name.clone();
-    let namespace = global.namespace.clone();
-    let found = client.get(api::GetRequest { kind: kind.clone(), namespace, name }).await?;
+    let found = client.get(get_request(&kind, &global.namespace, &target.name)).await?;
     let object: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
     let events = events(&client, &found, global).await?;
 

@@ -13,7 +13,6 @@ use std::process::ExitCode;
 use std::{fs, io};
 
 use clap::{Args, Subcommand, ValueEnum};
-use muster_client::api;
 use muster_katib::TrialMetrics;
 use tokio::net::TcpListener;
 
@@ -22,6 +21,7 @@ use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::{line, print_message, print_value};
+use crate::target::get_request;
 
 /// `muster experiment`
 #[derive(Debug, Subcommand)]
@@ -77,11 +77,7 @@ pub(crate) struct Plot {
 
 async fn fetch(global: &Global, name: &str) -> Result<Results, Failure> {
     let client = connect(global)?;
-    let request = api::GetRequest {
-        kind: "experiments".into(),
-        namespace: global.namespace.clone(),
-        name: name.to_owned(),
-    };
+    let request = get_request("experiments", &global.namespace, name);
     let found = client.get(request).await?;
     Results::fetch(&client, &serde_json::from_slice(&found.json).unwrap_or_default()).await
 }

@@ -17,7 +17,7 @@ use crate::output::{
     Spinner, TableOptions, print_list, print_message, print_one, print_table, table_of,
 };
 use crate::runs;
-use crate::target::Selection;
+use crate::target::{Selection, get_request};
 
 /// How many of the jobs that have ended a table shows without `--all`.
 const MAX_ENDED_JOBS: u32 = 20;
@@ -76,10 +76,7 @@ pub(super) async fn run(global: &Global, args: &Get) -> Result<ExitCode, Failure
     let mut omitted = 0;
     for selection in &selections {
         for name in &selection.names {
-            let kind = selection.kind.clone();
-            let name = name.clone();
-            let namespace = global.namespace.clone();
-            match client.get(api::GetRequest { kind, namespace, name }).await {
+            match client.get(get_request(&selection.kind, &global.namespace, name)).await {
                 Ok(object) => found.push(object),
                 // Continue with the other objects, and return the first not-found error at the end.
                 Err(error) if error.is_not_found() => match &missing {

@@ -22,7 +22,7 @@ use crate::jobs::log_stream::{Printed, previous_generation, print};
 use crate::output::{LogFormatter, print_message};
 use crate::runs::history::RunHistory;
 use crate::runs::{self, LastRun};
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 pub(super) async fn run(global: &Global, args: &Logs) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
@@ -77,11 +77,7 @@ async fn resolve_pod(
     namespace: &str,
     target: &Target,
 ) -> Result<Option<(Target, String)>, Failure> {
-    let get = |kind: &str| {
-        let kind = kind.to_owned();
-        let namespace = namespace.to_owned();
-        client.get(api::GetRequest { kind, namespace, name: target.name.clone() })
-    };
+    let get = |kind: &str| client.get(get_request(kind, namespace, &target.name));
 
     let is_pod = Resource::named(&target.kind)
         .first()

@@ -128,9 +128,12 @@ impl Cli {
         if is_explicit("data_dir")
             && !is_explicit("server")
             && !needs_both
-            && cli.global.server.take().is_some()
+            && cli.global.server.is_some()
         {
-            cli.global.token_file = cli.global.token_file.filter(|_| is_explicit("token_file"));
+            cli.global.server = None;
+            if !is_explicit("token_file") {
+                cli.global.token_file = None;
+            }
         }
 
         cli

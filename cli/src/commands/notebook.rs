@@ -20,7 +20,7 @@ use crate::cluster::submit::ApplyOptions;
 use crate::connect::{connect, connect_or_start};
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::output::{Spinner, TableOptions, line, print_list, print_message, print_value};
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -105,7 +105,7 @@ impl Notebooks<'_> {
     }
 
     fn request(&self, name: &str) -> api::GetRequest {
-        api::GetRequest { namespace: self.namespace().into(), ..objects::request(NOTEBOOKS, name) }
+        get_request(NOTEBOOKS, self.namespace(), name)
     }
 
     async fn get(&self, name: &str) -> Result<Value, Failure> {

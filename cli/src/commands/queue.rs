@@ -9,7 +9,6 @@ mod resources;
 
 use std::process::ExitCode;
 
-use muster_client::api;
 use muster_kinds::queues::{CLUSTER_QUEUES, LOCAL_QUEUES, QueueRow};
 
 use self::args::{Queue, QueueCommand};
@@ -21,7 +20,7 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::runtime;
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 pub(super) fn run(global: &Global, args: &Queue) -> Result<ExitCode, Failure> {
     match &args.command {
@@ -38,11 +37,7 @@ pub(super) fn run(global: &Global, args: &Queue) -> Result<ExitCode, Failure> {
 /// Deletes a ClusterQueue and the LocalQueues that name it.
 async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
-    let request = api::GetRequest {
-        kind: CLUSTER_QUEUES.to_owned(),
-        namespace: global.namespace.clone(),
-        name: name.to_owned(),
-    };
+    let request = get_request(CLUSTER_QUEUES, &global.namespace, name);
 
     let queue = serde_json::from_slice(&client.get(request).await?.json).unwrap_or_default();
     refuse_queue_of_team(&queue)?;

@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use self::args::Run;
-use self::existing::{Existing, delete_ended, is_name_taken, jobs_of, replace};
+use self::existing::{Existing, delete_ended, job_with_name, jobs_of, replace};
 use self::resume::Source;
 use super::cp;
 use super::pipeline::start;
@@ -255,11 +255,7 @@ async fn create(
             return Ok(jobs_of(reply.applied));
         }
 
-        let existing: Option<Vec<api::Ref>> = reply
-            .refused
-            .iter()
-            .map(|refusal| refusal.r#ref.clone().filter(|_| is_name_taken(&refusal.code)))
-            .collect();
+        let existing: Option<Vec<api::Ref>> = reply.refused.iter().map(job_with_name).collect();
 
         let Some(existing) = existing else {
             return Err(refused(manifest, &reply.refused));

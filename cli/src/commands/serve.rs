@@ -27,6 +27,7 @@ use crate::connect::Reconnect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
 use crate::output::{StatusBar, line, print_message, print_value};
+use crate::target::get_request;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -117,11 +118,7 @@ pub(super) async fn follow(
     name: &str,
     detach: bool,
 ) -> Result<ServiceStatus, Failure> {
-    let request = api::GetRequest {
-        kind: SERVICES.to_owned(),
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-    };
+    let request = get_request(SERVICES, namespace, name);
 
     let bar = StatusBar::new();
     let mut last_step = String::new();

@@ -18,7 +18,7 @@ use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
 use crate::inference;
 use crate::output::{Spinner, elapsed, line};
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 /// `muster wait`
 #[derive(Debug, Args)]
@@ -106,9 +106,7 @@ async fn wait_for_any_kind(
     if !inference::is_type(&target.kind, SERVICES) {
         return wait(client, namespace, target, &holds("Ready")).await;
     }
-    let kind = target.kind.clone();
-    let name = target.name.clone();
-    client.get(api::GetRequest { kind, namespace: namespace.to_owned(), name }).await?;
+    client.get(get_request(&target.kind, namespace, &target.name)).await?;
     serve::follow(client, namespace, &target.name, false).await.map(drop)
 }
 

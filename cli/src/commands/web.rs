@@ -18,7 +18,7 @@ use crate::daemon::{Endpoint, make_private};
 use crate::exit::Failure;
 use crate::login::Login;
 use crate::output::{line, print_message, print_value};
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 /// A fixed port keeps bookmarks and browser sessions valid.
 const DEFAULT_PROXY_PORT: u16 = 7452;
@@ -85,7 +85,7 @@ async fn page(client: &Client, global: &Global, args: &Web) -> Result<String, Fa
         return Ok("/".into());
     };
     let Target { kind, name } = Target::parse(job);
-    let request = api::GetRequest { kind, namespace: global.namespace.clone(), name };
+    let request = get_request(&kind, &global.namespace, &name);
     let api::Ref { kind, namespace, name, .. } =
         client.get(request).await?.r#ref.unwrap_or_default();
     Ok(match &*kind {

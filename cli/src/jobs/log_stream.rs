@@ -8,7 +8,7 @@ use muster_client::{Client, Error, api};
 use super::printed::PrintedLines;
 use crate::exit::Failure;
 use crate::output::{LogFormatter, print_message};
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 /// How much of a log was printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,9 +73,7 @@ async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Fa
     if request.generation != 0 {
         return Ok(true);
     }
-    let kind = request.kind.clone();
-    let namespace = request.namespace.clone();
-    let job = api::GetRequest { kind, namespace, name: request.name.clone() };
+    let job = get_request(&request.kind, &request.namespace, &request.name);
     match client.get(job).await {
         Ok(object) => {
             let summary = object.summary.unwrap_or_default();
@@ -124,11 +122,7 @@ pub(crate) async fn previous_generation(
     namespace: &str,
     target: &Target,
 ) -> Result<Option<u32>, Failure> {
-    let request = api::GetRequest {
-        kind: target.kind.clone(),
-        namespace: namespace.to_owned(),
-        name: target.name.clone(),
-    };
+    let request = get_request(&target.kind, namespace, &target.name);
     let generation = client.get(request).await?.summary.unwrap_or_default().generation;
     Ok(generation.checked_sub(1).filter(|before| *before > 0))
 }

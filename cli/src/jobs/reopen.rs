@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::exit::Failure;
 use crate::output::Spinner;
+use crate::target::get_request;
 
 /// How long ranks may take to save and stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -25,7 +26,7 @@ pub(crate) fn request(manifest: &mut Value) {
 
 pub(crate) async fn summary(client: &Client, job: &api::Ref) -> Result<api::JobSummary, Failure> {
     let api::Ref { kind, namespace, name, .. } = job.clone();
-    Ok(client.get(api::GetRequest { kind, namespace, name }).await?.summary.unwrap_or_default())
+    Ok(client.get(get_request(&kind, &namespace, &name)).await?.summary.unwrap_or_default())
 }
 
 /// Whether a job has ended or is suspended, while some of its ranks still run.

@@ -16,6 +16,7 @@ use crate::args::Global;
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::output::LogFormatter;
+use crate::target::get_request;
 
 /// How many runs of each name are kept.
 const MAX_RUNS_KEPT: usize = 10;
@@ -86,11 +87,7 @@ impl RunHistory {
 
     /// Saves the record, but not the output, of a run whose job the user asked to delete.
     pub(crate) async fn save_record(&self, client: &Client, job: &api::Ref) -> Result<(), Failure> {
-        let request = api::GetRequest {
-            kind: job.kind.clone(),
-            namespace: job.namespace.clone(),
-            name: job.name.clone(),
-        };
+        let request = get_request(&job.kind, &job.namespace, &job.name);
         match client.get(request).await {
             Ok(object) => self.write_record(&object, &now()),
             Err(error) if error.is_not_found() => Ok(()),

@@ -11,8 +11,8 @@ use muster_disk::{Cache, Entry, assign_shared_sizes};
 
 use crate::store::{Store, files_below};
 
-/// The folders of a store. Nothing is evicted while any process holds a [`CacheLock`](crate::CacheLock)
-/// on it.
+/// The folders of a store. Nothing is evicted while any process holds a
+/// [`CacheLock`](crate::CacheLock) on it.
 #[derive(Debug)]
 pub struct FolderCache {
     pub store: Store,

@@ -37,9 +37,10 @@ impl Results {
 /// Returns a number if the text is one, so that a negative one is not escaped as a formula.
 fn cell(text: Option<&String>) -> Value {
     let Some(text) = text else { return Value::Null };
-    let number = text.parse::<Number>().ok();
-    let number = number
-        .or_else(|| Number::from_f64(text.parse().ok().filter(|_| text.starts_with(['-', '+']))?));
+    let mut number = text.parse::<Number>().ok();
+    if number.is_none() && text.starts_with(['-', '+']) {
+        number = text.parse().ok().and_then(Number::from_f64);
+    }
     number.map_or_else(|| text.as_str().into(), Value::Number)
 }
 

@@ -36,9 +36,11 @@ pub(super) async fn run(client: &Client, args: &CheckNodes) -> Result<ExitCode, 
         Format::Name => bad.iter().for_each(line),
         Format::Table | Format::Wide => findings.iter().for_each(line),
     }
-    for name in bad.iter().filter(|_| args.cordon) {
-        client.cordon_node(name, true).await?;
-        print_message(format!("node/{name} cordoned"));
+    if args.cordon {
+        for name in &bad {
+            client.cordon_node(name, true).await?;
+            print_message(format!("node/{name} cordoned"));
+        }
     }
     Ok(if bandwidth.is_some() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_JOB_FAILED) })
 }

@@ -16,6 +16,7 @@ use super::args::Drain;
 use super::change::{cordon_all, print_changes};
 use crate::exit::{EXIT_TIMED_OUT, Failure};
 use crate::output::{StatusBar, elapsed};
+use crate::target::get_request;
 
 /// How often to check the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -70,8 +71,7 @@ pub(super) async fn run(client: &Client, args: &Drain) -> Result<ExitCode, Failu
     drop(status_bar);
     let mut drained = Vec::new();
     for name in &args.names {
-        let request =
-            api::GetRequest { kind: "node".into(), name: name.clone(), ..Default::default() };
+        let request = get_request("node", "", name);
         drained.push((client.get(request).await?, "drained".to_owned()));
     }
 

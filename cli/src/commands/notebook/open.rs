@@ -27,7 +27,8 @@ pub(super) async fn open(
         None => global.data_dir.is_none(),
     });
     let is_owner = login.is_none() && global.token_file.is_none();
-    let local_port = local_port(global, client)?.filter(|_| is_owner);
+    let local_port = local_port(global, client)?;
+    let local_port = if is_owner { local_port } else { None };
     let configured = global.server.clone().or(login.map(|login| login.server));
     let servers = format!("{},{}", client.address(), configured.unwrap_or_default());
     let proxy = NotebookProxy::new(&servers, &client.credentials());

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::args::Global;
 use crate::exit::Failure;
+use crate::target::get_request;
 
 /// The API's name for pipeline runs.
 pub(super) const KIND: &str = "pipelineruns.muster.dev";
@@ -25,8 +26,6 @@ pub(super) async fn fetch_run(
     global: &Global,
     run: &str,
 ) -> Result<Value, Failure> {
-    let namespace = global.namespace.clone();
-    let name = run.to_owned();
-    let object = client.get(api::GetRequest { kind: KIND.into(), namespace, name }).await?;
+    let object = client.get(get_request(KIND, &global.namespace, run)).await?;
     Ok(serde_json::from_slice(&object.json).unwrap_or_default())
 }

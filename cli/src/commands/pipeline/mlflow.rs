@@ -5,7 +5,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use muster_client::api;
 use muster_model::ErrorCode;
 use muster_model::annotations::PACKAGES;
 use serde_json::json;
@@ -19,7 +18,7 @@ use crate::connect::{connect_or_start, data_dir};
 use crate::exit::Failure;
 use crate::files::Manifest;
 use crate::output::{Spinner, line, print_message};
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 /// The name of the server's job and of the ConfigMap.
 const NAME: &str = "mlflow";
@@ -34,11 +33,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
     let client = connected
         .map_err(|error| Failure::unreachable(ErrorCode::NO_COORDINATOR, error.to_string()))??;
     let socket = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
-    let get_job = api::GetRequest {
-        kind: "jobs.batch".into(),
-        namespace: global.namespace.clone(),
-        name: NAME.into(),
-    };
+    let get_job = get_request("jobs.batch", &global.namespace, NAME);
 
     if TcpStream::connect(socket).await.is_ok() && client.get(get_job).await.is_err() {
         return Err(Failure::usage(format!(
@@ -48,6 +43,42 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
 
     let folder = data_dir(global)?.join(NAME).to_string_lossy().into_owned();
     let address = format!("http://127.0.0.1:{}", args.port);
+    let manifest = manifest(&folder, &address, args.port)?;
+    let reply = submit(&client, &manifest, &global.namespace, ApplyOptions::default()).await?;
+    if !reply.refused.is_empty() {
+        return Err(refused(&manifest, &reply.refused));
+    }
+
+    let job = Target { kind: "jobs.batch".into(), name: NAME.into() };
+    wait::until_running(&client, &global.namespace, &job).await?;
+    let listens = async {
+        while TcpStream::connect(socket).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+
+    if Spinner::show_during("starting MLflow", tokio::time::timeout(START_TIMEOUT, listens))
+        .await
+        .is_err()
+    {
+        return Err(std::io::Error::other(format!(
+            "MLflow does not listen at {socket}; see muster logs {NAME}. On a cluster, run a \
+             server that all nodes reach, and name it as MLFLOW_TRACKING_URI in the ConfigMap \
+             {NAME}"
+        ))
+        .into());
+    }
+
+    line(&address);
+    print_message(
+        "steps that start from now on log to this server; muster delete job mlflow stops it and \
+         keeps its data",
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the job of the server, and the ConfigMap that tells steps its address.
+fn manifest(folder: &str, address: &str, port: u16) -> Result<Manifest, Failure> {
     let command = [
         "mlflow",
         "server",
@@ -55,7 +86,7 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         "127.0.0.1",
         "--workers=1",
         "--port",
-        &args.port.to_string(),
+        &port.to_string(),
         "--backend-store-uri",
         &format!("sqlite:///{folder}/mlflow.db"),
         "--artifacts-destination",
@@ -99,44 +130,12 @@ pub(super) async fn start(global: &Global, args: &Mlflow) -> Result<ExitCode, Fa
         },
     });
 
-    let manifest = Manifest {
+    Ok(Manifest {
         name: NAME.into(),
         bytes: json!({"apiVersion": "v1", "kind": "List", "items": [settings, server]})
             .to_string()
             .into_bytes(),
         directory: std::env::current_dir()?,
         folder: None,
-    };
-
-    let reply = submit(&client, &manifest, &global.namespace, ApplyOptions::default()).await?;
-    if !reply.refused.is_empty() {
-        return Err(refused(&manifest, &reply.refused));
-    }
-
-    let job = Target { kind: "jobs.batch".into(), name: NAME.into() };
-    wait::until_running(&client, &global.namespace, &job).await?;
-    let listens = async {
-        while TcpStream::connect(socket).await.is_err() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-
-    if Spinner::show_during("starting MLflow", tokio::time::timeout(START_TIMEOUT, listens))
-        .await
-        .is_err()
-    {
-        return Err(std::io::Error::other(format!(
-            "MLflow does not listen at {socket}; see muster logs {NAME}. On a cluster, run a \
-             server that all nodes reach, and name it as MLFLOW_TRACKING_URI in the ConfigMap \
-             {NAME}"
-        ))
-        .into());
-    }
-
-    line(&address);
-    print_message(
-        "steps that start from now on log to this server; muster delete job mlflow stops it and \
-         keeps its data",
-    );
-    Ok(ExitCode::SUCCESS)
+    })
 }

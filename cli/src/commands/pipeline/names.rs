@@ -9,6 +9,7 @@ use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::output::print_message;
+use crate::target::get_request;
 
 /// The names of a run, without its pipeline, which may be large.
 #[derive(Default, Deserialize)]
@@ -61,8 +62,7 @@ pub(super) async fn resolve(global: &Global, command: &mut PipelineCommand) -> R
 async fn find(client: &Client, namespace: &str, wanted: &str) -> Option<String> {
     let kind = KIND.to_owned();
     let namespace = namespace.to_owned();
-    let named =
-        api::GetRequest { kind: kind.clone(), namespace: namespace.clone(), name: wanted.into() };
+    let named = get_request(&kind, &namespace, wanted);
     if client.get(named).await.is_ok() {
         return None;
     }

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use muster_client::api;
 use muster_kinds::pipelines::RECURRING;
 use muster_pipelines::Schedule;
 use serde_json::json;
@@ -13,6 +12,7 @@ use crate::args::Global;
 use crate::cluster::submit::ApplyOptions;
 use crate::exit::Failure;
 use crate::output::{print_message, print_one};
+use crate::target::get_request;
 
 pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<ExitCode, Failure> {
     let cron = args.cron.as_deref().map(with_seconds).transpose()?;
@@ -36,8 +36,7 @@ pub(super) async fn run(global: &Global, args: &SchedulePipeline) -> Result<Exit
 
     let client = start::connect(global).await?;
     start::apply(&client, global, &manifest, &object, ApplyOptions::default()).await?;
-    let request =
-        api::GetRequest { kind: RECURRING.into(), namespace: global.namespace.clone(), name };
+    let request = get_request(RECURRING, &global.namespace, &name);
     print_one(&client.get(request).await?, args.output.output)?;
 
     if !args.pipeline.no_cache && args.pipeline.max_cache_age.is_none() {

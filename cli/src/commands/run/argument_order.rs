@@ -67,8 +67,6 @@ impl Run {
             // `muster run -- FILE...`
             let all_are_manifests =
                 !program.command.is_empty() && program.command.iter().all(is_manifest);
-            let files =
-                program.command.iter().filter(|_| all_are_manifests && program.module.is_none());
 
             if program.command.is_empty() && program.module.is_none() {
                 return Err(Failure::usage(
@@ -77,7 +75,10 @@ impl Run {
                 ));
             }
 
-            return Ok(files.map(PathBuf::from).collect());
+            if all_are_manifests && program.module.is_none() {
+                return Ok(program.command.iter().map(PathBuf::from).collect());
+            }
+            return Ok(Vec::new());
         };
 
         if is_program(&first.to_string_lossy()) {

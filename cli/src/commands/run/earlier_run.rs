@@ -43,7 +43,8 @@ impl EarlierRun {
         }))
     }
 
-    /// Returns the runs of this program from this directory, the one with the newest checkpoint first.
+    /// Returns the runs of this program from this directory, the one with the newest checkpoint
+    /// first.
     pub(super) async fn all_of_program(
         client: &Client,
         global: &Global,
@@ -123,8 +124,8 @@ impl EarlierRun {
         JobOptions::of(&self.manifest).sent_folder().is_some()
     }
 
-    /// Warns if the run continues with other arguments or variables. With other arguments, it also pins
-    /// the latest checkpoint, which those of the new configuration would displace.
+    /// Warns if the run continues with other arguments or variables. With other arguments, it also
+    /// pins the latest checkpoint, which those of the new configuration would displace.
     pub(super) async fn announce_change(&self, client: &Client, new: &Configuration) {
         let name = &self.job.name;
         if let Some(variables) = self.configuration.differing_variables(new) {
@@ -135,8 +136,8 @@ impl EarlierRun {
         }
 
         print_message(format!(
-            "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its checkpoint \
-         and replaces the older ones",
+            "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its \
+         checkpoint and replaces the older ones",
             self.configuration.command_line(),
             new.command_line()
         ));

@@ -9,7 +9,7 @@ use crate::cluster::deletion::{self, DeleteOptions};
 use crate::exit::Failure;
 use crate::jobs::training;
 use crate::output::print_message;
-use crate::target::{Target, is_job};
+use crate::target::{Target, get_request, is_job};
 
 /// Returns the jobs among the applied objects.
 pub(super) fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
@@ -17,9 +17,12 @@ pub(super) fn jobs_of(applied: Vec<api::Applied>) -> Vec<api::Ref> {
     references.filter(|reference| is_job(&reference.kind)).collect()
 }
 
-/// Whether a job of that name exists, or is being deleted.
-pub(super) fn is_name_taken(code: &str) -> bool {
-    matches!(ErrorCode::parse(code), Some(ErrorCode::ALREADY_EXISTS | ErrorCode::BEING_DELETED))
+/// Returns the job that has the name, if that is the reason for a refusal.
+pub(super) fn job_with_name(refusal: &api::Refused) -> Option<api::Ref> {
+    match ErrorCode::parse(&refusal.code) {
+        Some(ErrorCode::ALREADY_EXISTS | ErrorCode::BEING_DELETED) => refusal.r#ref.clone(),
+        _ => None,
+    }
 }
 
 /// The state of an existing job whose name a new job needs.
@@ -35,11 +38,7 @@ pub(super) async fn fetch_existing(
     client: &Client,
     job: &api::Ref,
 ) -> Result<Option<api::Object>, Failure> {
-    let request = api::GetRequest {
-        kind: job.kind.clone(),
-        namespace: job.namespace.clone(),
-        name: job.name.clone(),
-    };
+    let request = get_request(&job.kind, &job.namespace, &job.name);
     let object = match client.get(request).await {
         Ok(object) => object,
         Err(error) if error.is_not_found() => return Ok(None),

@@ -1,22 +1,17 @@
 //! Looks up the queue, the priority class and the jobs that the options of a program name.
 
-use muster_client::{Client, api};
+use muster_client::Client;
 use muster_launch::options::Program;
 use muster_launch::scheduling::KnownNames;
 use muster_model::Dependency;
 use muster_model::annotations::DEFAULT_GPUS;
 use serde_json::Value;
 
+use crate::target::get_request;
 /// Whatever cannot be read is left to the coordinator, which warns about names that it does not
 /// know.
 pub(super) async fn look_up(client: &Client, namespace: &str, flags: &Program) -> KnownNames {
-    let get = |kind: &str, name: &str| {
-        client.get(api::GetRequest {
-            kind: kind.into(),
-            namespace: namespace.into(),
-            name: name.into(),
-        })
-    };
+    let get = |kind: &str, name: &str| client.get(get_request(kind, namespace, name));
     let mut known = KnownNames::default();
     if flags.gpus.is_none()
         && let Ok(queue) = get("localqueues", flags.queue.as_deref().unwrap_or("default")).await

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::configuration::Configuration;
 use super::earlier_run::EarlierRun;
-use super::existing::{fetch_existing, is_name_taken, replace};
+use super::existing::{fetch_existing, job_with_name, replace};
 use super::node_files;
 use super::refusals::with_flags;
 use crate::args::Global;
@@ -72,7 +72,7 @@ pub(super) async fn create(
             return Ok(job.unwrap_or_default());
         };
 
-        let Some(job) = refusal.r#ref.clone().filter(|_| is_name_taken(&refusal.code)) else {
+        let Some(job) = job_with_name(refusal) else {
             return Err(refused(&manifest, &with_flags(reply.refused)));
         };
         match holder(client, &job, &training).await? {

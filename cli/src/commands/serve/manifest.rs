@@ -119,8 +119,10 @@ impl<'a> Service<'a> {
 
     /// Returns the Secret for the shell's variables, if any were named.
     pub(super) fn own_secret(&self, service_uid: Option<&str>) -> Option<Value> {
-        let mut metadata =
-            json!({"name": self.secret.as_ref().filter(|_| !self.variables.is_empty())?});
+        if self.variables.is_empty() {
+            return None;
+        }
+        let mut metadata = json!({"name": self.secret.as_ref()?});
         if let Some(uid) = service_uid {
             metadata["ownerReferences"] = json!([{
                 "apiVersion": API_VERSION,

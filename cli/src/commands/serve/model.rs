@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_client::{Client, api};
+use muster_client::Client;
 use muster_model::{ErrorCode, StorageUri, without_query};
 
 use crate::args::Global;
 use crate::cluster::folder;
 use crate::exit::Failure;
+use crate::target::get_request;
 
 /// A larger model is not sent if the nodes see it.
 const MAX_COPIED_BYTES: u64 = 200_000_000;
@@ -97,9 +98,7 @@ impl Model {
                 if let Ok(StorageUri::Checkpoint { job, .. } | StorageUri::JobFile { job, .. }) =
                     StorageUri::parse(uri)
                 {
-                    let namespace = global.namespace.clone();
-                    let name = job.to_owned();
-                    client.get(api::GetRequest { kind: String::new(), namespace, name }).await?;
+                    client.get(get_request("", &global.namespace, job)).await?;
                 }
                 return Ok(self.in_place());
             }

@@ -168,7 +168,11 @@ pub(super) async fn explain_tokens(client: &Client, names: &[String]) {
 async fn warn_of_grants(client: &Client, members: &TeamMembers) {
     for token in tokens(client).await.unwrap_or_default() {
         let is_removed = members.users.iter().any(|name| token.id == format!("user-{name}"));
-        let mut grants = token.grants.iter().filter(|_| is_removed);
+        if !is_removed {
+            continue;
+        }
+
+        let mut grants = token.grants.iter();
         if let Some(grant) =
             grants.find(|grant| grant.namespace.is_empty() || grant.namespace == members.team)
         {

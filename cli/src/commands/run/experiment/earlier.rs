@@ -13,7 +13,7 @@ use crate::commands::run::node_files;
 use crate::exit::Failure;
 use crate::output::print_message;
 use crate::runs::history::RunHistory;
-use crate::target::Target;
+use crate::target::{Target, get_request};
 
 pub(crate) struct Earlier {
     pub(crate) reference: api::Ref,
@@ -26,11 +26,7 @@ impl Earlier {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Self>, Failure> {
-        let request = api::GetRequest {
-            kind: EXPERIMENTS.into(),
-            namespace: namespace.into(),
-            name: name.into(),
-        };
+        let request = get_request(EXPERIMENTS, namespace, name);
         match client.get(request).await {
             Ok(found) => Ok(Some(Self {
                 reference: api::Ref { kind: EXPERIMENTS.into(), ..found.r#ref.unwrap_or_default() },

@@ -3,7 +3,7 @@
 use muster_client::{Client, api};
 use serde_json::Value;
 
-use crate::target::is_job;
+use crate::target::{get_request, is_job};
 
 /// Returns the job of a trial, if it still exists.
 pub(super) async fn job_of(
@@ -11,11 +11,7 @@ pub(super) async fn job_of(
     experiment: &api::Ref,
     trial: &str,
 ) -> Option<api::Ref> {
-    let request = api::GetRequest {
-        kind: String::new(),
-        namespace: experiment.namespace.clone(),
-        name: trial.to_owned(),
-    };
+    let request = get_request("", &experiment.namespace, trial);
     client.get(request).await.ok()?.r#ref.filter(|job| is_job(&job.kind))
 }
 
