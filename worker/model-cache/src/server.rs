@@ -31,6 +31,7 @@ const SERVER_SOURCES: &[(&str, &str)] = sources![
     "__init__.py",
     "__main__.py",
     "api.py",
+    "categories.py",
     "explainer.py",
     "grpc_api.py",
     "http1.py",
@@ -248,6 +249,22 @@ mod tests {
         let request = Request::of(&pod, "v").unwrap().unwrap();
         let warning = request.configure(&mut pod, &model, Path::new("/server"));
         (pod, warning)
+    }
+
+    #[test]
+    fn every_module_of_the_server_is_embedded() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/muster_serving");
+        let mut modules = Vec::new();
+        for entry in fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.extension().is_some_and(|extension| extension == "py") {
+                modules.push(path.file_name().unwrap().to_str().unwrap().to_owned());
+            }
+        }
+        modules.sort();
+
+        let embedded: Vec<&str> = SERVER_SOURCES.iter().map(|(name, _)| *name).collect();
+        assert_eq!(embedded, modules);
     }
 
     #[test]
