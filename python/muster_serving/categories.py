@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -35,28 +36,54 @@ class Column:
         if len(self._codes) < len(self.categories):
             raise ValueError(f"the categories of {name} are not distinct as text or 64-bit floats")
 
-    def code(self, value: Any, may_be_code: bool) -> float | None:
+    def code(self, value: Any) -> float | None:
         """Returns NaN for a missing value, and None for one that is not a category."""
         if value is None or value != value:
             return np.nan
-        if isinstance(value, str) and (self.is_text or not _is_number(value)):
+        if self.is_word(value):
             return self._codes.get(value)
 
         number = float(value)
         code = self._codes.get(number)
-        is_code = number.is_integer() and 0 <= number < len(self.categories)
         if self.is_text and code is None:
-            if not is_code or self._codes.get(str(int(number)), number) != number:
+            if not self.is_code(value) or self._spells_another(number):
                 raise RequestError(f"the categories of {self.name} are text, but got {value}")
             return number
-        if not (is_code and may_be_code):
-            return code
-        if code not in (None, number):
-            raise RequestError(
-                f"{number:g} is a category of {self.name} and also the code of another; name the "
-                f'columns in the request, or set the variable {VARIABLE} to "{_CODES}"'
-            )
-        return number
+        return code
+
+    def is_word(self, value: Any) -> bool:
+        return isinstance(value, str) and (self.is_text or not _is_number(value))
+
+    def is_code(self, value: Any) -> bool:
+        """Whether a value can be a code. That of a missing value is -1."""
+        if value is None or self.is_word(value):
+            return False
+        number = float(value)
+        return number.is_integer() and -1 <= number < len(self.categories)
+
+    def shows_category(self, value: Any) -> bool:
+        """Whether a value can only be meant as a category."""
+        if value is None or self.is_code(value):
+            return False
+        if self.is_word(value):
+            return True
+        return float(value) in self._codes or self._spells_another(float(value))
+
+    def shows_code(self, value: Any) -> bool:
+        """Whether a value can only be meant as a code."""
+        if not (self.is_text and self.is_code(value)):
+            return False
+        return float(value) not in self._codes and not self._spells_another(float(value))
+
+    def is_ambiguous(self, value: Any) -> bool:
+        """Whether a value means one thing as a code, and another as a known or unseen category."""
+        if self.is_text or not self.is_code(value):
+            return False
+        return self._codes.get(float(value), -1) != float(value)
+
+    def _spells_another(self, number: float) -> bool:
+        """Whether a number, written as text, is a category that has another code."""
+        return number.is_integer() and self._codes.get(str(int(number)), number) != number
 
 
 @dataclass
@@ -67,34 +94,58 @@ class Categories:
     """By the index of the feature."""
     gap: str = ""
     """What the file leaves open, if anything."""
-    is_gap_text: bool = False
-    """Whether the gap concerns only text categories, for which a number can only be a code."""
+    refuses_names: bool = False
+    """Whether the gap hides integer categories, which a number in a named column may be."""
+    is_given: bool = False
+    """Whether the variable lists categories, and so says that requests hold them."""
     refuses_unseen: bool = False
     """XGBoost refuses a category that it was not trained with. LightGBM takes it as missing."""
 
     def encode(self, table: Array, is_named: bool) -> Array:
-        """Replaces categories by their codes. Rows without names may hold codes already."""
-        if self.gap and not self.is_gap_text:
+        """Replaces categories by their codes, except in rows that hold codes already."""
+        if is_named and self.refuses_names:
             raise RequestError(f"{self.gap}; {_ADVICE}")
 
         encoded = table.copy()
-        texts = [index for index, column in self.columns.items() if column.is_text]
-        for row in encoded if self.columns else ():
-            may_be_code = not is_named and not any(isinstance(row[at], str) for at in texts)
-            for index, column in self.columns.items():
-                code = column.code(row[index], may_be_code)
-                if code is None and self.refuses_unseen:
-                    raise RequestError(f"{row[index]!r} is not a category of {column.name}")
-                row[index] = np.nan if code is None else code
+        rows = encoded if self.columns else ()
+        shows_categories = [self._shows_categories(row) for row in rows]
+        is_mixed = any(shows_categories)
+        for row, has_categories in zip(rows, shows_categories):
+            if self.is_given or has_categories or (is_named and not self._shows_codes(row)):
+                self._translate(row)
+            elif is_mixed:
+                # Following the other rows would make this row's result depend on them.
+                for index, column in self.columns.items():
+                    if column.is_ambiguous(row[index]):
+                        raise _ambiguous(column, row[index])
 
         if self.gap and any(isinstance(cell, str) for cell in encoded.flat):
             raise RequestError(f"{self.gap}; {_ADVICE}")
         return encoded
 
+    def _shows_categories(self, row: Array) -> bool:
+        return any(column.shows_category(row[index]) for index, column in self.columns.items())
+
+    def _shows_codes(self, row: Array) -> bool:
+        return any(column.shows_code(row[index]) for index, column in self.columns.items())
+
+    def _translate(self, row: Array) -> None:
+        has_words = any(column.is_word(row[index]) for index, column in self.columns.items())
+        for index, column in self.columns.items():
+            value = row[index]
+            code = column.code(value)
+            if code is None and column.is_ambiguous(value) and not (self.is_given or has_words):
+                raise _ambiguous(column, value)
+            if code is None and self.refuses_unseen:
+                raise RequestError(f"{value!r} is not a category of {column.name}")
+            row[index] = np.nan if code is None else code
+
     def override(self, names: Sequence[str]) -> Categories:
         """Returns the categories that the variable gives instead, if it is set."""
         text = os.environ.get(VARIABLE)
         if not text:
+            if self.gap:
+                print(f"Numbers are taken as codes: {self.gap}; {_ADVICE}.", file=sys.stderr)
             return self
         if text == _CODES:
             return Categories()
@@ -113,7 +164,15 @@ class Categories:
             if feature not in names:
                 raise ValueError(f"{VARIABLE} names {name}, but the model has {', '.join(names)}")
             columns[names.index(feature)] = Column(feature, categories)
-        return Categories(columns, refuses_unseen=self.refuses_unseen)
+        return Categories(columns, is_given=True, refuses_unseen=self.refuses_unseen)
+
+
+def _ambiguous(column: Column, value: Any) -> RequestError:
+    return RequestError(
+        f"{float(value):g} may be a category of {column.name} or the code of one; set "
+        f"{VARIABLE}={_CODES} if requests hold codes, or else set {VARIABLE} to the categories in "
+        f'training order, as in {{"{column.name}": [...]}}'
+    )
 
 
 def _is_list(value: Any) -> bool:
@@ -151,7 +210,7 @@ def of_lightgbm(booster: Any) -> Categories:
             "categorical_feature differs from its category columns"
         )
         is_text = all(isinstance(item, str) for categories in lists for item in categories)
-        return Categories(gap=gap, is_gap_text=is_text).override(names)
+        return Categories(gap=gap, refuses_names=not is_text).override(names)
 
     columns = {index: Column(names[index], found) for index, found in zip(indices, lists)}
     return Categories(columns).override(names)
@@ -201,7 +260,6 @@ def of_xgboost(booster: Any) -> Categories:
 
     stored = _xgboost_encodings(booster)
     missing = []
-    found.is_gap_text = bool(stored)
     for index in (index for index, kind in enumerate(types) if kind == "c"):
         categories = _xgboost_categories(stored[index]) if stored else None
         if categories is None:

@@ -147,18 +147,55 @@ def test_codes_keep_their_predictions_where_they_cannot_be_categories(trained, k
 
 
 @pytest.mark.parametrize("kind", ["lightgbm", "xgboost-json"])
-def test_a_number_that_is_a_category_and_a_code_needs_a_name(trained, kind, monkeypatch):
-    features, target = table(stores=[1, 2, 3, 4])
+@pytest.mark.parametrize("stores", [STORES, [1, 2, 3, 4], [3, 2, 1, 0]])
+@pytest.mark.parametrize("plans", [PLANS, ["2", "0", "1"]])
+def test_unnamed_codes_give_the_librarys_predictions_for_an_array(trained, kind, stores, plans):
+    features, target = table(stores, plans)
+    model, server = trained(kind, features, target)
+    matrix = np.vstack([codes(features), [40, -1, -1], [40, 99, 99]])
+
+    if kind == "lightgbm":
+        expected = model.booster_.predict(matrix)
+    else:
+        expected = model.get_booster().predict(xgboost.DMatrix(matrix), validate_features=False)
+    assert_predicts(server, matrix.tolist(), expected)
+
+
+@pytest.mark.parametrize("kind", ["lightgbm", "xgboost-json"])
+@pytest.mark.parametrize("stores", [STORES, [1, 2, 3, 4]])
+def test_a_code_in_a_text_column_shows_that_a_named_row_holds_codes(trained, kind, stores):
+    features, target = table(stores)
+    model, server = trained(kind, features, target)
+    for request in (objects(codes(features)), objects(features), lists(features)):
+        assert_predicts(server, request, model.predict(features))
+
+
+@pytest.mark.parametrize("kind", ["lightgbm", "xgboost-json"])
+def test_a_named_number_that_may_be_a_code_or_unseen_is_refused(trained, kind, monkeypatch):
+    features, target = table(plans=[7, 8, 9])
     model, server = trained(kind, features, target)
     expected = model.predict(features)
 
     assert_predicts(server, objects(features), expected)
-    assert_predicts(server, lists(features), expected)
-    with pytest.raises(RequestError, match="category of store and also the code of another"):
-        predict(server, lists(codes(features)))
+    with pytest.raises(RequestError, match="category of store.*MODEL_CATEGORIES=codes"):
+        predict(server, objects(codes(features)))
 
     monkeypatch.setenv("MODEL_CATEGORIES", "codes")
-    assert_predicts(trained(kind, features, target)[1], lists(codes(features)), expected)
+    assert_predicts(trained(kind, features, target)[1], objects(codes(features)), expected)
+
+
+@pytest.mark.parametrize("kind", ["lightgbm", "xgboost-json"])
+def test_unnamed_categories_that_overlap_their_codes_need_the_variable(trained, kind, monkeypatch):
+    features, target = table(stores=[1, 2, 3, 4], plans=[1, 2, 3])
+    model, server = trained(kind, features, target)
+    expected = model.predict(features)
+
+    assert_predicts(server, objects(features), expected)
+    with pytest.raises(RequestError, match="category of store.*MODEL_CATEGORIES=codes"):
+        predict(server, lists(features))
+
+    monkeypatch.setenv("MODEL_CATEGORIES", json.dumps({"store": [1, 2, 3, 4]}))
+    assert_predicts(trained(kind, features, target)[1], lists(features), expected)
 
 
 def test_an_unseen_category_is_missing_for_lightgbm_and_refused_for_xgboost(trained):
@@ -190,13 +227,16 @@ def test_lightgbm_finds_the_column_of_ordered_categories_or_asks_for_it(trained,
     model, server = trained("lightgbm", features, target)
     with pytest.raises(RequestError, match="which columns.*set the variable MODEL_CATEGORIES"):
         predict(server, objects(features))
+    assert_predicts(server, lists(codes(features)), model.predict(features))
 
     monkeypatch.setenv("MODEL_CATEGORIES", json.dumps({"store": STORES, "plan": PLANS}))
     server = trained("lightgbm", features, target)[1]
     assert_predicts(server, objects(features), model.predict(features))
 
 
-def test_an_xgboost_file_without_categories_needs_the_variable(trained, tmp_path, monkeypatch):
+def test_an_xgboost_file_without_categories_takes_codes_or_the_variable(
+    trained, tmp_path, monkeypatch
+):
     features, target = table()
     model = trained("xgboost-json", features, target)[0]
     # This is what XGBoost wrote before version 3.1.
@@ -205,6 +245,8 @@ def test_an_xgboost_file_without_categories_needs_the_variable(trained, tmp_path
     del saved["learner"]["gradient_booster"]["model"]["cats"]
     path.write_text(json.dumps(saved))
 
+    for request in (objects, lists):
+        assert_predicts(load(path, "xgboost"), request(codes(features)), model.predict(features))
     with pytest.raises(RequestError, match="categories of store, plan.*MODEL_CATEGORIES"):
         predict(load(path, "xgboost"), objects(features))
 
