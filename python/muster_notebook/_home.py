@@ -28,6 +28,8 @@ def prepare(home: Path, runtime: Path) -> None:
     # The server does not import the user's packages, but it finds their widgets and kernels.
     _prepend("JUPYTER_PATH", prefix / "share" / "jupyter")
     _prepend("JUPYTER_PATH", runtime)
+    # Jupyter ranks this variable above the user's own settings, unless it names them too.
+    _append("JUPYTER_CONFIG_PATH", Path(os.environ.get("JUPYTER_CONFIG_DIR") or home / ".jupyter"))
     # Jupyter looks only below `sys.prefix`, but packages put the files that enable their
     # extensions, templates and widgets below the prefix that they are installed in.
     for layer in _layers(version):

@@ -5,6 +5,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import sysconfig
 import time
 import venv
@@ -12,6 +13,10 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from jupyter_core.paths import jupyter_config_path
+from jupyter_server.services.config.manager import ConfigManager
+
+from muster_notebook import _home
 
 START_TIMEOUT_SECONDS = 180
 
@@ -60,6 +65,25 @@ def wait_until_listening(server, endpoint):
         assert server.poll() is None, "JupyterLab has ended"
         assert time.monotonic() < deadline, "JupyterLab does not listen"
         time.sleep(0.05)
+
+
+def test_the_users_settings_outrank_those_of_packages(tmp_path, monkeypatch):
+    home, layer = tmp_path / "home", tmp_path / "layer"
+    for folder, settings in [
+        (home / ".jupyter", {"shared": "user"}),
+        (layer / "etc" / "jupyter", {"shared": "package", "own": "package"}),
+    ]:
+        folder.mkdir(parents=True)
+        (folder / "example.json").write_text(json.dumps(settings))
+    (layer / "pyvenv.cfg").touch()
+    packages = layer / "lib" / f"python{sysconfig.get_python_version()}" / "site-packages"
+    monkeypatch.setattr(sys, "path", [*sys.path, str(packages)])
+    monkeypatch.setattr(os, "environ", {"HOME": str(home)})
+
+    _home.prepare(home, tmp_path / "runtime")
+
+    manager = ConfigManager(read_config_path=jupyter_config_path())
+    assert manager.get("example") == {"shared": "user", "own": "package"}
 
 
 def test_jupyterlab_opens_a_terminal(endpoint):
