@@ -39,7 +39,9 @@ pub(crate) enum TokenCommand {
     },
     /// Revoke the certificates of an agent, a member or a user. They can get new ones with a token.
     ///
-    /// A member is also removed, because it issues its own certificates.
+    /// A member is also removed, because it issues its own certificates. If it is the last member,
+    /// or too few others respond, it is only revoked: check `muster members`, and remove it with
+    /// `muster members remove` once that is possible.
     Revoke {
         /// agent/NODE, member/ID or user/NAME; or agent/NODE/AGENT (see the agent's log) for a
         /// former agent of a node.

@@ -15,7 +15,7 @@ use muster_state::{
 };
 use muster_trust::{Fingerprint, JoinToken, Peer, RenewalProof, Seed, Subject, UserToken};
 use tonic::{Code, Request, Response, Status};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::expired;
 use super::local::Trust;
@@ -334,9 +334,17 @@ impl wire::trust_server::Trust for TrustApi {
 
         let known = self.driver.read_linearizable(|state| is_known(state, &parsed)).await;
         let known = known.map_err(|error| status_of(&error))?;
-        if let Subject::Member { id } = parsed {
-            self.remove_revoked_member(MemberId(id)).await?;
+        if let Subject::Member { id } = parsed
+            && let Err(refusal) = self.remove_revoked_member(MemberId(id)).await
+        {
+            // The revocation must not be lost, so it goes ahead.
+            warn!(
+                reason = refusal.message(),
+                "member {id} is being revoked but was not removed, so it can issue itself a new \
+                 certificate; remove it with `muster members remove {id}`"
+            );
         }
+
         self.submit(Body::Revoke(Revoke { subject: subject.clone() })).await?;
         Ok(Response::new(wire::RevokeReply { known, subject }))
     }
