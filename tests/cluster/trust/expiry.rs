@@ -7,7 +7,7 @@ use muster_tests::{Instance, Job, Members, Outcome, Role, own_account_flags, ski
 use super::write_private;
 use crate::troubles::faketime;
 
-/// A cluster of two members, whose machines and clients live a month ago.
+/// A cluster of two members, whose machines and clients live four weeks ago.
 struct PastCluster {
     first: Instance,
     second: Instance,
@@ -17,7 +17,7 @@ impl PastCluster {
     fn start(library: &str) -> Self {
         let environment = [
             ("LD_PRELOAD", library),
-            ("FAKETIME", "-30d"),
+            ("FAKETIME", "-28d"),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
             ("NO_FAKE_STAT", "1"),
         ];
@@ -55,7 +55,7 @@ impl PastCluster {
 
     /// Writes a join token into a machine's data directory, and returns its path.
     fn join_token(&self, role: &str, machine: &Instance) -> String {
-        let token = self.muster(&["token", "create", "--role", role]).ok().stdout;
+        let token = self.muster(&["token", "create", "--role", role, "--ttl", "29d"]).ok().stdout;
         write_private(&machine.data().join("join"), &token).display().to_string()
     }
 
@@ -105,8 +105,13 @@ fn after_a_month_members_and_known_nodes_return_but_revoked_and_removed_nodes_do
     };
 
     let cluster = PastCluster::start(&library);
-    let [mut early, mut late, revoked, removed] =
-        ["early", "late", "revoked", "removed"].map(|name| cluster.add_stopped_node(name));
+    let [mut early, mut late, mut readmitted, revoked, removed] =
+        ["early", "late", "readmitted", "revoked", "removed"]
+            .map(|name| cluster.add_stopped_node(name));
+    early.flags = vec!["--node-name".into(), "early".into()];
+    cluster.muster(&["token", "revoke", "agent/readmitted"]).ok();
+    fs::remove_file(readmitted.data().join("join")).expect("the node has joined with a token");
+    cluster.join_token("agent", &readmitted);
     cluster.muster(&["token", "revoke", "agent/revoked"]).ok();
     until("the node is removed", || {
         (cluster.muster(&["nodes", "remove", "removed"]).code == 0).then_some(())
@@ -117,6 +122,9 @@ fn after_a_month_members_and_known_nodes_return_but_revoked_and_removed_nodes_do
         member.stop(Role::Coordinator);
         member.environment.clear();
     }
+
+    readmitted.start(Role::Agent);
+    wait_for_log(&readmitted, "cannot get a certificate yet", 1);
 
     // The second message shows that the agent has started without a certificate, and keeps trying.
     early.start(Role::Agent);
@@ -132,6 +140,9 @@ fn after_a_month_members_and_known_nodes_return_but_revoked_and_removed_nodes_do
         wait_for_log(node, SESSION_OPENED, 2);
     }
 
+    wait_for_log(&readmitted, "joining again with the token", 1);
+    wait_for_log(&readmitted, SESSION_OPENED, 2);
+
     let job = Job::shell("back", 0, "true").write(first.data());
     first.muster(&["run", &job.to_string_lossy()]).ok();
 
@@ -146,4 +157,18 @@ fn a_revoked_member_is_removed_because_it_could_renew_its_own_certificate() {
     members.muster(&["token", "revoke", "member/3"]).ok();
 
     until("two members are left", || members.list().filter(|list| list.len() == 2));
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn the_last_member_is_revoked_although_it_cannot_be_removed() {
+    let mut member = Instance::new();
+    member.use_tls();
+    member.coordinator_flags = vec!["--tls".into()];
+    member.start(Role::Coordinator);
+    member.wait_until_ready();
+
+    let revoked = member.muster(&["token", "revoke", "member/1"]).ok();
+    assert!(revoked.stdout.contains("member/1 are revoked"), "{revoked:#?}");
+    wait_for_log(&member, "muster members remove 1", 1);
 }

@@ -134,13 +134,16 @@ async fn load_or_join(
     token: Option<&JoinToken>,
     subject: &Subject,
 ) -> Result<Identity, Error> {
+    // Only this function uses the token, so an agent that has one waits for the leader's answer.
+    let timeout = if token.is_some() { Duration::MAX } else { EXPIRED_RENEWAL_TIMEOUT };
+
     let obstacle = match Identity::load(path).map_err(identity_error)? {
         None => Error::NoToken(MissingCertificate::NeverJoined),
         Some(stored) if stored.subject() != subject => {
             Error::NoToken(MissingCertificate::OtherName)
         }
         Some(stored) if !has_expired(&stored) => return Ok(stored),
-        Some(stored) => match renew_expired(&stored, members).await {
+        Some(stored) => match renew_expired(&stored, members, timeout).await {
             Ok(renewed) => {
                 install(&stored, &renewed, path)?;
                 return Ok(stored);
@@ -199,7 +202,11 @@ async fn join(members: &[String], token: &JoinToken, subject: &Subject) -> Resul
 }
 
 /// Gets a certificate for a signature with the key of an expired one.
-async fn renew_expired(identity: &Identity, members: &[String]) -> Result<Identity, Error> {
+async fn renew_expired(
+    identity: &Identity,
+    members: &[String],
+    timeout: Duration,
+) -> Result<Identity, Error> {
     let signing_request = KeyAndRequest::new().map_err(identity_error)?;
     let csr = signing_request.request().to_vec();
     let RenewalProof { certificate, signature } =
@@ -207,7 +214,7 @@ async fn renew_expired(identity: &Identity, members: &[String]) -> Result<Identi
     let request = wire::RenewExpiredRequest { csr, certificate, signature };
 
     let credentials = Credentials::anonymous(identity.ca());
-    let reply = call_leader(members, &credentials, EXPIRED_RENEWAL_TIMEOUT, |mut client| {
+    let reply = call_leader(members, &credentials, timeout, |mut client| {
         let request = with_timeout(request.clone());
         async move { client.renew_expired(request).await }
     });
@@ -299,7 +306,8 @@ pub(super) async fn renew(identity: Identity, link: Link, data: PathBuf) -> Infa
     loop {
         identity.renewal_due().await;
         let renewed = if has_expired(&identity) {
-            renew_expired(&identity, &Vec::from_iter(link.addresses())).await
+            let members = Vec::from_iter(link.addresses());
+            renew_expired(&identity, &members, EXPIRED_RENEWAL_TIMEOUT).await
         } else {
             request_renewal(&identity, &link).await
         };
