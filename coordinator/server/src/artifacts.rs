@@ -17,8 +17,8 @@ use muster_disk::{Cache, Durability, Entry, write_atomic};
 use muster_driver::{Driver, DriverError};
 use muster_kinds::pipelines::{RUNS, RunStatus, state};
 use muster_kinds::timestamp;
-use muster_model::{Timestamp, Uid};
-use muster_state::State;
+use muster_model::{ObjectKey, Timestamp, Uid};
+use muster_state::{Object, State};
 use tracing::{info, warn};
 
 pub(crate) use claims::sweep_claims;
@@ -49,9 +49,29 @@ struct StepOutput {
     folder: PathBuf,
 }
 
+/// The time of last use of each run's outputs, or `None` if they are still in use.
+type LastUseByRun = BTreeMap<Uid, Option<Timestamp>>;
+
 /// The time of last use of each step's folder, or `None` if it is still in use. The key is the id
 /// of the step, which stays the same when the root is moved.
 type LastUseByStep = BTreeMap<String, Option<Timestamp>>;
+
+/// A run's status does not parse, so it is unknown which artifacts the run has reused.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the status of {key} cannot be read: {cause}; if a newer version of Muster wrote it, upgrade \
+     to that version, and otherwise delete the run"
+)]
+struct UnreadableRun {
+    key: ObjectKey,
+    cause: serde_json::Error,
+}
+
+/// Parses the status of a run. One that its controller has not seen yet has the default.
+fn run_status(key: &ObjectKey, run: &Object) -> Result<RunStatus, UnreadableRun> {
+    let Some(text) = &run.status else { return Ok(RunStatus::default()) };
+    serde_json::from_str(text).map_err(|cause| UnreadableRun { key: key.clone(), cause })
+}
 
 /// Returns the paths that the default root had before the data directory was moved, and records
 /// the present one.
@@ -74,6 +94,7 @@ impl Artifacts {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut scans = 0;
         let mut warned = false;
+        let mut warned_of_status = false;
         loop {
             ticks.tick().await;
             driver.leads().await?;
@@ -105,7 +126,14 @@ impl Artifacts {
             let limit = if scans % SCANS_PER_SIZE_CHECK == 0 { self.limit } else { None };
             scans += 1;
             let work = move || clean(&state, outputs, limit);
-            tokio::task::spawn_blocking(work).await.map_err(|_| DriverError::Stopping)?;
+            let cleaned =
+                tokio::task::spawn_blocking(work).await.map_err(|_| DriverError::Stopping)?;
+            if let Err(error) = &cleaned
+                && !warned_of_status
+            {
+                warn!(root = %self.root.display(), %error, "artifacts are not cleaned up");
+            }
+            warned_of_status = cleaned.is_err();
         }
     }
 
@@ -160,8 +188,8 @@ fn folders(parent: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Deletes unreferenced outputs, then evicts the least recently used ones until the rest fit
 /// in `limit`.
-fn clean(state: &State, outputs: Vec<StepOutput>, limit: Option<u64>) {
-    let (runs, reused) = last_uses(state);
+fn clean(state: &State, outputs: Vec<StepOutput>, limit: Option<u64>) -> Result<(), UnreadableRun> {
+    let (runs, reused) = last_uses(state)?;
     let mut kept = Vec::new();
     for StepOutput { run, folder } in outputs {
         let step = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -174,7 +202,7 @@ fn clean(state: &State, outputs: Vec<StepOutput>, limit: Option<u64>) {
             None => delete(&folder, "its run was deleted"),
         }
     }
-    let Some(limit) = limit else { return };
+    let Some(limit) = limit else { return Ok(()) };
     let entries = kept.into_iter().map(|(used, folder)| Entry {
         size: muster_disk::usage(&folder),
         id: folder.to_string_lossy().into_owned(),
@@ -184,6 +212,7 @@ fn clean(state: &State, outputs: Vec<StepOutput>, limit: Option<u64>) {
     if let Err(error) = muster_disk::shrink(&StepFolders(entries.collect()), limit) {
         warn!(%error, "cannot keep the artifacts within --artifact-limit");
     }
+    Ok(())
 }
 
 /// The output folders of steps as they were measured. The id of an entry is its path.
@@ -214,11 +243,11 @@ impl Cache for StepFolders {
 
 /// Returns the time of last use of each run's outputs, and of each folder that a run has reused
 /// from another run.
-fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByStep) {
+fn last_uses(state: &State) -> Result<(LastUseByRun, LastUseByStep), UnreadableRun> {
     let mut runs = BTreeMap::new();
     let mut reused = LastUseByStep::new();
-    for (_, run) in state.objects_of(RUNS) {
-        let status = RunStatus::read(run.status.as_deref());
+    for (key, run) in state.objects_of(RUNS) {
+        let status = run_status(key, run)?;
         let ended =
             if state::is_final(&status.state) { timestamp(&status.completion_time) } else { None };
         runs.insert(run.uid.clone(), ended);
@@ -227,7 +256,7 @@ fn last_uses(state: &State) -> (BTreeMap<Uid, Option<Timestamp>>, LastUseByStep)
             *used = used.and_then(|used| Some(used.max(ended?)));
         }
     }
-    (runs, reused)
+    Ok((runs, reused))
 }
 
 /// Removes `ROOT/PIPELINE/RUN/TASK/STEP`, unless a job has replaced a folder above it by a link

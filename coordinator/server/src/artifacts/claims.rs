@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_driver::{Driver, DriverError};
-use muster_kinds::pipelines::{RUNS, RunStatus};
+use muster_kinds::pipelines::RUNS;
 use muster_model::{ISOLATION_LABEL, Uid};
 use muster_proto::v1::{ArtifactSweep, answer, question};
 use muster_sessions::AgentCalls;
 use muster_state::State;
+use tracing::warn;
 
-use super::SCAN_INTERVAL;
+use super::{SCAN_INTERVAL, UnreadableRun, run_status};
 
 /// While the set of runs stays the same, the agents are asked only once in this many scans. That
 /// covers nodes that were away, and runs that existed only between two scans.
@@ -60,23 +61,28 @@ async fn sweep(driver: &Driver, agents: &Arc<AgentCalls>, cluster: &str) {
     if deleted.is_empty() {
         return;
     }
-    let plan = move || ArtifactSweep {
-        kept_steps: reused_steps(&state, &deleted),
-        deleted_runs: deleted.into_iter().collect(),
-        ..listing
-    };
-    if let Ok(sweep) = tokio::task::spawn_blocking(plan).await {
-        agents.ask_all(question::About::ArtifactSweep(sweep), SWEEP_TIMEOUT).await;
+
+    let deleted_runs = deleted.iter().cloned().collect();
+    let find_reused = move || reused_steps(&state, &deleted);
+    let Ok(reused) = tokio::task::spawn_blocking(find_reused).await else { return };
+    match reused {
+        Ok(kept_steps) => {
+            let sweep = ArtifactSweep { kept_steps, deleted_runs, ..listing };
+            agents.ask_all(question::About::ArtifactSweep(sweep), SWEEP_TIMEOUT).await;
+        }
+        Err(error) => warn!(%error, "artifacts in claims are not cleaned up"),
     }
 }
 
 /// Returns the ids of those steps of `runs` whose results an existing run has reused.
-fn reused_steps(state: &State, runs: &BTreeSet<String>) -> Vec<String> {
-    let statuses = state.objects_of(RUNS).map(|(_, run)| RunStatus::read(run.status.as_deref()));
-    let results = statuses.flat_map(|status| status.cached.into_values());
-    let steps: BTreeSet<String> = results
-        .filter(|result| result.folder.split('/').any(|part| runs.contains(part)))
-        .map(|result| result.step)
-        .collect();
-    steps.into_iter().collect()
+fn reused_steps(state: &State, runs: &BTreeSet<String>) -> Result<Vec<String>, UnreadableRun> {
+    let mut steps = BTreeSet::new();
+    for (key, run) in state.objects_of(RUNS) {
+        for result in run_status(key, run)?.cached.into_values() {
+            if result.folder.split('/').any(|part| runs.contains(part)) {
+                steps.insert(result.step);
+            }
+        }
+    }
+    Ok(steps.into_iter().collect())
 }
