@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use muster_tests::{free_port, muster, own_account_flags, until};
+use muster_tests::{environments, free_port, muster, own_account_flags, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -89,9 +89,7 @@ impl Cluster {
             .env("MUSTER_SERVER", &self.server)
             .env("MUSTER_TOKEN_FILE", self.token());
         if std::env::var_os("MUSTER_ENVIRONMENTS").is_none() {
-            let home = std::env::var_os("HOME").unwrap_or_default();
-            let shared = Path::new(&home).join(".local/share/muster/environments");
-            command.env("MUSTER_ENVIRONMENTS", shared);
+            command.env("MUSTER_ENVIRONMENTS", environments());
         }
         command
     }

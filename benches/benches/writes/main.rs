@@ -158,7 +158,7 @@ fn print(what: &str, load: Load, totals: &Totals) {
     );
 }
 
-/// Creates etcd's certificate, and a dialler that verifies it as Muster's clients verify their
+/// Creates etcd's certificate, and a dialer that verifies it as Muster's clients verify their
 /// members.
 fn keys(folder: &std::path::Path) -> (Keys, Dialer) {
     let now = SystemTime::now();

@@ -35,12 +35,11 @@ pub(super) fn probe_all(
     tasks: &Tasks,
 ) {
     let LeaderQuery { round, members, witnesses } = questions;
-    let with_dialler = |addresses: Vec<String>, dialer: Dialer| {
+    let with_dialer = |addresses: Vec<String>, dialer: Dialer| {
         addresses.into_iter().map(move |address| (address, dialer.clone()))
     };
-    let members = with_dialler(members, credentials.dialer().clone());
-    for (address, dialer) in
-        members.chain(with_dialler(witnesses, credentials.dialer().to_agents()))
+    let members = with_dialer(members, credentials.dialer().clone());
+    for (address, dialer) in members.chain(with_dialer(witnesses, credentials.dialer().to_agents()))
     {
         let credentials = credentials.clone();
         let replies = replies.clone();
