@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use muster_client::{Client, api};
+use muster_client::{Client, JobPhases, api};
 use muster_kinds::Resource;
 use muster_kinds::notebooks::NOTEBOOKS;
 use muster_kinds::serving::{
@@ -30,7 +30,7 @@ pub(crate) async fn qualify(client: &Client, global: &Global, target: Target) ->
         return target;
     }
     let is_free = match get("").await {
-        Ok(job) => job.summary.is_some_and(|job| matches!(&*job.phase, "Succeeded" | "Failed")),
+        Ok(job) => job.summary.is_some_and(|job| job.is_finished()),
         Err(error) => error.is_not_found(),
     };
     if !is_free {

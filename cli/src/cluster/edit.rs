@@ -1,6 +1,6 @@
 //! Changes one field of a job.
 
-use muster_client::Client;
+use muster_client::{Client, JobPhase, JobPhases};
 use muster_model::ErrorCode;
 use serde_json::Value;
 
@@ -19,13 +19,15 @@ pub(crate) async fn edit(
     target: &Target,
     change: impl Fn(&mut Value) -> Result<bool, Failure>,
 ) -> Result<bool, Failure> {
-    let unless_ended = |job: &mut Value, phase: &str| {
-        let advice = match phase {
-            "Succeeded" => "delete it and create it again to run it once more",
-            "Failed" => "`muster resume` continues it",
+    let unless_ended = |job: &mut Value, phase: Option<JobPhase>| {
+        let (end, advice) = match phase {
+            Some(JobPhase::Succeeded) => {
+                ("succeeded", "delete it and create it again to run it once more")
+            }
+            Some(JobPhase::Failed) => ("failed", "`muster resume` continues it"),
             _ => return change(job),
         };
-        let message = format!("{} has ended ({}); {advice}", target.name, phase.to_lowercase());
+        let message = format!("{} has ended ({end}); {advice}", target.name);
         Err(Failure::refused(ErrorCode::JOB_ENDED, message))
     };
     edit_in_any_phase(client, namespace, target, unless_ended).await
@@ -36,7 +38,7 @@ pub(crate) async fn edit_in_any_phase(
     client: &Client,
     namespace: &str,
     target: &Target,
-    change: impl Fn(&mut Value, &str) -> Result<bool, Failure>,
+    change: impl Fn(&mut Value, Option<JobPhase>) -> Result<bool, Failure>,
 ) -> Result<bool, Failure> {
     for _ in 1..MAX_ATTEMPTS {
         match try_edit(client, namespace, target, &change).await {
@@ -51,7 +53,7 @@ async fn try_edit(
     client: &Client,
     namespace: &str,
     target: &Target,
-    change: impl Fn(&mut Value, &str) -> Result<bool, Failure>,
+    change: impl Fn(&mut Value, Option<JobPhase>) -> Result<bool, Failure>,
 ) -> Result<bool, Failure> {
     let request = get_request(&target.kind, namespace, &target.name);
 
@@ -63,8 +65,8 @@ async fn try_edit(
         )
     })?;
 
-    let phase = object.summary.unwrap_or_default().phase;
-    if !change(&mut job, &phase)? {
+    let phase = object.summary.unwrap_or_default().phase();
+    if !change(&mut job, phase)? {
         return Ok(false);
     }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_client::{Client, Error as ClientError, api};
+use muster_client::{Client, Error as ClientError, GangStage, JobPhases, api};
 use muster_kinds::Resource;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
@@ -213,7 +213,10 @@ impl<'a> WrittenFiles<'a> {
             .into_iter()
             .filter(|replica| replica.node.is_empty() || nodes.insert(replica.node.clone()));
         let replicas = first_on_node.map(|replica| replica.name).chain(forgotten).collect();
-        let is_active = matches!(&*summary.gang_phase, "Running" | "Draining" | "Stopping");
+        let is_active = matches!(
+            summary.gang_stage(),
+            Some(GangStage::Running | GangStage::Draining | GangStage::Stopping)
+        );
         let may_have_moved = summary.attempt > 1 && !summary.has_constant_nodes;
         Ok(Some(Self { client, job, replicas, has_started, is_active, may_have_moved }))
     }

@@ -16,7 +16,7 @@ pub(crate) mod summary;
 
 use std::process::ExitCode;
 
-use muster_client::Client;
+use muster_client::{Client, JobPhase};
 use muster_model::ErrorCode;
 use serde_json::Value;
 
@@ -68,7 +68,7 @@ async fn update_spec(
     change: impl Fn(&mut Value),
 ) -> Result<(), Failure> {
     let target = Target { kind: KIND.into(), name: run.to_owned() };
-    let change = |object: &mut Value, _: &str| {
+    let change = |object: &mut Value, _: Option<JobPhase>| {
         change(&mut object["spec"]);
         Ok(true)
     };

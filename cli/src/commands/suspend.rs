@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use muster_client::{Client, api};
+use muster_client::{Client, GangStage, JobPhase, JobPhases, api};
 use serde_json::Value;
 
 use crate::args::{Global, NamedObject};
@@ -29,7 +29,9 @@ pub(super) async fn run(
         ..api::Ref::default()
     };
 
-    let changed = if !suspend && reopen::summary(&client, &job).await?.phase == "Failed" {
+    let resumes_failed =
+        !suspend && reopen::summary(&client, &job).await?.phase() == Some(JobPhase::Failed);
+    let changed = if resumes_failed {
         resume_failed(&client, &job, &target).await?
     } else {
         set(&client, &global.namespace, &target, suspend).await?
@@ -46,7 +48,7 @@ pub(super) async fn run(
     if suspend
         && reopen::summary(&client, &job)
             .await
-            .is_ok_and(|summary| summary.gang_phase == "Stopping")
+            .is_ok_and(|summary| summary.gang_stage() == Some(GangStage::Stopping))
     {
         print_message("its ranks are still stopping, and may save a checkpoint first");
     }
@@ -60,13 +62,13 @@ async fn resume_failed(client: &Client, job: &api::Ref, target: &Target) -> Resu
     let before = reopen::summary(client, job).await?;
     let latest = training::latest_checkpoint(client, job).await?;
     let keeps_results = AtomicBool::new(false);
-    let change = |manifest: &mut Value, phase: &str| {
+    let change = |manifest: &mut Value, phase: Option<JobPhase>| {
         let spec = &manifest["spec"];
         let is_array = spec["completions"].as_u64() > spec["parallelism"].as_u64()
             || spec["scheduling"]["schedulingPolicy"]["basic"].is_object();
         keeps_results.store(is_array, Ordering::Relaxed);
         reopen::request(manifest);
-        Ok(phase == "Failed")
+        Ok(phase == Some(JobPhase::Failed))
     };
     if !edit_in_any_phase(client, &job.namespace, target, change).await? {
         return Ok(false);

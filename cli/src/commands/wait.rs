@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_client::api::watch_event::Type;
-use muster_client::{Client, api};
+use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_kinds::Resource;
 use muster_kinds::serving::SERVICES;
 use muster_model::ErrorCode;
@@ -51,9 +51,6 @@ enum Verdict {
     Never,
 }
 
-/// The phases that a training job can be in.
-const PHASES: [&str; 7] =
-    ["Suspended", "Queued", "Starting", "Running", "Restarting", "Succeeded", "Failed"];
 /// The conditions that a training job can have.
 const CONDITIONS: [&str; 7] =
     ["Created", "Running", "Restarting", "Suspended", "Succeeded", "Complete", "Failed"];
@@ -147,7 +144,7 @@ pub(super) async fn until_running(
     namespace: &str,
     target: &Target,
 ) -> Result<(), Failure> {
-    wait(client, namespace, target, &Goal::Phase("Running".into())).await
+    wait(client, namespace, target, &Goal::Phase(JobPhase::Running.to_string())).await
 }
 
 async fn wait(
@@ -244,7 +241,9 @@ impl Goal {
     fn check(&self) -> Result<(), Failure> {
         match self {
             Self::Gone => Ok(()),
-            Self::Phase(phase) => check_one_of("phase", phase, &PHASES),
+            Self::Phase(phase) => {
+                check_one_of("phase", phase, &JobPhase::ALL.map(JobPhase::as_str))
+            }
             Self::Condition { name, .. } => check_one_of("condition", name, &CONDITIONS),
         }
     }
@@ -262,9 +261,9 @@ impl Goal {
                 let conditions =
                     json["status"]["conditions"].as_array().cloned().unwrap_or_default();
                 // A pod has no terminal conditions, so derive them from the phase.
-                let implied: &[&str] = match &*summary.phase {
-                    "Succeeded" => &SUCCESS_CONDITIONS,
-                    "Failed" => &["Failed"],
+                let implied: &[&str] = match summary.phase() {
+                    Some(JobPhase::Succeeded) => &SUCCESS_CONDITIONS,
+                    Some(JobPhase::Failed) => &["Failed"],
                     _ => &[],
                 };
 
@@ -295,8 +294,7 @@ impl Goal {
             }
         };
 
-        let has_ended = matches!(&*summary.phase, "Succeeded" | "Failed")
-            || terminal_condition(&json).is_some();
+        let has_ended = summary.is_finished() || terminal_condition(&json).is_some();
         match (reached, has_ended, self) {
             (true, ..) => Verdict::Reached,
             (false, true, Self::Gone) => Verdict::NotYet,

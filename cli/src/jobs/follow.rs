@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_client::api::watch_event::Type;
-use muster_client::{Client, Error as ClientError, LogStream, WatchStream, api};
+use muster_client::{
+    Client, Error as ClientError, GangStage, JobPhase, JobPhases, LogStream, WatchStream, api,
+};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -269,7 +271,7 @@ impl Follower {
     /// Updates the status line. Major changes are printed at once; minor ones are debounced.
     async fn show(&mut self) {
         let summary = &self.summary;
-        let is_waiting = summary.gang_phase == "Waiting";
+        let is_waiting = summary.gang_stage() == Some(GangStage::Waiting);
         let detail = if is_waiting { summary.detail.clone() } else { String::new() };
         let status = (summary.phase.clone(), summary.generation, detail);
         let line = format!("{}{}", self.prefix, status_line(summary));
@@ -324,11 +326,15 @@ impl Follower {
     /// Returns the job's outcome once its gang is released and, unless it was interrupted, its logs
     /// have ended.
     fn ended(&self, logs_ended: bool) -> Option<Ended> {
-        let released = self.summary.gang_phase == "Released";
-        match &*self.summary.phase {
-            "Suspended" if self.interrupted && released => Some(Ended::Interrupted),
-            "Succeeded" if released && logs_ended => Some(Ended::Succeeded(self.summary.clone())),
-            "Failed" if released && logs_ended => Some(Ended::Failed(self.summary.clone())),
+        let released = self.summary.gang_stage() == Some(GangStage::Released);
+        match self.summary.phase() {
+            Some(JobPhase::Suspended) if self.interrupted && released => Some(Ended::Interrupted),
+            Some(JobPhase::Succeeded) if released && logs_ended => {
+                Some(Ended::Succeeded(self.summary.clone()))
+            }
+            Some(JobPhase::Failed) if released && logs_ended => {
+                Some(Ended::Failed(self.summary.clone()))
+            }
             _ => None,
         }
     }
@@ -406,19 +412,21 @@ fn status_line(summary: &api::JobSummary) -> String {
         roles.join(", ")
     };
 
-    let mut line = match &*summary.gang_phase {
-        "Preparing" => {
+    let mut line = match summary.gang_stage() {
+        Some(GangStage::Preparing) => {
             format!("{}: {}", summary.phase, counts(|role| role.ready, " ready"))
         }
-        "Running" => format!("{}: {}", summary.phase, counts(|role| role.running, " running")),
-        "Stopping" => format!("{}: stopping ranks", summary.phase),
-        "Draining" => {
+        Some(GangStage::Running) => {
+            format!("{}: {}", summary.phase, counts(|role| role.running, " running"))
+        }
+        Some(GangStage::Stopping) => format!("{}: stopping ranks", summary.phase),
+        Some(GangStage::Draining) => {
             format!("{}: {}", summary.phase, counts(|role| role.running, " still running"))
         }
         _ => summary.phase.clone(),
     };
 
-    if let ("Running", [role]) = (&*summary.gang_phase, &summary.roles[..]) {
+    if let (Some(GangStage::Running), [role]) = (summary.gang_stage(), &summary.roles[..]) {
         let ended = [(role.succeeded, "succeeded"), (role.failed, "failed")];
         for (count, outcome) in ended.into_iter().filter(|(count, _)| *count > 0) {
             line.push_str(&format!(", {count} {outcome}"));
@@ -429,8 +437,7 @@ fn status_line(summary: &api::JobSummary) -> String {
         line.push_str(&format!(" [generation {}]", summary.generation));
     }
 
-    let ended = matches!(&*summary.phase, "Succeeded" | "Failed");
-    if !summary.detail.is_empty() && !ended {
+    if !summary.detail.is_empty() && !summary.is_finished() {
         line.push_str(&format!(" - {}", summary.detail));
     }
     if !summary.outlook.is_empty() {
@@ -463,8 +470,8 @@ impl Ended {
     /// Describes the outcome as JSON.
     pub(crate) fn to_json(&self, job: &api::Ref) -> Value {
         let (phase, summary) = match self {
-            Self::Succeeded(summary) => ("Succeeded", Some(summary)),
-            Self::Failed(summary) => ("Failed", Some(summary)),
+            Self::Succeeded(summary) => (JobPhase::Succeeded.as_str(), Some(summary)),
+            Self::Failed(summary) => (JobPhase::Failed.as_str(), Some(summary)),
             Self::Gone => ("Deleted", None),
             Self::Interrupted => ("Interrupted", None),
         };

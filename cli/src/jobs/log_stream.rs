@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use muster_client::{Client, Error, api};
+use muster_client::{Client, Error, GangStage, JobPhases, api};
 
 use super::printed::PrintedLines;
 use crate::exit::Failure;
@@ -77,8 +77,7 @@ async fn is_over(client: &Client, request: &api::LogsRequest) -> Result<bool, Fa
     match client.get(job).await {
         Ok(object) => {
             let summary = object.summary.unwrap_or_default();
-            Ok(matches!(&*summary.phase, "Succeeded" | "Failed")
-                && summary.gang_phase == "Released")
+            Ok(summary.is_finished() && summary.gang_stage() == Some(GangStage::Released))
         }
         Err(error) if error.is_not_found() => Ok(true),
         Err(error) => Err(error.into()),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use muster_client::{Client, api};
+use muster_client::{Client, GangStage, JobPhases, api};
 use muster_model::ErrorCode;
 use muster_model::annotations::RESUME;
 use serde_json::Value;
@@ -31,8 +31,8 @@ pub(crate) async fn summary(client: &Client, job: &api::Ref) -> Result<api::JobS
 
 /// Whether a job has ended or is suspended, while some of its ranks still run.
 pub(crate) fn is_stopping(summary: &api::JobSummary) -> bool {
-    matches!(&*summary.phase, "Succeeded" | "Failed" | "Suspended")
-        && summary.gang_phase != "Released"
+    (summary.is_finished() || summary.is_suspended())
+        && summary.gang_stage() != Some(GangStage::Released)
 }
 
 pub(crate) async fn wait_until_stopped(client: &Client, job: &api::Ref) -> Result<(), Failure> {

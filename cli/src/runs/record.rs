@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use muster_client::api;
+use muster_client::{JobPhase, JobPhases, api};
 use muster_launch::shell::shell_line;
 use muster_model::annotations::JobOptions;
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,8 @@ impl Record {
             command = vec![program.to_owned()];
         }
 
-        let is_interrupted = summary.phase == "Suspended";
+        let is_interrupted = summary.is_suspended();
+        let has_failed = summary.phase() == Some(JobPhase::Failed);
         let transition_time = |kind: &str| {
             let mut conditions = job["status"]["conditions"].as_array()?.iter();
             let condition = conditions.find(|condition| condition["type"] == kind)?;
@@ -64,7 +65,7 @@ impl Record {
             command,
             directory: options.submit_dir.unwrap_or_default().to_owned(),
             phase: if is_interrupted { "Interrupted".to_owned() } else { summary.phase.clone() },
-            detail: if summary.phase == "Failed" { summary.detail.clone() } else { String::new() },
+            detail: if has_failed { summary.detail.clone() } else { String::new() },
             created_ms: summary.created_ms,
             started_ms: has_run.then_some(started),
             ended_ms: if is_interrupted { transition_time("Suspended") } else { ended },

@@ -82,14 +82,7 @@ fn is_child(parent: &str, path: &str) -> bool {
 
 /// Returns the upstream name of a state. Upstream has none for cached results.
 fn state_name(state: TaskState) -> &'static str {
-    match state {
-        TaskState::Pending => "PENDING",
-        TaskState::Running => "RUNNING",
-        TaskState::Succeeded => "SUCCEEDED",
-        TaskState::Cached | TaskState::Skipped => "SKIPPED",
-        TaskState::Failed => "FAILED",
-        TaskState::Canceled => "CANCELED",
-    }
+    if state == TaskState::Cached { TaskState::Skipped.as_str() } else { state.as_str() }
 }
 
 fn ids(artifacts: &Value) -> Map<String, Value> {

@@ -12,6 +12,7 @@ use std::time::UNIX_EPOCH;
 use muster_apiserver::PendingReasons;
 use muster_driver::Clock;
 use muster_gateway::Meters;
+use muster_model::JobPhase;
 use muster_state::State;
 use muster_trust::{ConnectionCounts, Identity};
 use parking_lot::{Mutex, MutexGuard};
@@ -25,9 +26,6 @@ pub(crate) use queues::QueueMetrics;
 
 /// The taint of nodes whose disk is full, as in Kubernetes. Such nodes accept no new gangs.
 pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
-
-const PHASES: [&str; 7] =
-    ["Suspended", "Queued", "Starting", "Running", "Restarting", "Succeeded", "Failed"];
 
 /// A job's phase as a label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -172,7 +170,8 @@ impl Metrics {
             .filter(|(_, node)| node.taints.iter().any(|mark| mark.taint.key == DISK_PRESSURE));
         self.full_nodes.set(i64::try_from(full.count()).unwrap_or(i64::MAX));
 
-        let mut counts: BTreeMap<&'static str, i64> = PHASES.map(|phase| (phase, 0)).into();
+        let mut counts: BTreeMap<&'static str, i64> =
+            JobPhase::ALL.map(|phase| (phase.as_str(), 0)).into();
         for (_, status) in state.tables().statuses.iter() {
             *counts.entry(status.phase.as_str()).or_default() += 1;
         }

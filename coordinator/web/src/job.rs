@@ -83,7 +83,8 @@ fn ranks<'v>(view: View<'v>, job: &Job) -> Vec<RankRow<'v>> {
             (_, None) if node.is_some_and(|node| !node.phase.is_ready()) => "Unreachable",
             (Some(replica), _) => replica.phase.as_str(),
         };
-        (rank.0 < MAX_SHOWN_RANKS || phase == "Failed").then(|| RankRow {
+        let has_failed = exit.is_some_and(|exit| !exit.after_stop && !exit.status.is_success());
+        (rank.0 < MAX_SHOWN_RANKS || has_failed).then(|| RankRow {
             rank: rank.0,
             name: job.gang.rank_name(rank),
             node: node.map(|node| node.name.as_str()),

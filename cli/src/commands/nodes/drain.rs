@@ -9,7 +9,7 @@ use std::fmt::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use muster_client::{Client, api};
+use muster_client::{Client, GangStage, api};
 use muster_model::ErrorCode;
 
 use super::args::Drain;
@@ -168,13 +168,15 @@ fn gangs_to_evict<'s>(
 }
 
 fn is_stopping(gang: &Gang) -> bool {
-    gang.phase == "Stopping"
+    GangStage::named(&gang.phase) == Some(GangStage::Stopping)
 }
 
 /// Reports all jobs that must not restart, before any gang is evicted.
 fn check_restart_policies(remaining: &Remaining, args: &Drain) -> Result<(), Failure> {
     // A gang in the phase Draining has succeeded, so it does not restart.
-    let would_restart = |gang: &&Gang| !is_stopping(gang) && gang.phase != "Draining";
+    let would_restart = |gang: &&Gang| {
+        !is_stopping(gang) && GangStage::named(&gang.phase) != Some(GangStage::Draining)
+    };
     let refused = remaining.gangs.values().filter(|gang| gang.never_restarts).filter(would_restart);
     let names: Vec<String> = refused
         .map(|gang| format!("{}/{}", gang.reference.kind.to_lowercase(), gang.reference.name))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_client::api;
+use muster_pipelines::TaskState;
 
 use crate::output::elapsed;
 
@@ -16,7 +17,12 @@ pub(super) fn lines(run: &str, progress: &api::PipelineRunProgress, height: usiz
     let shown: Vec<&api::PipelineTask> = tasks.iter().filter(is_shown).take(max_rows).collect();
     let widest = shown.iter().map(|task| indent(task) + label(task).chars().count()).max();
     let widest = widest.unwrap_or_default();
-    let ended = tasks.iter().filter(|task| !is_active(task) && task.state != "PENDING").count();
+    let ended = tasks
+        .iter()
+        .filter(|task| {
+            !is_active(task) && TaskState::named(&task.state) != Some(TaskState::Pending)
+        })
+        .count();
     let head = format!(
         "{run}: {}, {ended} of {} tasks have ended",
         progress.state.to_lowercase(),
@@ -41,13 +47,13 @@ pub(super) fn changes(
         let reason = reason.replace(char::is_numeric, "");
         let state = format!("{} {reason}", task.state);
         let is_new = printed_states.insert(task.path.clone(), state.clone()) != Some(state);
-        is_new && task.state != "PENDING"
+        is_new && TaskState::named(&task.state) != Some(TaskState::Pending)
     });
     changed.map(|task| format!("{}: {}", task.path, describe_state(task))).collect()
 }
 
 fn is_active(task: &api::PipelineTask) -> bool {
-    task.state == "RUNNING"
+    TaskState::named(&task.state) == Some(TaskState::Running)
 }
 
 /// Returns the indentation of a task. Iterations are nested under their loop, and steps under their
@@ -65,11 +71,11 @@ fn label(task: &api::PipelineTask) -> &str {
 }
 
 fn state_symbol(state: &str) -> char {
-    match state {
-        "SUCCEEDED" | "CACHED" => '✓',
-        "FAILED" | "CANCELED" => '✗',
-        "RUNNING" => '●',
-        "SKIPPED" => '-',
+    match TaskState::named(state) {
+        Some(TaskState::Succeeded | TaskState::Cached) => '✓',
+        Some(TaskState::Failed | TaskState::Canceled) => '✗',
+        Some(TaskState::Running) => '●',
+        Some(TaskState::Skipped) => '-',
         _ => '·',
     }
 }
@@ -78,10 +84,12 @@ fn state_symbol(state: &str) -> char {
 fn describe_state(task: &api::PipelineTask) -> String {
     let state = task.state.to_lowercase();
     let first_line = task.error.lines().next().unwrap_or_default();
-    match (&*task.state, task.started_ms) {
-        ("CACHED", _) => "taken from an earlier run".into(),
-        ("FAILED" | "SKIPPED", _) if !first_line.is_empty() => format!("{state}: {first_line}"),
-        ("RUNNING", _) if !first_line.is_empty() => format!("waits: {first_line}"),
+    match (TaskState::named(&task.state), task.started_ms) {
+        (Some(TaskState::Cached), _) => "taken from an earlier run".into(),
+        (Some(TaskState::Failed | TaskState::Skipped), _) if !first_line.is_empty() => {
+            format!("{state}: {first_line}")
+        }
+        (Some(TaskState::Running), _) if !first_line.is_empty() => format!("waits: {first_line}"),
         (_, 0) => state,
         (_, started) => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use muster_client::{Client, api};
 use muster_kinds::pipelines::state;
+use muster_pipelines::TaskState;
 use serde_json::Value;
 
 use super::fetch::KIND;
@@ -75,7 +76,9 @@ impl Listed {
 async fn activity(client: &Client, run: &Listed) -> Option<String> {
     let stream = client.follow_pipeline_run(run.text("namespace"), run.text("name"), true).await;
     let progress = stream.ok()?.next().await.ok()??;
-    let running = || progress.tasks.iter().filter(|task| task.state == state::RUNNING);
+    let is_running =
+        |task: &&api::PipelineTask| TaskState::named(&task.state) == Some(TaskState::Running);
+    let running = || progress.tasks.iter().filter(is_running);
     if let Some(task) = running().find(|task| !task.error.is_empty()) {
         return Some(format!("{} waits: {}", task.path, task.error.lines().next()?));
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
+use muster_pipelines::TaskState;
 use tokio::task::JoinSet;
 
 use super::args::PipelineLogs;
@@ -102,7 +103,8 @@ fn attempts<'p>(progress: &'p api::PipelineRunProgress, args: &PipelineLogs) -> 
     let mut attempts = Vec::new();
     for task in progress.tasks.iter().filter(|task| is_selected(task, args)) {
         let earlier = task.earlier_attempts.iter().map(|attempt| (&*attempt.job, &*attempt.error));
-        let error = if task.state == "FAILED" { &*task.error } else { "" };
+        let has_failed = TaskState::named(&task.state) == Some(TaskState::Failed);
+        let error = if has_failed { &*task.error } else { "" };
         let all = earlier.chain([(&*task.job, error)]).filter(|(job, _)| !job.is_empty());
         attempts.extend((1..).zip(all).map(|(number, (job, error))| Attempt {
             task,
@@ -167,7 +169,8 @@ async fn follow_all(client: &Client, global: &Global, args: &PipelineLogs) -> Re
             let request = attempt.request(global, args);
             let formatter = LogFormatter::new(args.timestamps, Some(attempt.title()));
             let reader = async move { log_stream::print(&client, request, formatter).await };
-            if attempt.is_last() && attempt.task.state == "RUNNING" {
+            let is_running = TaskState::named(&attempt.task.state) == Some(TaskState::Running);
+            if attempt.is_last() && is_running {
                 readers.spawn(reader);
             } else if reader.await? == Printed::Interrupted {
                 return Ok(());

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use muster_client::{Client, api};
+use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
@@ -80,7 +80,8 @@ impl EarlierRun {
 
     /// Whether the run has stopped before its end, and can continue from a checkpoint.
     pub(super) fn is_unfinished(&self) -> bool {
-        self.latest.is_some() && matches!(&*self.summary.phase, "Failed" | "Suspended")
+        self.latest.is_some()
+            && matches!(self.summary.phase(), Some(JobPhase::Failed | JobPhase::Suspended))
     }
 
     /// Waits until the ranks have stopped, and checks that there is a checkpoint.
@@ -98,7 +99,7 @@ impl EarlierRun {
 
         reopen::wait_until_stopped(client, &job).await?;
         let run = Self::fetch(client, job).await?.ok_or_else(missing)?;
-        if !matches!(&*run.summary.phase, "Succeeded" | "Failed" | "Suspended") {
+        if !run.summary.is_finished() && !run.summary.is_suspended() {
             let message = format!(
                 "{name} is still running, and only one run can write to its checkpoints; follow it \
                  with `muster logs {option}-f {name}`, or stop it with `muster suspend \
@@ -161,7 +162,7 @@ impl EarlierRun {
     pub(super) async fn confirm(&self, client: &Client) -> Result<(), Failure> {
         let job = &self.job;
         // Another client, such as kubectl, may own the field that suspends the job.
-        if reopen::confirm(client, job, &self.summary).await?.phase == "Suspended" {
+        if reopen::confirm(client, job, &self.summary).await?.is_suspended() {
             let target = Target { kind: job.kind.clone(), name: job.name.clone() };
             suspension::set(client, &job.namespace, &target, false).await?;
         }

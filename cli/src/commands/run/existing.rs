@@ -1,6 +1,6 @@
 //! The job that already has the name that a new job needs.
 
-use muster_client::{Client, api};
+use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_model::ErrorCode;
 
 use super::node_files;
@@ -58,13 +58,13 @@ pub(super) async fn delete_ended(
     job: &api::Ref,
 ) -> Result<Existing, Failure> {
     let Some(object) = fetch_existing(client, job).await? else { return Ok(Existing::Gone) };
-    let phase = object.summary.unwrap_or_default().phase;
-    match &*phase {
-        "Succeeded" | "Failed" => {
+    let summary = object.summary.unwrap_or_default();
+    match summary.phase() {
+        Some(JobPhase::Succeeded | JobPhase::Failed) => {
             node_files::save(client, global, job).await?;
-            replace(client, job, &phase.to_lowercase()).await
+            replace(client, job, &summary.phase.to_lowercase()).await
         }
-        "Suspended" => Ok(Existing::Suspended),
+        Some(JobPhase::Suspended) => Ok(Existing::Suspended),
         _ => Ok(Existing::Active),
     }
 }

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 
-use muster_client::{Client, api};
+use muster_client::{Client, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
@@ -195,15 +195,14 @@ async fn holder(
     training: &TrainingSpec,
 ) -> Result<NameHolder, Failure> {
     let Some(object) = fetch_existing(client, job).await? else { return Ok(NameHolder::Gone) };
-    let phase = object.summary.as_ref().map(|summary| summary.phase.clone()).unwrap_or_default();
     let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
     let options = JobOptions::of(&manifest);
     if options.run != Some(&*training.run) || options.submit_dir != Some(&*training.directory) {
         return Ok(NameHolder::Other);
     }
-    Ok(match &*phase {
-        "Succeeded" | "Failed" | "Suspended" => {
-            NameHolder::Ended(phase.to_lowercase(), Box::new(object))
+    Ok(match &object.summary {
+        Some(summary) if summary.is_finished() || summary.is_suspended() => {
+            NameHolder::Ended(summary.phase.to_lowercase(), Box::new(object))
         }
         _ => NameHolder::Active,
     })

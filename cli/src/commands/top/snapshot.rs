@@ -1,6 +1,6 @@
 //! The resource usage of nodes and jobs at one moment, as tables and as JSON.
 
-use muster_client::api;
+use muster_client::{JobPhase, api};
 use serde_json::{Value, json};
 
 use crate::output::{TextTable, table_lines};
@@ -98,7 +98,7 @@ impl Snapshot {
     pub(super) fn new(before: &api::GetUsageReply, usage: api::GetUsageReply) -> Self {
         let mut jobs: Vec<Job> = usage.jobs.iter().map(|active| Job::new(active.clone())).collect();
         // Suspended jobs use nothing, and may stay around for a long time.
-        jobs.retain(|job| job.phase != "Suspended");
+        jobs.retain(|job| JobPhase::named(&job.phase) != Some(JobPhase::Suspended));
         let mut nodes = Vec::new();
         for node in &usage.nodes {
             let before = before.nodes.iter().find(|old| old.name == node.name);

@@ -71,15 +71,7 @@ pub fn job_summary(state: &State, leader: LeaderView<'_>, id: JobId) -> Option<w
 
 /// Returns the display name of a gang phase.
 pub fn gang_phase(phase: GangPhase) -> &'static str {
-    match phase {
-        GangPhase::Waiting => "Waiting",
-        GangPhase::Preparing => "Preparing",
-        GangPhase::Running => "Running",
-        GangPhase::Draining { .. } => "Draining",
-        GangPhase::Stopping { .. } => "Stopping",
-        GangPhase::Backoff { .. } => "Backoff",
-        GangPhase::Released => "Released",
-    }
+    phase.stage().as_str()
 }
 
 fn detail(
