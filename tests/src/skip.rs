@@ -37,7 +37,7 @@ pub fn record_skip(cause: SkipCause, reason: Arguments<'_>) {
         if cfg!(debug_assertions) {
             panic!(
                 "this test cannot run here: {reason}. `cargo xtask verify` reports that as a skip \
-                 if the test has #[ignore]"
+                 if the test has a tier"
             );
         }
         return;

@@ -1,9 +1,10 @@
 //! Runs the simulator on any number of seeds, optimised but with debug assertions.
 //!
 //! ```text
-//! cargo xtask sim --seed N [--until MS] [--aloud]      replay one seed, up to a simulated time, logging every event
-//! cargo xtask sim --seeds A..B                         run a range of seeds until one fails
-//! cargo xtask sim-mutations [NAME]                     check that each seeded bug is caught
+//! cargo xtask sim --seed N [--until MS] [--aloud]   replay one seed, up to a simulated time,
+//!                                                   logging every event
+//! cargo xtask sim --seeds A..B                      run a range of seeds until one fails
+//! cargo xtask sim-mutations [NAME]                  check that each seeded bug is caught
 //! ```
 
 use std::io::{BufRead, BufReader};

@@ -122,7 +122,8 @@ mod tests {
         fn a_list_has_the_indexes_of_its_ranges(
             ranges in prop::collection::vec((0..200_u32, 0..40_u32, 1..7_u32), 1..6)
         ) {
-            let (mut texts, mut expected) = (Vec::new(), Vec::new());
+            let mut texts = Vec::new();
+            let mut expected = Vec::new();
             for (first, length, step) in ranges {
                 let last = first + length;
                 texts.push(match (length, step) {

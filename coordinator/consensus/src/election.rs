@@ -7,8 +7,8 @@
 //! ```text
 //!   report_dead --> forget the leader, so that pre-votes are granted
 //!                     |-- first in turn: campaign now
-//!                     |-- a pre-vote request was ignored while the leader counted as alive: replay it
-//!                     '-- otherwise: campaign after a few ticks, with a different delay for each voter
+//!                     |-- a pre-vote request was ignored before the report: replay it
+//!                     '-- otherwise: campaign after a few ticks, a different number for each voter
 //! ```
 //!
 //! A false report is harmless while a majority still follows the leader and rejects the pre-vote.

@@ -1,7 +1,8 @@
 //! Backups: the whole state in one file, from which a new single-member cluster can be created.
 //!
 //! ```text
-//!   "MUSTERBK"  version (4 bytes)  header length (4 bytes)  header (JSON)  the state, as in a snapshot
+//!   "MUSTERBK"  version (4 bytes)  header length (4 bytes)  header (JSON)
+//!   the state, as in a snapshot
 //! ```
 //!
 //! The state carries its digest, so that a file that was truncated or modified is detected. Numbers

@@ -303,7 +303,9 @@ fn queues(view: View<'_>) -> Vec<QueueRow> {
     let View { state, caller, .. } = view;
     if is_allowed(caller, "list", "ClusterQueue", None) {
         let mut rows = Overview::of(state).rows(state);
-        rows.iter_mut().for_each(|row| row.namespaces.retain(|name| caller.views(name)));
+        for row in &mut rows {
+            row.namespaces.retain(|name| caller.views(name));
+        }
         return rows;
     }
     let local_queues =

@@ -115,7 +115,9 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let tasks_of = |path: &str| by_step.get(path).map_or(&[][..], Vec::as_slice);
     let counts = graph.iter().map(|step| {
         let mut counts: BTreeMap<TaskState, usize> = BTreeMap::new();
-        tasks_of(&step.path).iter().for_each(|task| *counts.entry(task.state).or_default() += 1);
+        for task in tasks_of(&step.path) {
+            *counts.entry(task.state).or_default() += 1;
+        }
         counts
     });
 

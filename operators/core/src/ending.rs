@@ -109,7 +109,9 @@ fn final_counts(
         deciding.succeeded = deciding.succeeded.max(1);
         return roles;
     }
-    roles.iter_mut().for_each(|counts| counts.active = 0);
+    for counts in &mut roles {
+        counts.active = 0;
+    }
     if let End::Failed { rank: Some(rank), .. } = end {
         let blamed = &mut roles[plan.role_of(*rank).0];
         blamed.failed = blamed.failed.max(1);

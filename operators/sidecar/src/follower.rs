@@ -135,13 +135,12 @@ impl Follower {
             }
             State::Linked { mut link, until } => {
                 self.exchange(&mut link, status);
-                match link.is_authenticated() {
-                    true if link.lines.is_open() => Ok(State::Linked { link, until }),
-                    false if link.lines.is_open() && now < until => {
-                        Ok(State::Linked { link, until })
-                    }
-                    true => Err(io::Error::other("it has closed the connection")),
-                    false => Err(io::Error::other("it belongs to another job or generation")),
+                if link.lines.is_open() && (link.is_authenticated() || now < until) {
+                    Ok(State::Linked { link, until })
+                } else if link.is_authenticated() {
+                    Err(io::Error::other("it has closed the connection"))
+                } else {
+                    Err(io::Error::other("it belongs to another job or generation"))
                 }
             }
             State::Unused | State::Backoff { .. } | State::Connecting(_) => Ok(state),

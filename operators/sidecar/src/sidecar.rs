@@ -172,10 +172,12 @@ impl Sidecar {
         if self.status.report.as_ref() != report {
             self.status.report = report.cloned();
         }
-        self.status.phase = match self.stop.is_announced() {
-            _ if has_exited => PodPhase::Exited,
-            true => PodPhase::Stopping,
-            false => PodPhase::Running,
+        self.status.phase = if has_exited {
+            PodPhase::Exited
+        } else if self.stop.is_announced() {
+            PodPhase::Stopping
+        } else {
+            PodPhase::Running
         };
     }
 

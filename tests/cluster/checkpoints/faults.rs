@@ -102,8 +102,12 @@ fn after_each_fault_the_loss_goes_on_from_the_committed_step() {
     let baseline = ddp.baseline();
     let killed = [ddp.0.leader(&[0, 1, 2]), ddp.machine_of_worker()];
     ddp.signal_worker(Signal::KILL);
-    killed.iter().for_each(|machine| ddp.0.kill(*machine));
-    killed.iter().for_each(|machine| ddp.0.launch(*machine));
+    for machine in &killed {
+        ddp.0.kill(*machine);
+    }
+    for machine in &killed {
+        ddp.0.launch(*machine);
+    }
     ddp.assert_resumes_from(&baseline);
 
     let baseline = ddp.baseline();

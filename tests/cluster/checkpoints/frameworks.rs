@@ -132,7 +132,7 @@ fn check_callback(framework: &str, ranks: usize) {
         outcome(pending).ok();
         until("the generation has ended", || {
             let entry = &training.listing()["generations"][generation - 1];
-            entry["savedStep"].as_u64().filter(|_| !entry["end"].is_null())
+            if entry["end"].is_null() { None } else { entry["savedStep"].as_u64() }
         })
     };
 

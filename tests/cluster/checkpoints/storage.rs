@@ -228,7 +228,9 @@ fn damage_is_repaired_from_the_storage_and_passed_over_if_it_is_there_too() {
     let copiers: Vec<i32> =
         replica_processes(instance.data()).into_iter().filter(is_copier).collect();
     assert_eq!(copiers.len(), 3);
-    copiers.iter().for_each(|pid| send_signal(&pid.to_string(), Signal::KILL));
+    for pid in &copiers {
+        send_signal(&pid.to_string(), Signal::KILL);
+    }
     let second = training.save_until("uploaded");
     let damage = |location: &str, step: u64, name: &str| {
         let folder = training.listing()[location].as_str().expect("a folder").to_owned();

@@ -10,7 +10,10 @@
 //!  -----------> Preparing -----> Ready ---------> Starting -----------> Running
 //!                  |               |                  |                    |
 //!                  +---------------+------ order Stop +--------------------+
-//!                                          (stopping)        Exited seen --+--> Exited --order Clear--> gone
+//!                                          (stopping)        Exited seen --+--> Exited
+//!                                                                                | order Clear
+//!                                                                                v
+//!                                                                              gone
 //! ```
 
 use std::collections::BTreeMap;

@@ -134,7 +134,7 @@ fn copy(source: &Path, folder: &Folder) -> Result<(), Error> {
     let files = muster_buckets::files(source)?;
     folder.expect(files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()))?;
     for path in &files {
-        let inside = path.strip_prefix(source).ok().filter(|_| path != source).unwrap_or(name);
+        let inside = if path == source { name } else { path.strip_prefix(source).unwrap_or(name) };
         let file =
             fs::File::open(path).map_err(|source| Error::File { path: path.clone(), source });
         folder.copy(inside, file?)?;

@@ -86,7 +86,10 @@ pub(crate) fn inspect(root: &Path, wanted: Option<Format>) -> Result<Inspection,
 
     let is_folder =
         matches!(best.format, Format::Mlflow | Format::HuggingFace | Format::TensorFlow);
-    let path = best.file.parent().filter(|_| is_folder).unwrap_or(&best.file).to_owned();
+    let path = match best.file.parent() {
+        Some(folder) if is_folder => folder.to_owned(),
+        _ => best.file.clone(),
+    };
     Ok(Inspection { format: best.format, path, libraries: Libraries::of(best.format, &best.file)? })
 }
 

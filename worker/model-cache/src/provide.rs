@@ -139,7 +139,7 @@ impl<'a> Provider<'a> {
         let pod = &mut spec.role.pod;
         if let Some(request) = request {
             let unusable = |source| Error::Unusable { uri: uri.to_owned(), source };
-            let inside = request.inside.iter().filter(|_| !located.is_file);
+            let inside = if located.is_file { Path::new("") } else { request.inside.as_path() };
             let task = Task::Inspect {
                 path: located.path.iter().chain(inside).collect(),
                 format: request.format,

@@ -162,7 +162,7 @@ impl Request {
             text.split('.').all(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
         };
         let tag = tag.trim_end_matches("-gpu");
-        let requested = Some(tag).filter(|_| name.ends_with("/tensorflow")).filter(is_version);
+        let requested = (name.ends_with("/tensorflow") && is_version(&tag)).then_some(tag);
         let version = requested.or(model.libraries.version.as_deref().filter(is_version));
 
         let warning = (requested.is_none() && !["", "latest"].contains(&tag)).then(|| {

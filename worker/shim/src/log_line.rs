@@ -4,7 +4,7 @@
 //! ```text
 //! 2026-11-23T16:06:17.123456789Z stdout F a whole line
 //! 2026-11-23T16:06:17.123456789Z stderr P the beginning of an unfinished line
-//! 2026-11-23T16:06:17.223456789Z stdout F:c=sidecar:l=3 a line of another container's third process
+//! 2026-11-23T16:06:17.223456789Z stdout F:c=sidecar:l=3 a line of a sidecar's third process
 //! ```
 //!
 //! `P` means that no newline follows: the next text of the same source continues the line. The text

@@ -7,8 +7,11 @@
 //!      | failure, order Stop    | order Stop            | fails in one process, or is stopped
 //!      |                        |                       v
 //!      |                        |                    Stopping: the others got SIGTERM
-//!      |                        |                       | nothing is left, or the grace period is over
-//!      +------------------------+-----------------------+--> Killing: SIGKILL until nothing is left --> Exited
+//!      |                        |                       | nothing is left, or the grace period ends
+//!      +------------------------+-----------------------+--> Killing: SIGKILL to all that is left
+//!                                                              | nothing is left
+//!                                                              v
+//!                                                           Exited
 //! ```
 //!
 //! The replica's exit status is that of the main container: of its first process that fails, or

@@ -218,7 +218,9 @@ impl Draft {
         for (name, field) in part.entries().filter(|(name, _)| is_pod_field(name)) {
             match (name, field.value()) {
                 ("containers", Some(list)) => {
-                    items(list).iter().for_each(|c| self.add_container(c))
+                    for container in items(list) {
+                        self.add_container(container);
+                    }
                 }
                 // A replica always restarts.
                 ("restartPolicy", _) | (_, None) => {}

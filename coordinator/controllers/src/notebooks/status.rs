@@ -65,10 +65,12 @@ impl Status {
         is_stopped: bool,
         pod: &NotebookPod,
     ) -> Self {
-        let (phase, message) = match is_stopped {
-            true if replicas.stopping > 0 => (Phase::Stopping, "The notebook is stopping.".into()),
-            true => (Phase::Stopped, "The notebook is stopped.".into()),
-            false => describe(view, replicas, pod),
+        let (phase, message) = if !is_stopped {
+            describe(view, replicas, pod)
+        } else if replicas.stopping > 0 {
+            (Phase::Stopping, "The notebook is stopping.".into())
+        } else {
+            (Phase::Stopped, "The notebook is stopped.".into())
         };
 
         let now = rfc3339(view.now);

@@ -147,7 +147,9 @@ pub(super) fn merge(to: &mut Value, more: Value) {
         (_, Value::Null) => {}
         (Value::Array(items), Value::Array(more)) => items.extend(more),
         (to @ Value::Object(_), Value::Object(more)) => {
-            more.into_iter().for_each(|(name, value)| merge(&mut to[name], value));
+            for (name, value) in more {
+                merge(&mut to[name], value);
+            }
         }
         (to, more) => *to = more,
     }

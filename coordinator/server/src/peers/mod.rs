@@ -1,7 +1,7 @@
 //! Streams between members.
 //!
 //! ```text
-//!   Raft thread --Outbox--> a queue for each peer --> a task for each peer --one stream--> the peer's Raft thread
+//!   Raft thread --Outbox--> a queue and a task for each peer --one stream--> its Raft thread
 //!               \--> a snapshot: a stream of its own, from the file
 //! ```
 //!

@@ -1,7 +1,8 @@
 //! The bytes of a snapshot file, little endian.
 //!
 //! ```text
-//!   head    "MUSTRSNP"  version u32  crc32 u32  cluster [16]  index u64  term u64  meta length u32  meta
+//!   head    "MUSTRSNP"  version u32  crc32 u32  cluster [16]  index u64  term u64
+//!           meta length u32  meta
 //!   chunk   length u32 > 0  crc32 u32  data
 //!   end     length u32 = 0  crc32 u32  total u64  crc32 of all data u32
 //! ```

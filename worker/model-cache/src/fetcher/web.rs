@@ -45,7 +45,7 @@ impl Web {
     pub(super) fn for_host(host: &str, settings: &Settings) -> Result<Self, Error> {
         let named = settings.get("https-host");
         let applies = named.is_none() || [Some(host), host.split(':').next()].contains(&named);
-        let text = settings.get("headers").filter(|_| applies).unwrap_or_default();
+        let text = if applies { settings.get("headers").unwrap_or_default() } else { "" };
         let invalid = || Error::Credentials {
             entry: "headers",
             problem: "must be a JSON object of headers, or have `Name: value` on each line",
@@ -76,8 +76,11 @@ impl Web {
                 request = request.header(RANGE, format!("bytes={offset}-"));
             }
             let response = request.send().await.map_err(connection)?;
-            let next = header(&response, LOCATION).and_then(|next| url.join(&next).ok());
-            match next.filter(|_| response.status().is_redirection()) {
+            if !response.status().is_redirection() {
+                return successful(response).await;
+            }
+
+            match header(&response, LOCATION).and_then(|next| url.join(&next).ok()) {
                 Some(next) if url.scheme() == "https" && next.scheme() != "https" => {
                     return Err(Error::Malformed("it redirects from HTTPS to HTTP".into()));
                 }

@@ -1,18 +1,20 @@
 //! The layout of the data directory.
 //!
 //! ```text
-//! <data>/lock                                            held by the agent that uses the directory
-//! <data>/replicas/<job uid>-<rank>-a<attempt>g<generation>/   one replica in one generation
-//! <data>/claims/<namespace>/<claim>/                     PersistentVolumeClaims (default location)
-//! <data>/logs/<job uid>/<role>-<index>.g<generation>.log      its output; stays when the replica is removed
-//! <data>/folders/<job uid>/copy/<name>/                  the folder that was sent for a job; stays as long as its logs
-//! <data>/folders/<job uid>/trial/                        the checkpoints of a trial; stay as long as its logs
-//! <data>/parts/                                          cached parts of sent folders
-//! <data>/models/                                         the cache of models
-//! <data>/module/                                         the Python module, to whose files replicas have hard links
-//! <data>/warm/                                           the program and the sockets of fork servers
-//! <data>/accounts/<job uid>                              the account that a job runs as; stays as long as its logs
-//! <data>/homes/<uid>/                                    the home of an account that has no other
+//! lock                            held by the agent that uses the directory
+//! replicas/<job uid>-<rank>-a<attempt>g<generation>/
+//!                                 one replica in one generation
+//! claims/<namespace>/<claim>/     PersistentVolumeClaims (default location)
+//! logs/<job uid>/<role>-<index>.g<generation>.log
+//!                                 a replica's output; stays when the replica is removed
+//! folders/<job uid>/copy/<name>/  the folder that was sent for a job; stays as long as its logs
+//! folders/<job uid>/trial/        the checkpoints of a trial; stay as long as its logs
+//! parts/                          cached parts of sent folders
+//! models/                         the cache of models
+//! module/                         the Python module, to whose files replicas have hard links
+//! warm/                           the program and the sockets of fork servers
+//! accounts/<job uid>              the account that a job runs as; stays as long as its logs
+//! homes/<uid>/                    the home of an account that has no other
 //! ```
 
 use std::fs::{self, DirBuilder};
