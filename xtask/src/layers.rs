@@ -1,10 +1,10 @@
-//! Checks the crate layers: dependencies point only to lower layers, and the crates of L0 and L1
-//! are pure.
+//! Checks the crate layers: dependencies point only to lower layers, the crates of L0 and L1 are
+//! pure, and the top-level folders do not depend on each other in a circle.
 //!
 //! A crate names its layer at the start of its description (`L1: ...`). Dev-dependencies are
 //! not restricted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -106,7 +106,56 @@ pub(crate) fn check(root: &Path) -> Findings {
     let mut findings = check_metadata(&metadata);
     findings.extend(check_clippy(root, &metadata));
     findings.extend(check_documented(root, &metadata));
+    findings.extend(check_folders(&metadata));
     findings
+}
+
+/// Reports every dependency that is part of a circle of top-level folders.
+fn check_folders(metadata: &Value) -> Findings {
+    let root = metadata["workspace_root"].as_str().unwrap_or_default();
+    let mut edges: BTreeMap<(&str, &str), String> = BTreeMap::new();
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        let Some(from) = top_folder(root, &package["manifest_path"]) else { continue };
+        for dependency in package["dependencies"].as_array().into_iter().flatten() {
+            let Some(to) = top_folder(root, &dependency["path"]) else { continue };
+            if from != to && dependency["kind"] != "dev" {
+                let cause = format!("{} depends on {}", package["name"], dependency["name"]);
+                edges.insert((from, to), cause);
+            }
+        }
+    }
+
+    let mut findings = Vec::new();
+    for ((from, to), cause) in &edges {
+        if reachable_folders(to, &edges).contains(from) {
+            findings.push(format!(
+                "the folders {from} and {to} depend on each other in a circle: {cause}; move the \
+                 shared code to a folder below both"
+            ));
+        }
+    }
+    findings
+}
+
+fn top_folder<'a>(root: &str, path: &'a Value) -> Option<&'a str> {
+    Path::new(path.as_str()?).strip_prefix(root).ok()?.iter().next()?.to_str()
+}
+
+/// Returns the folders that `start` depends on, directly or not.
+fn reachable_folders<'a>(
+    start: &'a str,
+    edges: &BTreeMap<(&'a str, &'a str), String>,
+) -> BTreeSet<&'a str> {
+    let mut reached = BTreeSet::new();
+    let mut pending = vec![start];
+    while let Some(folder) = pending.pop() {
+        for &(from, to) in edges.keys() {
+            if from == folder && reached.insert(to) {
+                pending.push(to);
+            }
+        }
+    }
+    reached
 }
 
 /// Checks that the table of crates in `docs/architecture.md` lists every crate that has a layer.
@@ -224,6 +273,35 @@ mod tests {
 
     fn findings(packages: &[Value]) -> usize {
         check_metadata(&json!({"packages": packages})).len()
+    }
+
+    #[test]
+    fn a_circle_of_folders_is_refused_unless_a_dev_dependency_closes_it() {
+        let member = |folder: &str, dependency: &str, kind: Option<&str>| {
+            json!({
+                "name": folder,
+                "manifest_path": format!("/root/{folder}/Cargo.toml"),
+                "dependencies": [
+                    {"name": dependency, "path": format!("/root/{dependency}"), "kind": kind},
+                    {"name": "serde", "kind": null},
+                ],
+            })
+        };
+        let check_with = |kind| {
+            let packages = [
+                member("a/one", "b/one", None),
+                member("a/two", "a/three", None),
+                member("b/two", "c", None),
+                member("c", "a/three", kind),
+                member("d", "a/one", None),
+            ];
+            check_folders(&json!({"workspace_root": "/root", "packages": packages}))
+        };
+
+        let findings = check_with(None);
+        assert_eq!(findings.len(), 3, "{findings:?}");
+        assert!(findings[0].contains(r#""a/one" depends on "b/one""#), "{findings:?}");
+        assert_eq!(check_with(Some("dev")), Findings::new());
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod proto;
 mod scripts;
 mod sim;
 mod skips;
+mod style;
 mod suite;
 mod tree;
 mod verify;
@@ -19,7 +20,7 @@ use std::process::{Command, ExitCode};
 const USAGE: &str = "usage: cargo xtask <task>
   verify [--all | PART...] [-- FILTER...]   run the checks for a change: lint, formatting, generated-code, python, javascript, clippy, build, tests;
            --all runs long-tests in place of tests, then soak, seeded-bugs, seeds, documentation, doc-tests, benches, burn-in
-  lint     check layers, features, copies of clippy.toml, file sizes, names and leftover debug code
+  lint     check layers, features, copies of clippy.toml, file sizes, names, style and leftover debug code
   dist [--debug]   build a wheel, a .deb, an .rpm, two images and an archive in target/dist
   operator-image [--debug]   build only the image of the Kubernetes operator
   proto    generate the wire types from the .proto files

@@ -1,11 +1,11 @@
-//! Lints the source tree: overlong files, vague folder names, leftover debug code and
+//! Lints the source tree: overlong files, vague folder names, style, leftover debug code and
 //! undocumented dependencies.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::Findings;
+use crate::{Findings, style};
 
 const MAX_FILE_LINES: usize = 800;
 const GENERATED: &str = "proto/generated";
@@ -58,6 +58,7 @@ fn check_file(root: &Path, path: &Path) -> Findings {
         ));
     }
 
+    findings.extend(style::check(path, &text));
     if path.starts_with("xtask") {
         return findings;
     }
