@@ -13,6 +13,7 @@
 use std::process::ExitCode;
 
 use muster_client::Error as ClientError;
+use muster_kinds::UnreadableStatus;
 use muster_launch::error::Error as LaunchError;
 use muster_model::ErrorCode;
 
@@ -106,6 +107,12 @@ impl From<LaunchError> for Failure {
                 Self::refused(ErrorCode::ENVIRONMENT_FAILED, reason)
             }
         }
+    }
+}
+
+impl From<UnreadableStatus> for Failure {
+    fn from(error: UnreadableStatus) -> Self {
+        Self::refused(ErrorCode::UNEXPECTED_MESSAGE, error.to_string())
     }
 }
 

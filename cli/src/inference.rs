@@ -3,12 +3,11 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, JobPhases, api};
-use muster_kinds::Resource;
 use muster_kinds::notebooks::NOTEBOOKS;
 use muster_kinds::serving::{
     Condition, ConditionStatus, ConditionType, GRAPHS, SERVICE_LABEL, SERVICES, ServiceStatus,
 };
-use serde::Deserialize;
+use muster_kinds::{Resource, ResourceStatus};
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global};
@@ -54,8 +53,8 @@ pub(crate) async fn fetch(
 }
 
 /// Reads the status of a service, or the part of it that a graph has, too.
-fn status_of(object: &Value) -> ServiceStatus {
-    ServiceStatus::deserialize(&object["status"]).unwrap_or_default()
+fn status_of(object: &Value) -> Result<ServiceStatus, Failure> {
+    Ok(ServiceStatus::of(object)?)
 }
 
 /// Returns the pods of a service.
@@ -155,7 +154,7 @@ pub(crate) async fn describe(
     global: &Global,
     object: &Value,
 ) -> Result<(), Failure> {
-    let status = status_of(object);
+    let status = status_of(object)?;
     print_field("Created:", object["metadata"]["creationTimestamp"].as_str().unwrap_or("-"));
     print_field("URL:", status.url.as_deref().unwrap_or("-"));
     if let Some(runtime) =
@@ -224,7 +223,7 @@ pub(crate) async fn explain(
     format: Format,
 ) -> Result<ExitCode, Failure> {
     let object = fetch(client, global, target).await?;
-    let status = status_of(&object);
+    let status = status_of(&object)?;
     let replicas = explain_replicas(client, global, &object).await?;
     let is_ready = status.conditions.is_true(ConditionType::Ready);
 

@@ -7,6 +7,7 @@ pub(crate) mod experiment;
 mod filter;
 mod search;
 mod spec;
+mod status;
 pub(crate) mod suggestion;
 mod template;
 #[cfg(test)]
@@ -17,11 +18,15 @@ mod words;
 pub use collector::{collector_job, is_started_by_shell};
 pub use condition::{Match, find_match};
 pub use filter::filter;
-pub use search::{UNAVAILABLE, description, metric_value, settings, trial_folder};
+pub use search::{UNAVAILABLE, description, settings, trial_folder};
 pub use spec::{
     Algorithm, Assignment, Comparison, ConfigMapSource, ExperimentSpec, Objective, ObjectiveType,
     ResumePolicy, Setting, StoppingRule, Strategy, StrategyKind, TrialParameter, TrialSpec,
     TrialTemplate, additional_objectives,
+};
+pub use status::{
+    BestObservation, ConditionType, Conditions, Counts, ExperimentStatus, Memory, Observation,
+    Observed, Optimal, ParetoTrial, SuggestionStatus, TrialPhase, TrialStatus,
 };
 pub(crate) use template::{METADATA_REFERENCES, is_metadata_reference};
 pub use template::{TemplateError, TemplateText, TrialName};

@@ -23,6 +23,7 @@ mod resource;
 mod resources;
 mod schema;
 pub mod serving;
+mod status;
 #[cfg(test)]
 mod testing;
 
@@ -52,3 +53,4 @@ pub use queues::scheduling::{
 pub use registry::Resource;
 pub use resource::{Access, QuotaResource, Source};
 pub use resources::is_quota_key;
+pub use status::{Condition, ConditionStatus, ResourceStatus, UnreadableStatus};

@@ -3,6 +3,7 @@
 
 mod pod;
 mod request;
+mod status;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use serde_json::Value;
 
 pub use self::pod::{DEFAULT_IMAGE, GPU_IMAGE, HOME_DIR, NotebookPod, SERVER_COMMAND};
 pub use self::request::NotebookRequest;
+pub use self::status::{ConditionType, NotebookPhase, NotebookStatus};
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;

@@ -10,6 +10,7 @@ pub(crate) mod schema;
 pub(crate) mod step_result;
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use muster_apimachinery::parse_time;
 use muster_model::Timestamp;
@@ -17,6 +18,7 @@ use muster_pipelines::{Macros, Schedule, ScheduleError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::status::ResourceStatus;
 pub use package::{Package, PackageError};
 
 /// The qualified resource name of pipeline runs.
@@ -163,12 +165,7 @@ pub struct RecurringStatus {
     pub error: String,
 }
 
-impl RecurringStatus {
-    /// Parses the status that the controller has written.
-    pub fn read(text: Option<&str>) -> Self {
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
-    }
-}
+impl ResourceStatus for RecurringStatus {}
 
 // serde passes references.
 #[allow(clippy::trivially_copy_pass_by_ref)]
@@ -181,24 +178,68 @@ fn is_zero(value: &u32) -> bool {
     *value == 0
 }
 
-/// The states of a run, as used in `status.state` and as the object's phase.
-pub mod state {
+/// The state of a run, which is also the object's phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum RunState {
+    /// The run has not entered any state. Clients see it as pending.
+    #[default]
+    #[serde(rename = "")]
+    New,
     /// The controller has not started the run yet.
-    pub const PENDING: &str = "PENDING";
-    /// The run is in progress.
-    pub const RUNNING: &str = "RUNNING";
-    /// The run has succeeded.
-    pub const SUCCEEDED: &str = "SUCCEEDED";
-    /// The run has failed.
-    pub const FAILED: &str = "FAILED";
+    Pending,
+    Running,
+    Succeeded,
+    Failed,
     /// The run is being stopped.
-    pub const CANCELING: &str = "CANCELING";
+    Canceling,
     /// The run was stopped.
-    pub const CANCELED: &str = "CANCELED";
+    Canceled,
+}
 
-    /// Whether a state is terminal.
-    pub fn is_final(state: &str) -> bool {
-        [SUCCEEDED, FAILED, CANCELED].contains(&state)
+impl RunState {
+    const ALL: [Self; 7] = [
+        Self::New,
+        Self::Pending,
+        Self::Running,
+        Self::Succeeded,
+        Self::Failed,
+        Self::Canceling,
+        Self::Canceled,
+    ];
+
+    /// Returns the state with this name, or `None` if this version has no such state.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|state| state.as_str() == name)
+    }
+
+    /// Returns the stored name of the state.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::New => "",
+            Self::Pending => "PENDING",
+            Self::Running => "RUNNING",
+            Self::Succeeded => "SUCCEEDED",
+            Self::Failed => "FAILED",
+            Self::Canceling => "CANCELING",
+            Self::Canceled => "CANCELED",
+        }
+    }
+
+    /// Whether the run has ended.
+    pub fn is_final(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed | Self::Canceled)
+    }
+
+    /// Whether the run has ended without success.
+    pub fn can_retry(self) -> bool {
+        matches!(self, Self::Failed | Self::Canceled)
+    }
+}
+
+impl fmt::Display for RunState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
     }
 }
 
@@ -206,8 +247,7 @@ pub mod state {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RunStatus {
-    /// See [`state`].
-    pub state: String,
+    pub state: RunState,
     /// Why it has failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
@@ -246,19 +286,16 @@ pub struct RunStatus {
     pub impossible: BTreeMap<String, String>,
 }
 
-impl RunStatus {
-    /// Parses the status that the controller has written.
-    pub fn read(text: Option<&str>) -> Self {
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
-    }
+impl ResourceStatus for RunStatus {}
 
+impl RunStatus {
     /// Returns the state of a run whose spec requests `retries` retries. A retry that the
     /// controller has not seen yet counts as pending.
-    pub fn state_after(&self, retries: u32) -> &str {
-        match &*self.state {
-            "" => state::PENDING,
-            _ if self.retries != retries => state::PENDING,
-            state => state,
+    pub fn state_after(&self, retries: u32) -> RunState {
+        if self.state == RunState::New || self.retries != retries {
+            RunState::Pending
+        } else {
+            self.state
         }
     }
 
@@ -268,21 +305,21 @@ impl RunStatus {
         let time = |entry: &StateTransition| parse_time(&entry.since).unwrap_or(now);
         let ends = self.history.iter().skip(1).map(time).chain([now]);
         let spans =
-            self.history.iter().zip(ends).filter(|(entry, _)| entry.state == state::RUNNING);
+            self.history.iter().zip(ends).filter(|(entry, _)| entry.state == RunState::Running);
         spans.map(|(entry, end)| end.saturating_sub(time(entry))).sum()
     }
 
     /// Records a transition to `state` at time `now`.
-    pub fn enter(&mut self, state: &str, now: &str) {
+    pub fn enter(&mut self, state: RunState, now: &str) {
         if self.state == state {
             return;
         }
-        state.clone_into(&mut self.state);
-        self.history.push(StateTransition { state: state.into(), since: now.into() });
+        self.state = state;
+        self.history.push(StateTransition { state, since: now.into() });
         if self.start_time.is_empty() {
             now.clone_into(&mut self.start_time);
         }
-        let completed = if self::state::is_final(state) { now } else { "" };
+        let completed = if state.is_final() { now } else { "" };
         completed.clone_into(&mut self.completion_time);
     }
 }
@@ -290,8 +327,7 @@ impl RunStatus {
 /// An entry of a run's state history.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StateTransition {
-    /// See [`state`].
-    pub state: String,
+    pub state: RunState,
     /// When the run entered the state.
     pub since: String,
 }

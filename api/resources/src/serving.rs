@@ -32,13 +32,14 @@ pub(crate) use self::service::InferenceService;
 pub use self::settings::Unavailable;
 pub use self::spec::{Canary, ComponentSpec, Service};
 pub use self::status::{
-    Address, CanaryStatus, Component, ComponentStatus, Condition, ConditionStatus, ConditionType,
-    Conditions, FailureInfo, FailureReason, GraphStatus, ModelCopies, ModelState, ModelStates,
-    ModelStatus, RevisionStatus, ServiceStatus, TrafficTarget, TransitionStatus,
+    Address, CanaryStatus, Component, ComponentStatus, Condition, ConditionType, Conditions,
+    FailureInfo, FailureReason, GraphStatus, ModelCopies, ModelState, ModelStates, ModelStatus,
+    RevisionStatus, ServiceStatus, TrafficTarget, TransitionStatus,
 };
 pub use self::template::{
     GRPC_ENDPOINT, HTTP_ENDPOINT, Location, Model, Ports, ReplicaTemplate, Template,
 };
+pub use crate::status::ConditionStatus;
 
 /// The resource of InferenceServices, as object keys name it.
 pub const SERVICES: &str = "inferenceservices.serving.kserve.io";

@@ -3,6 +3,8 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
+use muster_kinds::ResourceStatus;
+use muster_kinds::experiments::ExperimentStatus;
 use serde_json::{Value, json};
 
 use super::experiment::{front, metrics, results};
@@ -65,13 +67,14 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
         }
         None if object["kind"] == "Experiment" => {
             print_conditions(&object);
-            if let Some(failure) = object["status"]["firstFailure"].as_str() {
+            let status = ExperimentStatus::of(&object)?;
+            if let Some(failure) = &status.first_failure {
                 line(format!("\nFirst trial without a result: {failure}"));
             }
             crate::commands::experiment::summary::show(
                 &results::Results::fetch(&client, &object).await?,
             );
-            front::show_front(&object);
+            front::show_front(&status.pareto_front);
         }
         None => {
             print_remaining_fields(&object)?;

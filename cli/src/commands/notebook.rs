@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_kinds::notebooks::{self, NOTEBOOKS, NotebookRequest};
+use muster_kinds::ResourceStatus;
+use muster_kinds::notebooks::{self, NOTEBOOKS, NotebookPhase, NotebookRequest, NotebookStatus};
 use muster_model::ErrorCode;
 use muster_model::annotations::IDLE_TIMEOUT;
 use serde_json::Value;
@@ -46,7 +47,7 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
         }
         NotebookCommand::Stop(args) => {
             notebooks.set_stopped(&args.name, true).await?;
-            notebooks.wait_for(&args.name, "Stopped").await?;
+            notebooks.wait_for(&args.name, NotebookPhase::Stopped).await?;
             let summary = format!("notebook/{} stopped", args.name);
             report(&notebooks.client, notebooks.request(&args.name), &summary, args.output.output)
                 .await?;
@@ -139,7 +140,7 @@ impl Notebooks<'_> {
     }
 
     async fn open_when_ready(&self, args: &OpenNotebook) -> Result<(), Failure> {
-        self.wait_for(&args.notebook.name, "Ready").await?;
+        self.wait_for(&args.notebook.name, NotebookPhase::Ready).await?;
         open::open(self.global, &self.client, args).await
     }
 
@@ -176,21 +177,26 @@ impl Notebooks<'_> {
     }
 
     /// Waits for a phase, and meanwhile shows what the notebook is waiting for.
-    async fn wait_for(&self, name: &str, phase: &str) -> Result<(), Failure> {
+    async fn wait_for(&self, name: &str, phase: NotebookPhase) -> Result<(), Failure> {
         let mut spinner: Option<Spinner> = None;
         let mut shown = String::new();
         loop {
             let notebook = self.get(name).await?;
-            let status = &notebook["status"];
-            let message = status["message"].as_str().unwrap_or("The notebook is starting.");
-            if status["phase"] == phase {
+            let status = NotebookStatus::of(&notebook)?;
+            let message = if status.message.is_empty() {
+                "The notebook is starting."
+            } else {
+                &status.message
+            };
+            // Without a status, the controller has not seen the notebook yet.
+            if !notebook["status"].is_null() && status.phase == phase {
                 return Ok(());
             }
-            if notebooks::is_stopped(&notebook) != (phase == "Stopped") {
+            if notebooks::is_stopped(&notebook) != (phase == NotebookPhase::Stopped) {
                 let message = format!("somebody else has stopped or started notebook {name}");
                 return Err(Failure::refused(ErrorCode::CONFLICT, message));
             }
-            if status["phase"] == "Failing" && phase == "Ready" {
+            if status.phase == NotebookPhase::Failing && phase == NotebookPhase::Ready {
                 let message = format!("notebook {name} keeps being restarted. {message}");
                 return Err(Failure::usage(message).with_exit(EXIT_JOB_FAILED));
             }

@@ -17,6 +17,7 @@ pub(crate) mod summary;
 use std::process::ExitCode;
 
 use muster_client::{Client, JobPhase};
+use muster_kinds::pipelines::RunState;
 use muster_model::ErrorCode;
 use serde_json::Value;
 
@@ -78,7 +79,7 @@ async fn update_spec(
 async fn retry(global: &Global, args: &PipelineRun) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
     let before = progress(&client, global, &args.run).await?;
-    if !["FAILED", "CANCELED"].contains(&&*before.state) {
+    if !RunState::named(&before.state).is_some_and(RunState::can_retry) {
         let message = format!(
             "{} is {}; only a failed or stopped run can be retried",
             args.run,

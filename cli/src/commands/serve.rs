@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use muster_client::{Client, api};
+use muster_kinds::ResourceStatus;
 use muster_kinds::serving::{
     ConditionStatus, ConditionType, SERVICE_LABEL, SERVICES, ServiceStatus,
 };
@@ -130,8 +131,7 @@ pub(super) async fn follow(
         ticks.tick().await;
         let object = client.get(request.clone()).await?;
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-        let status: ServiceStatus =
-            serde_json::from_value(object["status"].clone()).unwrap_or_default();
+        let status = ServiceStatus::of(&object)?;
         if !status.has_observed(object["metadata"]["generation"].as_u64().unwrap_or(0)) {
             continue;
         }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::experiments::metric_value;
+use muster_kinds::experiments::{ConditionType, TrialStatus};
+use muster_kinds::{ResourceStatus, UnreadableStatus};
 use serde_json::Value;
 
 /// The trials of an experiment, with their parameters and results.
@@ -26,7 +27,9 @@ pub struct Trial {
     /// The name of the trial.
     pub name: String,
     /// The type of the trial's last condition.
-    pub state: String,
+    pub state: ConditionType,
+    /// The whole status.
+    pub status: TrialStatus,
     /// Parameter values by name.
     pub values: BTreeMap<String, String>,
     /// The value of each metric that was reported, under its strategy.
@@ -47,50 +50,48 @@ pub struct Measured<'r> {
 
 impl ExperimentResults {
     /// Builds the results from the rendered experiment and its trials.
-    pub fn read(experiment: &Value, mut trials: Vec<Value>) -> Self {
+    ///
+    /// # Errors
+    /// The status of a trial does not parse.
+    pub fn read(experiment: &Value, mut objects: Vec<Value>) -> Result<Self, UnreadableStatus> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         // A trial's uid begins with its number.
-        trials.sort_by_key(|trial| text(&trial["metadata"]["uid"]));
+        objects.sort_by_key(|trial| text(&trial["metadata"]["uid"]));
         let objective = &experiment["spec"]["objective"];
         let metric = text(&objective["objectiveMetricName"]);
-        let trials: Vec<Trial> = trials
-            .iter()
-            .map(|trial| {
-                let assigned = trial["spec"]["parameterAssignments"].as_array();
-                let assigned = assigned.into_iter().flatten();
-                let observed = trial["status"]["observation"]["metrics"].as_array();
-                let metrics = observed.into_iter().flatten().filter_map(|entry| {
-                    Some((text(&entry["name"]), metric_value(objective, entry)?.to_owned()))
-                });
-                let metrics: BTreeMap<String, String> = metrics.collect();
-                let value = metrics.get(&metric).and_then(|value| value.trim().parse().ok());
 
-                let last = trial["status"]["conditions"]
-                    .as_array()
-                    .and_then(|conditions| conditions.last());
-                Trial {
-                    name: text(&trial["metadata"]["name"]),
-                    state: last.map_or_else(|| "Created".into(), |last| text(&last["type"])),
-                    values: assigned
-                        .map(|entry| (text(&entry["name"]), text(&entry["value"])))
-                        .collect(),
-                    metrics,
-                    result: value.filter(|value: &f64| value.is_finite()),
-                }
-            })
-            .collect();
+        let mut trials = Vec::new();
+        for trial in &objects {
+            let status = TrialStatus::of(trial)?;
+            let assigned = trial["spec"]["parameterAssignments"].as_array().into_iter().flatten();
+            let metrics = status.metrics().iter().filter_map(|observed| {
+                Some((observed.name.clone(), observed.value(objective)?.to_owned()))
+            });
+            let metrics: BTreeMap<String, String> = metrics.collect();
+            let value = metrics.get(&metric).and_then(|value| value.trim().parse().ok());
+            trials.push(Trial {
+                name: text(&trial["metadata"]["name"]),
+                state: status.conditions.state(),
+                status,
+                values: assigned
+                    .map(|entry| (text(&entry["name"]), text(&entry["value"])))
+                    .collect(),
+                metrics,
+                result: value.filter(|value: &f64| value.is_finite()),
+            });
+        }
 
         let names: BTreeSet<&String> =
             trials.iter().flat_map(|trial| trial.values.keys()).collect();
         let additional = objective["additionalMetricNames"].as_array().into_iter().flatten();
-        Self {
+        Ok(Self {
             experiment: text(&experiment["metadata"]["name"]),
             metrics: [metric.clone()].into_iter().chain(additional.map(text)).collect(),
             metric,
             maximizes: objective["type"] == "maximize",
             parameters: names.into_iter().cloned().collect(),
             trials,
-        }
+        })
     }
 
     /// Returns the trials that have a result.

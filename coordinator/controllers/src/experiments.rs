@@ -13,18 +13,19 @@ mod suggestion;
 mod trial;
 mod warm_start;
 
-use muster_kinds::experiments::{EXPERIMENTS, ExperimentSpec, ResumePolicy, description};
+use muster_kinds::UnreadableStatus;
+use muster_kinds::experiments::{
+    EXPERIMENTS, ExperimentSpec, ExperimentStatus, ResumePolicy, TRIALS, TrialPhase, description,
+};
 use muster_model::annotations::{ExperimentOptions, FOLDER, JobOptions};
 use muster_model::{Millis, ObjectKey};
-use muster_state::{Index, Object, Owned, State, Step};
+use muster_state::{Owned, State, Step};
 use muster_tuning::Search;
 use serde_json::Value;
 
 use crate::controller::{Controller, Outcome, View};
-use crate::stored_status::{self, UnreadableStatus};
-use crate::trials::{TRIALS, TrialStatus, phase};
 use error::StartError;
-use status::{ExperimentStatus, Tally};
+use status::Tally;
 
 /// The phase of an experiment that has ended.
 const COMPLETED: &str = "Completed";
@@ -38,11 +39,6 @@ const MAX_TRIALS_PER_STEP: usize = 500;
 pub struct Experiments;
 
 impl Experiments {
-    /// Returns the objective value of an experiment's best trial.
-    pub(crate) fn best(experiment: &Object) -> Option<f64> {
-        ExperimentStatus::read(experiment.status.as_deref()).best()
-    }
-
     /// Returns the folders in which unfinished experiments start their trials.
     pub fn folders(state: &State) -> impl Iterator<Item = String> {
         let experiments = state.objects_of(EXPERIMENTS);
@@ -72,10 +68,7 @@ impl Controller for Experiments {
         match (view.manifest(), view.spec()) {
             (Some(manifest), Some(spec)) if view.object.deleting.is_none() => {
                 let experiment = Experiment { view, object: &manifest.0, spec: &spec };
-                match experiment.read_status() {
-                    Ok(status) => experiment.reconcile(&status),
-                    Err(error) => view.report_unreadable(&error),
-                }
+                experiment.reconcile().unwrap_or_else(|error| view.report_unreadable(&error))
             }
             _ => Outcome::finished(),
         }
@@ -102,33 +95,18 @@ fn scaling(spec: &ExperimentSpec, tally: &Tally) -> Scaling {
 }
 
 impl Experiment<'_> {
-    /// Parses the experiment's status, and checks those of the trials whose results it has not
-    /// collected yet.
-    fn read_status(&self) -> Result<ExperimentStatus, UnreadableStatus> {
-        let status: ExperimentStatus = self.view.status()?;
-        let Some(owned) = self.view.owned else { return Ok(status) };
-
-        for phase in [phase::SUCCEEDED, phase::EARLY_STOPPED] {
-            for key in owned.objects_since(TRIALS, phase, status.seen()) {
-                if let Some(trial) = self.view.state.tables().objects.get(key) {
-                    stored_status::read::<TrialStatus>(key, trial)?;
-                }
-            }
-        }
-        Ok(status)
-    }
-
-    fn reconcile(&self, old: &ExperimentStatus) -> Outcome {
+    fn reconcile(&self) -> Result<Outcome, UnreadableStatus> {
         let now = self.view.now;
+        let old: ExperimentStatus = self.view.status()?;
         let tally = Tally::of(self.view.owned);
         let mut status = old.clone();
         status.mark_created(now);
 
         let mut outcome = Outcome::default();
-        let beaten = self.collect_results(&mut status, &tally);
+        let beaten = self.collect_results(&mut status, &tally)?;
         outcome.step.delete = self.jobs_of_beaten(&beaten);
         if status.first_failure.is_none() {
-            status.first_failure = self.first_failure();
+            status.first_failure = self.first_failure()?;
         }
         if status.is_completed() && self.can_resume(&status, &tally) {
             status.restart(now);
@@ -136,23 +114,23 @@ impl Experiment<'_> {
 
         let was_completed = status.is_completed();
         if !status.is_completed() {
-            self.complete_if_done(&mut status, &tally);
+            self.complete_if_done(&mut status, &tally)?;
             if status.is_completed() && ExperimentOptions::of(self.object).stop_at_goal {
                 outcome.step.delete.extend(self.active_jobs());
             }
         }
 
         if !status.is_completed() {
-            self.scale(&mut status, &tally, &mut outcome);
+            self.scale(&mut status, &tally, &mut outcome)?;
         }
         if !was_completed {
-            outcome.step.events.extend(status.final_event());
+            outcome.step.events.extend(status::final_event(&status));
         }
 
         outcome.finished = status.is_completed();
-        outcome.step.put.extend(self.suggestion(&status));
+        outcome.step.put.extend(self.suggestion(&status)?);
         let has_effects = outcome.step != Step::default();
-        match status.write_due_at(old) {
+        match status::write_due_at(&old, &status) {
             None if !has_effects => {}
             Some(due) if !has_effects && due > now => {
                 outcome.wake = Some(outcome.wake.map_or(due, |wake| wake.min(due)));
@@ -164,7 +142,7 @@ impl Experiment<'_> {
             }
         }
 
-        outcome
+        Ok(outcome)
     }
 
     /// Returns whether an experiment that ran out of trials has been given a larger budget.
@@ -174,7 +152,11 @@ impl Experiment<'_> {
     }
 
     /// Ends the experiment if it reached its goal, its failure limit or its budget.
-    fn complete_if_done(&self, status: &mut ExperimentStatus, tally: &Tally) {
+    fn complete_if_done(
+        &self,
+        status: &mut ExperimentStatus,
+        tally: &Tally,
+    ) -> Result<(), UnreadableStatus> {
         let now = self.view.now;
         let failed = tally.failed + tally.unavailable;
         let is_reached = status.best().is_some_and(|best| self.spec.objective.is_reached(best));
@@ -186,42 +168,56 @@ impl Experiment<'_> {
         {
             let mut message =
                 "Experiment has failed because max failed count has reached".to_owned();
-            if let Some(last) = self.last_failure() {
+            if let Some(last) = self.last_failure()? {
                 message += &format!(". The last: {last}");
             }
             status.fail(&message, now);
         } else if self.spec.max_trial_count.is_some_and(|max| tally.completed() >= max as usize) {
             let message = "Experiment has succeeded because max trial count has reached";
-            self.finish(status, "ExperimentMaxTrialsReached", message);
+            self.finish(status, "ExperimentMaxTrialsReached", message)?;
         }
+        Ok(())
     }
 
     /// Ends an experiment that has no more trials to run. It succeeds only if it has a result.
-    fn finish(&self, status: &mut ExperimentStatus, reason: &str, message: &str) {
+    fn finish(
+        &self,
+        status: &mut ExperimentStatus,
+        reason: &str,
+        message: &str,
+    ) -> Result<(), UnreadableStatus> {
         if status.best_trial().is_some() {
-            return status.succeed(reason, message, self.view.now);
+            status.succeed(reason, message, self.view.now);
+            return Ok(());
         }
         let metric = &self.spec.objective.objective_metric_name;
         let mut message =
             format!("Experiment has failed because no trial has a result for {metric}");
-        if let Some(last) = self.last_failure() {
+        if let Some(last) = self.last_failure()? {
             message += &format!(". The last: {last}");
         }
         status.fail(&message, self.view.now);
+        Ok(())
     }
 
     /// Starts or deletes trials to match the parallelism.
-    fn scale(&self, status: &mut ExperimentStatus, tally: &Tally, outcome: &mut Outcome) {
+    fn scale(
+        &self,
+        status: &mut ExperimentStatus,
+        tally: &Tally,
+        outcome: &mut Outcome,
+    ) -> Result<(), UnreadableStatus> {
         let now = self.view.now;
         let count = match scaling(self.spec, tally) {
             Scaling::Down(count) => {
                 outcome.step.delete.extend(self.newest_active_trials(count));
-                return status.mark_running(None, now);
+                status.mark_running(None, now);
+                return Ok(());
             }
             Scaling::Up(count) => count,
         };
 
-        let mut wait_reason = self.refusal_message();
+        let mut wait_reason = self.refusal_message()?;
         if count > 0 {
             match self.new_trials(status, count) {
                 Ok(started) => {
@@ -230,7 +226,7 @@ impl Experiment<'_> {
                     status.count_started(started.trials.len());
                     status.save_settings(started.settings);
                     if !started.trials.is_empty() {
-                        outcome.step.delete.extend(self.jobs_of_ancestors(status));
+                        outcome.step.delete.extend(self.jobs_of_ancestors(status)?);
                     }
                     outcome.step.put = started.trials;
                     if is_exhausted {
@@ -243,11 +239,13 @@ impl Experiment<'_> {
                     outcome.questions.push(question);
                     // Keep the current message until the answer arrives.
                     if status.is_running() {
-                        return;
+                        return Ok(());
                     }
                 }
+                Err(StartError::Unreadable(error)) => return Err(error),
                 Err(error) if error.is_permanent() => {
-                    return status.fail(&format!("Experiment has failed: {error}"), now);
+                    status.fail(&format!("Experiment has failed: {error}"), now);
+                    return Ok(());
                 }
                 Err(error) => {
                     wait_reason = Some(error.to_string());
@@ -257,38 +255,49 @@ impl Experiment<'_> {
         }
 
         status.mark_running(wait_reason.as_deref(), now);
+        Ok(())
     }
 
     /// Returns why a trial has no job yet, if its job was refused.
-    fn refusal_message(&self) -> Option<String> {
-        let trial = self.trials_in(phase::REFUSED).next()?;
-        self.message_of(trial, "Running")
+    fn refusal_message(&self) -> Result<Option<String>, UnreadableStatus> {
+        let Some(trial) = self.trials_in(TrialPhase::Refused).next() else { return Ok(None) };
+        self.message_of(trial, TrialPhase::Running)
     }
 
-    fn first_failure(&self) -> Option<String> {
-        let first = |phase| self.message_of(self.trials_in(phase).next()?, phase);
-        [phase::FAILED, phase::UNAVAILABLE].into_iter().find_map(first)
+    fn first_failure(&self) -> Result<Option<String>, UnreadableStatus> {
+        for phase in [TrialPhase::Failed, TrialPhase::MetricsUnavailable] {
+            if let Some(trial) = self.trials_in(phase).next() {
+                return self.message_of(trial, phase);
+            }
+        }
+        Ok(None)
     }
 
-    fn last_failure(&self) -> Option<String> {
-        let failed = [phase::FAILED, phase::UNAVAILABLE].map(|phase| {
+    fn last_failure(&self) -> Result<Option<String>, UnreadableStatus> {
+        let failed = [TrialPhase::Failed, TrialPhase::MetricsUnavailable].map(|phase| {
             let last = self.trials_in(phase).next_back()?;
             Some((self.view.state.tables().objects.version(last)?, last, phase))
         });
-        let (_, trial, phase) = failed.into_iter().flatten().max()?;
+        let Some((_, trial, phase)) = failed.into_iter().flatten().max() else { return Ok(None) };
         self.message_of(trial, phase)
     }
 
-    /// Returns the message of one of a trial's conditions, prefixed with the name of the trial.
-    fn message_of(&self, trial: &ObjectKey, condition: &str) -> Option<String> {
+    /// Returns the message of a trial's condition for a phase, prefixed with the name of the trial.
+    fn message_of(
+        &self,
+        trial: &ObjectKey,
+        phase: TrialPhase,
+    ) -> Result<Option<String>, UnreadableStatus> {
         let status = trial::status(self.view, trial)?;
-        let message = status.conditions.get(condition)?.message.clone();
-        Some(format!("{}: {message}", trial.name))
+        let condition = phase.condition().and_then(|kind| status.conditions.get(kind));
+        Ok(condition.map(|condition| format!("{}: {}", trial.name, condition.message)))
     }
 
-    fn trials_in(&self, phase: &str) -> impl DoubleEndedIterator<Item = &ObjectKey> {
+    fn trials_in(&self, phase: TrialPhase) -> impl DoubleEndedIterator<Item = &ObjectKey> {
         let owned = self.view.owned.into_iter();
-        owned.flat_map(move |owned| owned.objects_since(TRIALS, phase, Index(0)))
+        owned.flat_map(move |owned| {
+            owned.objects_since(TRIALS, phase.as_str(), muster_state::Index(0))
+        })
     }
 
     /// Returns the `count` newest active trials.

@@ -15,7 +15,6 @@
 
 mod admission;
 mod cache;
-mod conditions;
 mod controller;
 mod experiment_results;
 mod experiments;

@@ -5,6 +5,7 @@ mod outputs;
 
 use std::collections::BTreeMap;
 
+use muster_kinds::UnreadableStatus;
 use muster_model::{
     ModelLocation, ModelMount, ModelSource, Namespace, ObjectKey, StorageUri, StorageUriError,
 };
@@ -59,6 +60,8 @@ pub enum ModelError {
         if .found.is_empty() { "none so far".to_owned() } else { .found.join(", ") }
     )]
     NoArtifact { run: String, wanted: String, found: Vec<String> },
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableStatus),
 }
 
 /// The place of a model, and the only node that has it.

@@ -4,7 +4,9 @@
 mod idle;
 mod status;
 
-use muster_kinds::notebooks::{self, NOTEBOOKS, NotebookPod, REQUEST_HEADERS, REWRITE_URI};
+use muster_kinds::notebooks::{
+    self, NOTEBOOKS, NotebookPhase, NotebookPod, NotebookStatus, REQUEST_HEADERS, REWRITE_URI,
+};
 use muster_model::annotations::SHARED_CLAIMS;
 use muster_model::routes::notebook::GATEWAY_ROUTE;
 use muster_model::routes::{NotebookRoute, Routing};
@@ -14,7 +16,6 @@ use muster_state::{Node, PutObject, PutOwned, ServiceHealth};
 use serde_json::{Value, json};
 
 pub use self::idle::{Activity, IdleNotebook, idle_notebooks};
-use self::status::{Phase, Status};
 use crate::controller::{Controller, Outcome, View};
 use crate::replica_set::{self, Replacement, ReplicaSet};
 
@@ -36,7 +37,7 @@ impl Controller for Notebooks {
         let Some(manifest) = view.manifest() else { return Outcome::finished() };
         let manifest = &manifest.0;
         let is_stopped = notebooks::is_stopped(manifest) || view.object.deleting.is_some();
-        let before = match view.status::<Status>() {
+        let before = match view.status::<NotebookStatus>() {
             Ok(status) => status,
             Err(error) => return view.report_unreadable(&error),
         };
@@ -67,20 +68,20 @@ impl Controller for Notebooks {
         let replicas = replicas.unwrap_or_default();
         let job = replicas.jobs.first().copied();
 
-        let mut status = before.next(view, &replicas, is_stopped, &pod);
+        let mut status = status::next(&before, view, &replicas, is_stopped, &pod);
         // The home is where the server has first run.
         let current = match job {
-            Some(job) if status.phase == Phase::Ready => node_of(view, job),
+            Some(job) if status.phase == NotebookPhase::Ready => node_of(view, job),
             _ => None,
         };
         status.node = current.map(|node| node.name.to_string()).or(home_node);
-        outcome.step.events.extend(status.event_since(&before));
-        if status.phase == Phase::Waiting {
+        outcome.step.events.extend(status::event(&before, &status));
+        if status.phase == NotebookPhase::Waiting {
             outcome.wake = Some(view.now.plus(RETRY_INTERVAL));
         }
         let route = route(manifest, &status, job, is_stopped);
         if let Some(job) = job
-            && status.phase == Phase::Ready
+            && status.phase == NotebookPhase::Ready
         {
             let base_path = route.rewrite.clone().unwrap_or_else(|| {
                 muster_model::routes::notebook::path(&view.key.namespace, &view.key.name)
@@ -158,7 +159,12 @@ fn create_claim(view: &View<'_>, name: &str) -> Option<PutOwned> {
     Some(PutOwned { object, status: None })
 }
 
-fn route(manifest: &Value, status: &Status, job: Option<JobId>, is_stopped: bool) -> NotebookRoute {
+fn route(
+    manifest: &Value,
+    status: &NotebookStatus,
+    job: Option<JobId>,
+    is_stopped: bool,
+) -> NotebookRoute {
     let annotation = |key: &str| {
         manifest["metadata"]["annotations"][key].as_str().filter(|text| !text.is_empty())
     };

@@ -4,12 +4,12 @@
 //! leader changes.
 
 use muster_kinds::pipelines::{
-    RECURRING, RUNS, RecurringSpec, RecurringStatus, RunSpec, VersionReference, state,
+    RECURRING, RUNS, RecurringSpec, RecurringStatus, RunSpec, RunState, VersionReference,
 };
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::{ObjectKey, Timestamp, Uid};
 use muster_pipelines::{Attempt, Macros, Pipeline, Problems, Schedule, StepId};
-use muster_state::{Owned, PutObject, PutOwned, Step};
+use muster_state::{Object, Owned, PutObject, PutOwned, Step};
 use serde_json::json;
 
 use crate::controller::{Controller, Outcome, View};
@@ -134,13 +134,17 @@ fn format_time(at: i64) -> String {
     rfc3339(Timestamp(u64::try_from(at).unwrap_or_default() * 1000))
 }
 
+fn has_ended(run: &Object) -> bool {
+    RunState::named(&run.phase).is_some_and(RunState::is_final)
+}
+
 /// Returns the number of runs that have not ended.
 fn count_active_runs(view: &View<'_>) -> i64 {
     let owned = view.owned.into_iter().flat_map(muster_state::OwnedIndex::iter);
     let is_active = |dependent: &Owned| match dependent {
         Owned::Object(key) => {
             let run = view.state.tables().objects.get(key);
-            run.is_some_and(|run| key.resource == RUNS && !state::is_final(&run.phase))
+            run.is_some_and(|run| key.resource == RUNS && !has_ended(run))
         }
         Owned::Job(_) => false,
     };
@@ -153,7 +157,7 @@ fn excess_runs(view: &View<'_>, limit: usize) -> Vec<Owned> {
     let mut ended: Vec<(Timestamp, &ObjectKey)> = keys
         .filter_map(|key| {
             let run = view.state.tables().objects.get(key).filter(|run| run.deleting.is_none())?;
-            (key.resource == RUNS && state::is_final(&run.phase)).then_some((run.created, key))
+            (key.resource == RUNS && has_ended(run)).then_some((run.created, key))
         })
         .collect();
     ended.sort_unstable();

@@ -20,7 +20,7 @@ mod storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_kinds::pipelines::{RUNS, RunStatus, state};
+use muster_kinds::pipelines::{RUNS, RunState, RunStatus};
 use muster_kinds::{Admission, rfc3339, timestamp};
 use muster_model::{GangPhase, JobPhase, Millis, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{
@@ -128,7 +128,7 @@ impl Controller for Runs {
 
         let Some(parsed) = view.spec::<ParsedRun>() else { return Outcome::finished() };
         let ParsedRun { spec, pipeline, .. } = &*parsed;
-        let has_ended = state::is_final(&status.state) && status.retries == spec.retries;
+        let has_ended = status.state.is_final() && status.retries == spec.retries;
         if view.object.deleting.is_some() {
             return Outcome::finished();
         }
@@ -160,7 +160,7 @@ impl Controller for Runs {
         }
 
         // The deadline starts again when a run is retried.
-        let running = status.history.last().filter(|last| last.state == state::RUNNING);
+        let running = status.history.last().filter(|last| last.state == RunState::Running);
         let since = running.and_then(|last| timestamp(&last.since)).unwrap_or(view.now);
         let deadline = parsed.platform.deadline().map(|seconds| since.plus(Millis(seconds * 1000)));
         status.overdue |= deadline.is_some_and(|deadline| deadline <= view.now);
@@ -289,11 +289,11 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
 
         let (state, error) = match progress.state {
             TaskState::Succeeded | TaskState::Cached | TaskState::Skipped => {
-                (state::SUCCEEDED, None)
+                (RunState::Succeeded, None)
             }
-            TaskState::Failed => (state::FAILED, progress.error),
-            TaskState::Canceled => (state::CANCELED, progress.error),
-            TaskState::Pending | TaskState::Running => (state::RUNNING, None),
+            TaskState::Failed => (RunState::Failed, progress.error),
+            TaskState::Canceled => (RunState::Canceled, progress.error),
+            TaskState::Pending | TaskState::Running => (RunState::Running, None),
         };
         status.error = error.unwrap_or_default();
         status.enter(state, &now);
@@ -325,14 +325,14 @@ fn apply_plan(view: &View<'_>, mut status: RunStatus, Plan { progress, starts, .
 fn status_step(view: &View<'_>, status: &RunStatus) -> Step {
     let text = serde_json::to_string(status).ok();
     let text = text.filter(|text| view.object.status.as_ref() != Some(text));
-    Step { status: text, phase: status.state.clone(), ..Step::default() }
+    Step { status: text, phase: status.state.as_str().into(), ..Step::default() }
 }
 
 /// Ends the run and its active jobs, which keep their logs. Nothing else starts, not even exit
 /// tasks.
 fn terminate(view: &View<'_>, mut status: RunStatus) -> Outcome {
     status.error = "the run was terminated".into();
-    status.enter(state::CANCELED, &rfc3339(view.now));
+    status.enter(RunState::Canceled, &rfc3339(view.now));
     let owned = view.owned.into_iter().flat_map(muster_state::OwnedIndex::iter);
     let fail = owned.filter_map(|dependent| {
         let Owned::Job(job) = dependent else { return None };
@@ -372,7 +372,7 @@ fn describe_run(key: &ObjectKey, object: &Object, parsed: &ParsedRun, status: &R
         platform: Arc::clone(platform),
         keep_going: spec.keep_going,
         is_overdue: status.overdue,
-        has_succeeded: status.state_after(spec.retries) == state::SUCCEEDED,
+        has_succeeded: status.state_after(spec.retries) == RunState::Succeeded,
         moved_roots: status.moved_roots.clone(),
         // The parameters were validated at admission.
         parameters: pipeline.parameters(&parameters).unwrap_or_default(),

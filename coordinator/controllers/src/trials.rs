@@ -6,16 +6,17 @@ mod status;
 mod stopping;
 mod warm;
 
-use muster_kinds::experiments::{Match, TrialSpec, find_match};
+use muster_kinds::ResourceStatus;
+use muster_kinds::experiments::{
+    ExperimentStatus, Match, TrialPhase, TrialSpec, TrialStatus, find_match,
+};
 use muster_model::{EnvSource, EnvVar, JobId, JobPhase, Millis, Uid};
 use muster_state::{CreateJob, FailJob, Owned, Step};
 
 use crate::admission::{AdmissionError, admit_job};
 use crate::controller::{Controller, Outcome, View};
-use crate::experiments::Experiments;
 use crate::jobs::{creation, shown_job};
 pub(crate) use muster_kinds::experiments::TRIALS;
-pub(crate) use status::{Observed, TrialStatus};
 use stopping::Rules;
 
 /// The API version of experiments, trials and suggestions.
@@ -31,24 +32,6 @@ const MAX_RETAINED_FAILED_JOBS: usize = 20;
 /// The delay before asking an unavailable early stopping service again.
 const RULES_RETRY_INTERVAL: Millis = Millis(2_000);
 
-/// The phases of a trial. They are stored, and experiments count trials by them, so the values must
-/// not change.
-pub(crate) mod phase {
-    /// The trial has not been reconciled yet.
-    pub(crate) const NEW: &str = "";
-    /// The trial's job exists.
-    pub(crate) const RUNNING: &str = "Running";
-    /// The trial's job was refused for now, for example by a full quota.
-    pub(crate) const REFUSED: &str = "Refused";
-    pub(crate) const SUCCEEDED: &str = "Succeeded";
-    pub(crate) const FAILED: &str = "Failed";
-    pub(crate) const KILLED: &str = "Killed";
-    pub(crate) const EARLY_STOPPED: &str = "EarlyStopped";
-    pub(crate) const UNAVAILABLE: &str = "MetricsUnavailable";
-    pub(crate) const ALL: [&str; 8] =
-        [NEW, RUNNING, REFUSED, SUCCEEDED, FAILED, KILLED, EARLY_STOPPED, UNAVAILABLE];
-}
-
 /// The controller of trials.
 #[derive(Debug)]
 pub struct Trials;
@@ -59,27 +42,29 @@ impl Controller for Trials {
     }
 
     fn reconcile(&self, view: &View<'_>) -> Outcome {
-        let has_ended =
-            ![phase::NEW, phase::RUNNING, phase::REFUSED].contains(&&*view.object.phase);
-        if has_ended || view.object.deleting.is_some() {
+        let phase = TrialPhase::named(&view.object.phase);
+        if phase.is_none_or(TrialPhase::is_final) || view.object.deleting.is_some() {
             return Outcome::finished();
         }
+
         let Some(spec) = view.spec::<TrialSpec>() else { return Outcome::finished() };
         let status = match view.status::<TrialStatus>() {
             Ok(status) => status,
             Err(error) => return view.report_unreadable(&error),
         };
 
-        let step = match (job_of(view), &*view.object.phase) {
+        let step = match (job_of(view), phase) {
             (Some(job), _) => check_job(view, &spec, status, job),
-            (None, phase::RUNNING) => Some(status.killed(view.now)),
+            (None, Some(TrialPhase::Running)) => Some(status::killed(status, view.now)),
             (None, _) => match stopping::rules(view) {
-                Rules::Known(rules) => Some(start_job(view, &spec, status.with_rules(rules))),
+                Rules::Known(early_stopping_rules) => {
+                    Some(start_job(view, &spec, TrialStatus { early_stopping_rules, ..status }))
+                }
                 Rules::Unknown(question) => {
                     return Outcome { questions: vec![question], ..Outcome::default() };
                 }
                 Rules::Unavailable(cause) => {
-                    let step = status.refused(&cause, view.now);
+                    let step = status::refused(status, &cause, view.now);
                     return Outcome {
                         step,
                         wake: Some(view.now.plus(RULES_RETRY_INTERVAL)),
@@ -106,14 +91,17 @@ fn job_of(view: &View<'_>) -> Option<JobId> {
 /// Returns the step that creates the job, or that reports why it cannot be created.
 fn start_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus) -> Step {
     if let Some(reason) = view.refused
-        && view.object.phase != phase::REFUSED
+        && view.object.phase != TrialPhase::Refused.as_str()
     {
-        return status.refused(&reason.to_string(), view.now);
+        return status::refused(status, &reason.to_string(), view.now);
     }
     match build_job(view, spec) {
-        Ok(job) => Step { create: vec![job], ..status.running(view.now) },
-        Err(error) => status
-            .failed(&Match { reason: "InvalidJob".into(), message: error.to_string() }, view.now),
+        Ok(job) => Step { create: vec![job], ..status::running(status, view.now) },
+        Err(error) => status::failed(
+            status,
+            &Match { reason: "InvalidJob".into(), message: error.to_string() },
+            view.now,
+        ),
     }
 }
 
@@ -165,25 +153,29 @@ fn check_job(view: &View<'_>, spec: &TrialSpec, status: TrialStatus, job: JobId)
 
     // A job that ended without meeting either condition is judged by its phase.
     let step = match (failed, succeeded, phase) {
-        (Some(cause), _, _) => status.failed(&cause, view.now),
-        (None, Some(cause), _) => status.succeeded(spec, &cause, view),
-        (None, None, JobPhase::Succeeded) => status.succeeded(spec, &Match::default(), view),
-        (None, None, JobPhase::Failed) => status.failed(&Match::default(), view.now),
+        (Some(cause), _, _) => status::failed(status, &cause, view.now),
+        (None, Some(cause), _) => status::succeeded(status, spec, &cause, view),
+        (None, None, JobPhase::Succeeded) => {
+            status::succeeded(status, spec, &Match::default(), view)
+        }
+        (None, None, JobPhase::Failed) => status::failed(status, &Match::default(), view.now),
         _ if !has_metrics() => return None,
         _ => {
             let cause = match &status.early_stopping_rules {
                 Some(rules) => stopping::reason_by_rules(view, spec, rules),
                 None => stopping::reason_by_algorithm(view, spec),
             };
-            status.stopped(spec, &cause?, view)
+            status::stopped(status, spec, &cause?, view)
         }
     };
-    if !keeps_job(view, spec, &step.phase) {
+
+    let end = TrialPhase::named(&step.phase);
+    if !keeps_job(view, spec, end.is_some_and(TrialPhase::has_failed)) {
         return Some(Step { delete: vec![Owned::Job(job)], ..step });
     }
 
     // As in Katib, a retained job that has met a condition may run on.
-    if phase.is_final() || spec.retain_run && step.phase != phase::EARLY_STOPPED {
+    if phase.is_final() || spec.retain_run && end != Some(TrialPhase::EarlyStopped) {
         return Some(step);
     }
     let message = format!("The job was stopped, because its trial is {}.", step.phase);
@@ -198,10 +190,9 @@ fn needs_end(condition: &str) -> bool {
     matches!(kind, Some("Complete" | "Succeeded" | "Failed"))
 }
 
-/// Returns whether a trial that ends in this phase keeps its job, and with it the log and the
-/// checkpoints. The experiment deletes the job of a trial with a result later.
-fn keeps_job(view: &View<'_>, spec: &TrialSpec, end: &str) -> bool {
-    let has_failed = [phase::FAILED, phase::UNAVAILABLE].contains(&end);
+/// Returns whether a trial that ends keeps its job, and with it the log and the checkpoints. The
+/// experiment deletes the job of a trial with a result later.
+fn keeps_job(view: &View<'_>, spec: &TrialSpec, has_failed: bool) -> bool {
     if spec.retain_run || !has_failed && folder::path(view).is_some() {
         return true;
     }
@@ -211,13 +202,19 @@ fn keeps_job(view: &View<'_>, spec: &TrialSpec, end: &str) -> bool {
     }
     let Some(experiment) = stopping::experiment(view) else { return false };
     if has_failed {
-        let count = |phase| {
+        let count = |phase: TrialPhase| {
             let trials = view.state.owned_index(&experiment.uid);
-            trials.map_or(0, |trials| trials.count_objects(TRIALS, phase))
+            trials.map_or(0, |trials| trials.count_objects(TRIALS, phase.as_str()))
         };
-        return count(phase::FAILED) + count(phase::UNAVAILABLE) < MAX_RETAINED_FAILED_JOBS;
+        return count(TrialPhase::Failed) + count(TrialPhase::MetricsUnavailable)
+            < MAX_RETAINED_FAILED_JOBS;
     }
     let value = status::observe(&spec.objective, view).value(&spec.objective);
-    Experiments::best(experiment)
+    let Ok(status) = ExperimentStatus::read(&experiment.uid.0, experiment.status.as_deref()) else {
+        // This trial may be the best one.
+        return true;
+    };
+    status
+        .best()
         .is_none_or(|best| value.is_some_and(|value| spec.objective.is_better(value, best)))
 }

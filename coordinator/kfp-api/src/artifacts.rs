@@ -54,23 +54,24 @@ async fn build_index(
     let state = request.state().await?;
     let work = move || {
         let mut index = ArtifactIndex::default();
-        for run in runs.iter() {
-            index.add(&state, run);
+        for run in &runs {
+            index.add(&state, run)?;
         }
-        index
+        Ok(index)
     };
     tokio::task::spawn_blocking(work)
         .await
-        .map_err(|error| ApiStatus::new(StatusReason::InternalError, error.to_string()))
+        .map_err(|error| ApiStatus::new(StatusReason::InternalError, error.to_string()))?
 }
 
 impl ArtifactIndex {
-    fn add(&mut self, state: &State, run: &StoredObject<IgnoredSpec>) {
-        let Some(progress) = run_progress(state, &run.key) else { return };
+    fn add(&mut self, state: &State, run: &StoredObject<IgnoredSpec>) -> Result<()> {
+        let Some(progress) = run_progress(state, &run.key)? else { return Ok(()) };
         let lineage = Lineage::new(progress.progress.tasks.iter().map(TaskArtifacts::from));
         for link in lineage.links() {
             self.link(run, link);
         }
+        Ok(())
     }
 
     fn link(&mut self, run: &StoredObject<IgnoredSpec>, link: ArtifactLink<'_>) {

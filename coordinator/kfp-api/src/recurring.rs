@@ -1,6 +1,7 @@
 //! Recurring runs.
 
 use muster_apimachinery::ApiStatus;
+use muster_kinds::ResourceStatus;
 use muster_kinds::pipelines::{RecurringSpec, RecurringStatus};
 use serde_json::{Value, json};
 
@@ -17,10 +18,10 @@ const RECURRING_RUNS: ListSchema = ListSchema {
     fields: &["display_name", "created_at", "updated_at", "description", "status", "experiment_id"],
 };
 
-fn render(recurring: &StoredObject<RecurringSpec>) -> Value {
+fn render(recurring: &StoredObject<RecurringSpec>) -> Result {
     let spec = &recurring.spec;
     let display_name = &spec.run.display_name;
-    let status = RecurringStatus::read(recurring.status.as_deref());
+    let status = RecurringStatus::read(&recurring.key, recurring.status.as_deref())?;
     let mut row = json!({
         "recurring_run_id": recurring.uid,
         "display_name": if display_name.is_empty() { &recurring.key.name } else { display_name },
@@ -50,7 +51,7 @@ fn render(recurring: &StoredObject<RecurringSpec>) -> Value {
 
     let kind = if spec.cron.is_empty() { "periodic_schedule" } else { "cron_schedule" };
     row["trigger"] = json!({kind: schedule});
-    with_pipeline(row, spec.run.clone())
+    Ok(with_pipeline(row, spec.run.clone()))
 }
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
@@ -59,11 +60,12 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
     objects.retain(|recurring| {
         experiment.as_ref().is_none_or(|id| recurring.spec.run.experiment == *id)
     });
-    page(&RECURRING_RUNS, objects.iter().map(render).collect(), &request.query, |row| row)
+    let rows = objects.iter().map(render).collect::<Result<_>>()?;
+    page(&RECURRING_RUNS, rows, &request.query, |row| row)
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    Ok(render(&request.find(RECURRING, "get", id).await?))
+    render(&request.find(RECURRING, "get", id).await?)
 }
 
 pub(super) async fn create(request: &Request<'_>) -> Result {

@@ -2,7 +2,8 @@
 
 use muster_apimachinery::ApiStatus;
 use muster_controllers::run_progress;
-use muster_kinds::pipelines::{RunSpec, RunStatus, VersionReference, state};
+use muster_kinds::ResourceStatus;
+use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use serde_json::{Map, Value, json};
 
 use super::experiments::{self, set_if_not_empty, storage_state};
@@ -30,8 +31,8 @@ pub(super) const RUNS: ListSchema = ListSchema {
 };
 
 /// Renders a run in the format of the API, without its pipeline.
-fn row(run: &StoredObject<RunSummary>) -> Value {
-    let status = RunStatus::read(run.status.as_deref());
+fn row(run: &StoredObject<RunSummary>) -> Result {
+    let status = RunStatus::read(&run.key, run.status.as_deref())?;
     let RunSummary {
         display_name,
         description,
@@ -57,14 +58,14 @@ fn row(run: &StoredObject<RunSummary>) -> Value {
     set_if_not_empty(&mut row, "description", description);
 
     set_if_not_empty(&mut row, "recurring_run_id", recurring_run);
-    if status.state == state::FAILED {
+    if status.state == RunState::Failed {
         row["error"] = json!({"code": 2, "message": status.error});
     }
 
     let history = status.history.iter();
     let history = history.map(|entry| json!({"update_time": entry.since, "state": entry.state}));
     row["state_history"] = history.collect();
-    row
+    Ok(row)
 }
 
 /// Adds the pipeline and its parameters to a row.
@@ -87,7 +88,7 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
     let is_wanted = |run: &&StoredObject<RunSummary>| {
         experiment.as_ref().is_none_or(|experiment| run.spec.experiment == *experiment)
     };
-    let rows = runs.iter().filter(is_wanted).map(row).collect();
+    let rows = runs.iter().filter(is_wanted).map(row).collect::<Result<_>>()?;
     let snapshot = request.state().await?;
     page(&RUNS, rows, &request.query, |row| {
         let id = text(&row, "run_id");
@@ -101,8 +102,8 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
     let run = request.find::<RunSummary>(RUN, "get", id).await?;
     let snapshot = request.state().await?;
-    let mut row = row(&run);
-    if let Some(progress) = run_progress(&snapshot, &run.key) {
+    let mut row = row(&run)?;
+    if let Some(progress) = run_progress(&snapshot, &run.key)? {
         row["run_details"] =
             json!({"task_details": tasks::details(&snapshot, &run.key, id, &progress)});
         row = with_pipeline(row, progress.spec);
@@ -174,13 +175,13 @@ pub(super) async fn delete(request: &Request<'_>, id: &str) -> Result {
 /// Archives, restores, terminates or retries a run, depending on `verb`.
 pub(super) async fn change(request: &Request<'_>, id: &str, verb: &str) -> Result {
     let run = request.find::<RunSpec>(RUN, "patch", id).await?;
-    let status = RunStatus::read(run.status.as_deref());
+    let status = RunStatus::read(&run.key, run.status.as_deref())?;
     let mut change = Map::new();
     match verb {
         // Clients terminate every run that they started, even if it has already finished.
-        "terminate" if state::is_final(&status.state) => return Ok(json!({})),
+        "terminate" if status.state.is_final() => return Ok(json!({})),
         "terminate" => drop(change.insert("terminate".into(), true.into())),
-        "retry" if ![state::FAILED, state::CANCELED].contains(&&*status.state) => {
+        "retry" if !status.state.can_retry() => {
             let message = format!(
                 "only a failed or canceled run can be retried, but this run is {}",
                 status.state

@@ -15,10 +15,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use muster_disk::{Cache, Durability, Entry, write_atomic};
 use muster_driver::{Driver, DriverError};
-use muster_kinds::pipelines::{RUNS, RunStatus, state};
-use muster_kinds::timestamp;
-use muster_model::{ObjectKey, Timestamp, Uid};
-use muster_state::{Object, State};
+use muster_kinds::pipelines::{RUNS, RunStatus};
+use muster_kinds::{ResourceStatus, UnreadableStatus, timestamp};
+use muster_model::{Timestamp, Uid};
+use muster_state::State;
 use tracing::{info, warn};
 
 pub(crate) use claims::sweep_claims;
@@ -55,23 +55,6 @@ type LastUseByRun = BTreeMap<Uid, Option<Timestamp>>;
 /// The time of last use of each step's folder, or `None` if it is still in use. The key is the id
 /// of the step, which stays the same when the root is moved.
 type LastUseByStep = BTreeMap<String, Option<Timestamp>>;
-
-/// A run's status does not parse, so it is unknown which artifacts the run has reused.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the status of {key} cannot be read: {cause}; if a newer version of Muster wrote it, upgrade \
-     to that version, and otherwise delete the run"
-)]
-struct UnreadableRun {
-    key: ObjectKey,
-    cause: serde_json::Error,
-}
-
-/// Parses the status of a run. One that its controller has not seen yet has the default.
-fn run_status(key: &ObjectKey, run: &Object) -> Result<RunStatus, UnreadableRun> {
-    let Some(text) = &run.status else { return Ok(RunStatus::default()) };
-    serde_json::from_str(text).map_err(|cause| UnreadableRun { key: key.clone(), cause })
-}
 
 /// Returns the paths that the default root had before the data directory was moved, and records
 /// the present one.
@@ -188,7 +171,11 @@ fn folders(parent: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Deletes unreferenced outputs, then evicts the least recently used ones until the rest fit
 /// in `limit`.
-fn clean(state: &State, outputs: Vec<StepOutput>, limit: Option<u64>) -> Result<(), UnreadableRun> {
+fn clean(
+    state: &State,
+    outputs: Vec<StepOutput>,
+    limit: Option<u64>,
+) -> Result<(), UnreadableStatus> {
     let (runs, reused) = last_uses(state)?;
     let mut kept = Vec::new();
     for StepOutput { run, folder } in outputs {
@@ -243,13 +230,12 @@ impl Cache for StepFolders {
 
 /// Returns the time of last use of each run's outputs, and of each folder that a run has reused
 /// from another run.
-fn last_uses(state: &State) -> Result<(LastUseByRun, LastUseByStep), UnreadableRun> {
+fn last_uses(state: &State) -> Result<(LastUseByRun, LastUseByStep), UnreadableStatus> {
     let mut runs = BTreeMap::new();
     let mut reused = LastUseByStep::new();
     for (key, run) in state.objects_of(RUNS) {
-        let status = run_status(key, run)?;
-        let ended =
-            if state::is_final(&status.state) { timestamp(&status.completion_time) } else { None };
+        let status = RunStatus::read(key, run.status.as_deref())?;
+        let ended = if status.state.is_final() { timestamp(&status.completion_time) } else { None };
         runs.insert(run.uid.clone(), ended);
         for result in status.cached.values() {
             let used = reused.entry(result.step.clone()).or_insert(ended);

@@ -61,7 +61,7 @@ pub(super) async fn open(
     let snapshot = Arc::clone(&state);
     let key = run.key();
     let progress = tokio::task::spawn_blocking(move || run_progress(&snapshot, &key)).await;
-    let tasks = progress.ok().flatten().ok_or_else(|| run.missing())?.progress.tasks;
+    let tasks = progress.map_err(|_| run.missing())??.ok_or_else(|| run.missing())?.progress.tasks;
     let index = query.get("index").and_then(|text| text.parse::<usize>().ok()).unwrap_or(0);
     let task = tasks.iter().find(|task| Some(task.path.as_str()) == query.get("task"));
     let found = task.and_then(|task| {

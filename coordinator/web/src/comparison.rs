@@ -36,7 +36,7 @@ pub(super) fn compare(
     let mut others = Vec::new();
     for id in view.list("with").take(MAX_COMPARED_RUNS - 1) {
         let other = view.by_id("PipelineRun", "run", id)?;
-        let progress = run_progress(view.state, &other.key()).ok_or_else(|| other.missing())?;
+        let progress = run_progress(view.state, &other.key())?.ok_or_else(|| other.missing())?;
         others.push((other, progress));
     }
 

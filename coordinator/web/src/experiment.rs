@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
 use muster_controllers::{ExperimentResults, Trial};
-use muster_kinds::experiments::{TRIALS, metric_value};
+use muster_kinds::experiments::{ConditionType, ExperimentStatus, Observed, TRIALS, TrialStatus};
 use muster_kinds::timestamp;
 use muster_model::{Millis, ObjectKey, Timestamp};
 use muster_state::{Job, Object, Owned, OwnedIndex};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::subject::{Result, Subject, is_allowed};
 use super::training::{MAX_OVERLAID, metric_curves};
-use super::view::{View, parse_object, truncate_text};
+use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
 use super::{jobs, log};
 
 /// With more trials than this, the charts show an even sample plus each trial that set a new
@@ -42,36 +42,36 @@ enum SortKey<'t> {
     Text(&'t str),
 }
 
-fn last_condition(object: &Value) -> &Value {
-    object["status"]["conditions"]
-        .as_array()
-        .and_then(|conditions| conditions.last())
-        .unwrap_or(&Value::Null)
+impl Times {
+    fn of(status: &TrialStatus) -> Self {
+        Self {
+            started: status.start_time.as_deref().and_then(timestamp),
+            ended: status.completion_time.as_deref().and_then(timestamp),
+        }
+    }
 }
 
-fn times_of(object: &Value) -> Times {
-    let time = |field: &str| object["status"][field].as_str().and_then(timestamp);
-    Times { started: time("startTime"), ended: time("completionTime") }
-}
-
-fn observed(objective: &Value, observation: &Value) -> BTreeMap<String, String> {
-    let metrics = observation["metrics"].as_array().into_iter().flatten();
-    let values = metrics.filter_map(|metric| {
-        let value = metric_value(objective, metric).filter(|value| *value != "unavailable")?;
-        Some((metric["name"].as_str()?.to_owned(), truncate_text(value)))
-    });
+fn observed(objective: &Value, metrics: &[Observed]) -> BTreeMap<String, String> {
+    let values = metrics
+        .iter()
+        .filter_map(|metric| Some((metric.name.clone(), truncate_text(metric.value(objective)?))));
     values.collect()
 }
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    row_with_status(key, object, |status| render_row(view, key, object, &status))
+}
+
+fn render_row(
+    view: View<'_>,
+    key: &ObjectKey,
+    object: &Object,
+    status: &ExperimentStatus,
+) -> Option<Value> {
     let experiment = parse_object(object);
     let spec = &experiment["spec"];
-    let status = &experiment["status"];
     let objective = &spec["objective"];
-    let condition = last_condition(&experiment);
     let metric = objective["objectiveMetricName"].as_str().unwrap_or_default();
-    let times = times_of(&experiment);
-    let count = |field: &str| status[field].as_u64().unwrap_or(0);
     Some(json!({
         "kind": "Experiment",
         "namespace": key.namespace,
@@ -79,14 +79,14 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "uid": object.uid,
         "user": object.owner,
         "created": object.created,
-        "started": times.started,
-        "ended": times.ended,
-        "phase": condition["type"].as_str().unwrap_or("Created"),
-        "detail": status["waitingFor"].as_str().or(condition["message"].as_str()).map(truncate_text),
+        "started": status.start_time.as_deref().and_then(timestamp),
+        "ended": status.completion_time.as_deref().and_then(timestamp),
+        "phase": status.conditions.state(),
+        "detail": status.waiting_for.as_deref().or(status.conditions.message()).map(truncate_text),
         "algorithm": spec["algorithm"]["algorithmName"],
         "metric": metric,
-        "best": observed(objective, &status["currentOptimalTrial"]["observation"]).get(metric),
-        "finished": count("trials").saturating_sub(count("trialsPending") + count("trialsRunning")),
+        "best": observed(objective, &status.current_optimal_trial.observation.metrics).get(metric),
+        "finished": status.counts.ended(),
         "budget": spec["maxTrialCount"],
         "resumes": spec["resumePolicy"].as_str().is_some_and(|policy| policy != "Never"),
         "verbs": Subject::new("Experiment", &key.namespace, &key.name).ok()?.verbs(view.caller),
@@ -102,20 +102,15 @@ pub(super) fn list(view: View<'_>) -> Value {
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
+    status_of::<ExperimentStatus>(&subject.key(), object)?;
     let experiment = parse_object(object);
     let may_list = is_allowed(view.caller, "list", "Trial", Some(&subject.namespace));
     let owned = if may_list { view.state.owned_index(&object.uid) } else { None };
     let keys = owned.into_iter().flat_map(OwnedIndex::objects);
     let keys =
         keys.filter(|key| key.resource == TRIALS && key.namespace == subject.namespace.as_str());
-    let mut trials = Vec::new();
-    let mut times = BTreeMap::new();
-    for key in keys {
-        let Some(trial) = view.state.tables().objects.get(key).map(parse_object) else { continue };
-        times.insert(key.name.as_str(), times_of(&trial));
-        trials.push(trial);
-    }
-    let results = ExperimentResults::read(&experiment, trials);
+    let trials = keys.filter_map(|key| view.state.tables().objects.get(key)).map(parse_object);
+    let results = ExperimentResults::read(&experiment, trials.collect())?;
 
     let mut records = results.best_so_far();
     records.dedup_by_key(|(_, best)| *best);
@@ -128,19 +123,19 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
 
     let numbered = (1..).zip(&results.trials);
     let mut listed: Vec<ListedTrial<'_>> = numbered
-        .filter_map(|(number, trial)| {
-            Some(ListedTrial { number, trial, times: *times.get(trial.name.as_str())? })
-        })
+        .map(|(number, trial)| ListedTrial { number, trial, times: Times::of(&trial.status) })
         .collect();
+    let failed = listed.iter().filter(|one| one.trial.state == ConditionType::Failed).count();
     let trial_row = |listed: &ListedTrial<'_>| trial_row(view, subject, listed);
-    let last_failed = listed.iter().rfind(|one| one.trial.state == "Failed").and_then(trial_row);
+    let last_failed =
+        listed.iter().rfind(|one| one.trial.state == ConditionType::Failed).and_then(trial_row);
     let best = records.last().and_then(|(best, _)| listed.iter().find(|one| one.number == *best));
     let best = best.and_then(trial_row);
     sort(&mut listed, "result", results.maximizes);
     let curves = overlaid_curves(view, subject, &listed);
 
     let matches = view.filter();
-    listed.retain(|one| matches(&[&one.trial.name, &one.trial.state]));
+    listed.retain(|one| matches(&[&one.trial.name, one.trial.state.as_str()]));
     if let Some(column) = view.query.get("sort") {
         sort(&mut listed, column, view.query.flag("descending"));
     }
@@ -151,7 +146,7 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
         "metrics": results.metrics,
         "strategies": experiment["spec"]["objective"]["metricStrategies"],
         "started": results.trials.len(),
-        "failed": results.trials.iter().filter(|trial| trial.state == "Failed").count(),
+        "failed": failed,
         "lastFailed": last_failed,
         "best": best,
         "points": points.collect::<Vec<_>>(),
@@ -177,7 +172,7 @@ impl<'t> ListedTrial<'t> {
             ("parameter", name) => trial.values.get(name).map(|value| SortKey::parse(value)),
             ("metric", name) => trial.metrics.get(name).map(|value| SortKey::parse(value)),
             ("result", _) => trial.result.map(SortKey::Number),
-            ("state", _) => Some(SortKey::Text(&trial.state)),
+            ("state", _) => Some(SortKey::Text(trial.state.as_str())),
             ("duration", _) => Some(seconds(times.ended?.since(times.started?))),
             _ => Some(SortKey::Number(number as f64)),
         }
@@ -214,7 +209,8 @@ fn overlaid_curves(
         chosen.extend(view.list("with").take(MAX_OVERLAID).filter_map(find));
     } else {
         let (best, rest) = best_first.split_at(DEFAULT_OVERLAID.min(best_first.len()));
-        chosen.extend(best.iter().chain(rest.iter().filter(|one| one.trial.state == "Running")));
+        let running = rest.iter().filter(|one| one.trial.state == ConditionType::Running);
+        chosen.extend(best.iter().chain(running));
     }
     let curves = chosen.into_iter().take(MAX_OVERLAID).filter_map(|one| {
         let object = stored_trial(view, experiment, &one.trial.name)?;
@@ -237,7 +233,8 @@ fn job_of<'v>(view: View<'v>, trial: &Object) -> Option<&'v Job> {
 fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> Option<Value> {
     let ListedTrial { number, trial, times } = *listed;
     let object = stored_trial(view, experiment, &trial.name)?;
-    let has_failed = trial.state == "Failed";
+    let has_failed = trial.state == ConditionType::Failed;
+    let detail = if has_failed { trial.status.conditions.message() } else { None };
     let job = if has_failed { job_of(view, object) } else { None };
     Some(json!({
         "kind": "Trial",
@@ -245,7 +242,7 @@ fn trial_row(view: View<'_>, experiment: &Subject, listed: &ListedTrial<'_>) -> 
         "name": trial.name,
         "number": number,
         "phase": trial.state,
-        "detail": has_failed.then(|| last_condition(&parse_object(object))["message"].as_str().map(truncate_text)),
+        "detail": detail.map(truncate_text),
         "values": trial.values,
         "result": trial.result,
         "metrics": trial.metrics,
@@ -259,8 +256,8 @@ pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
     let trial = parse_object(object);
     let spec = &trial["spec"];
-    let condition = last_condition(&trial);
-    let times = times_of(&trial);
+    let status: TrialStatus = status_of(&subject.key(), object)?;
+    let times = Times::of(&status);
     let metrics = view.state.tables().metrics.get(&object.uid);
     let job = job_of(view, object);
     Ok(json!({
@@ -268,12 +265,12 @@ pub(super) fn trial_page(view: View<'_>, subject: &Subject) -> Result {
             "kind": "Trial",
             "namespace": subject.namespace,
             "name": subject.name,
-            "phase": condition["type"].as_str().unwrap_or("Created"),
-            "detail": condition["message"].as_str().map(truncate_text),
+            "phase": status.conditions.state(),
+            "detail": status.conditions.message().map(truncate_text),
             "metric": spec["objective"]["objectiveMetricName"],
             "strategies": spec["objective"]["metricStrategies"],
             "assignments": spec["parameterAssignments"],
-            "metrics": observed(&spec["objective"], &trial["status"]["observation"]),
+            "metrics": observed(&spec["objective"], status.metrics()),
             "started": times.started,
             "ended": times.ended,
             "verbs": subject.verbs(view.caller),
@@ -298,9 +295,10 @@ mod tests {
             let metrics = json!([{"name": "loss", "latest": loss}]);
             json!({"metadata": {"uid": number}, "status": {"observation": {"metrics": metrics}}})
         };
-        let trials = vec![trial("1", json!("2")), trial("2", Value::Null), trial("3", json!("10"))];
+        let trials =
+            vec![trial("1", json!("2")), trial("2", json!("unavailable")), trial("3", json!("10"))];
         let experiment = json!({"spec": {"objective": {"objectiveMetricName": "loss"}}});
-        let results = ExperimentResults::read(&experiment, trials);
+        let results = ExperimentResults::read(&experiment, trials).unwrap();
         let times = Times::default();
         let numbered = (1..).zip(&results.trials);
         let mut listed: Vec<_> =

@@ -5,14 +5,16 @@ use muster_apiserver::response::{HttpResponse, driver_status};
 use muster_apiserver::{Caller, Reader, RestContext, audit};
 use muster_driver::Clock;
 use muster_gateway::NotebookLinks;
-use muster_kinds::notebooks::{NotebookRequest, STOPPED_ANNOTATION, is_stopped};
+use muster_kinds::notebooks::{
+    NotebookPhase, NotebookRequest, NotebookStatus, STOPPED_ANNOTATION, is_stopped,
+};
 use muster_kinds::{rfc3339, timestamp};
 use muster_model::ObjectKey;
 use muster_state::{Job, Object};
 use serde_json::{Value, json};
 
 use super::subject::{Result, Subject};
-use super::view::{View, parse_object, truncate_text};
+use super::view::{View, parse_object, row_with_status, status_of, truncate_text};
 use super::{jobs, log, submit};
 
 /// The response header with the loopback port at which the browser reaches notebooks. Must match
@@ -25,8 +27,17 @@ fn pod<'v>(view: View<'v>, notebook: &Object) -> Option<&'v Job> {
 }
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    row_with_status(key, object, |status| render_row(view, key, object, &status))
+}
+
+fn render_row(
+    view: View<'_>,
+    key: &ObjectKey,
+    object: &Object,
+    status: &NotebookStatus,
+) -> Option<Value> {
     let notebook = parse_object(object);
-    let status = &notebook["status"];
+    let phase = if object.status.is_some() { status.phase } else { NotebookPhase::Starting };
     let container = &notebook["spec"]["template"]["spec"]["containers"][0];
     Some(json!({
         "kind": "Notebook",
@@ -35,18 +46,15 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "uid": object.uid,
         "user": object.owner,
         "created": object.created,
-        "phase": status["phase"].as_str().unwrap_or("Starting"),
-        "detail": status["message"]
-
-            .as_str()
-            .and_then(|text| text.lines().next())
+        "phase": phase,
+        "detail": status.message.lines().next()
             .map(truncate_text),
         "isStopped": is_stopped(&notebook),
-        "node": status["node"],
+        "node": status.node,
         "image": container["image"],
         "requestedGpus": container["resources"]["limits"]["nvidia.com/gpu"],
-        "active": status["lastActivity"].as_str().and_then(timestamp),
-        "checked": status["lastActivityCheck"].as_str().and_then(timestamp),
+        "active": status.last_activity.as_deref().and_then(timestamp),
+        "checked": status.last_activity_check.as_deref().and_then(timestamp),
         "job": pod(view, object).and_then(|job| jobs::row(view, job.id)),
         "verbs": Subject::of_object(key)?.verbs(view.caller),
     }))
@@ -61,6 +69,7 @@ pub(super) fn list(view: View<'_>) -> Value {
 
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
+    status_of::<NotebookStatus>(&subject.key(), object)?;
     Ok(json!({
         "notebook": row(view, &subject.key(), object),
         "log": pod(view, object).and_then(|job| log::most_relevant(view, job)),

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use super::run::{self, BriefSpec};
 use super::subject::{Result, Subject, is_allowed, not_found};
 use super::submit;
-use super::view::{PAGE_ROWS, View, truncate_text};
+use super::view::{PAGE_ROWS, View, row_with_status, status_of, truncate_text};
 
 /// How many of the newest runs are searched for those of a pipeline.
 const MAX_SEARCHED_RUNS: usize = 1000;
@@ -225,10 +225,18 @@ fn next_time(
 }
 
 fn schedule_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    row_with_status(key, object, |status| render_schedule_row(view, key, object, &status))
+}
+
+fn render_schedule_row(
+    view: View<'_>,
+    key: &ObjectKey,
+    object: &Object,
+    status: &RecurringStatus,
+) -> Option<Value> {
     let subject = Subject::of_object(key)?;
     let spec = object.spec::<RecurringSpec>()?;
-    let status = RecurringStatus::read(object.status.as_deref());
-    let next = next_time(&spec, &status, object.created);
+    let next = next_time(&spec, status, object.created);
     let phase = match next {
         _ if spec.disabled => "Suspended",
         Some(_) => "Active",
@@ -259,6 +267,7 @@ fn schedule_row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Valu
 
 pub(super) fn schedule_page(view: View<'_>, subject: &Subject) -> Result {
     let object = subject.object(view.state)?;
+    status_of::<RecurringStatus>(&subject.key(), object)?;
     let mut spec = object.spec::<RecurringSpec>().ok_or_else(|| subject.missing())?.run;
     let uploaded = run::uploaded_pipeline(view, &spec);
     if spec.pipeline_spec.is_null()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_apiserver::Reader;
 use muster_controllers::{RunProgress, run_progress};
-use muster_kinds::pipelines::{RunSpec, RunStatus, VersionReference, state};
+use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
 use muster_kinds::timestamp;
 use muster_model::{ObjectKey, Uid};
 use muster_pipelines::{Artifact, Pipeline, TaskProgress, TaskState};
@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::comparison::{self, PLOTTED_METADATA};
 use super::subject::{Result, Subject};
-use super::view::{PAGE_ROWS, View, truncate_text};
+use super::view::{PAGE_ROWS, View, row_with_status, truncate_text};
 use super::{artifact, jobs, log};
 
 /// Groups are no longer expanded once the graph has this many steps.
@@ -62,8 +62,16 @@ impl BriefSpec {
 }
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
+    row_with_status(key, object, |status| render_row(view, key, object, &status))
+}
+
+fn render_row(
+    view: View<'_>,
+    key: &ObjectKey,
+    object: &Object,
+    status: &RunStatus,
+) -> Option<Value> {
     let spec = BriefSpec::of(object);
-    let status = RunStatus::read(object.status.as_deref());
     let phase = status.state_after(spec.retries);
     Some(json!({
         "kind": "PipelineRun",
@@ -75,7 +83,7 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "pipeline": truncate_text(spec.compiled_name()),
         "created": object.created,
         "started": timestamp(&status.start_time),
-        "ended": if state::is_final(phase) { timestamp(&status.completion_time) } else { None },
+        "ended": if phase.is_final() { timestamp(&status.completion_time) } else { None },
         "phase": phase,
         "detail": summarize_error(&status.error),
         "warnings": status.warnings,
@@ -104,7 +112,7 @@ pub(super) fn list(view: View<'_>) -> Value {
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let key = subject.key();
     let object = subject.object(view.state)?;
-    let run = run_progress(view.state, &key).ok_or_else(|| subject.missing())?;
+    let run = run_progress(view.state, &key)?.ok_or_else(|| subject.missing())?;
     let pipeline = Pipeline::read(&run.spec.pipeline_spec).map_err(|_| subject.missing())?;
     let graph = graph(&pipeline);
     let mut by_step: BTreeMap<String, Vec<&TaskProgress>> = BTreeMap::new();
@@ -137,8 +145,9 @@ pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let steps = || run.progress.tasks.iter().filter(|task| task.step.is_some());
     // Without a failure, the page opens the last of the steps that have the most to show.
     let reports = |task: &&TaskProgress| outputs(task).filter(Output::is_report).count();
+    let has_succeeded = run.status.state == RunState::Succeeded;
     let last_producer = steps()
-        .filter(|task| object.phase == state::SUCCEEDED && !task.outputs.artifacts.is_empty())
+        .filter(|task| has_succeeded && !task.outputs.artifacts.is_empty())
         .max_by_key(reports);
     let selected = view
         .query

@@ -9,11 +9,7 @@ use serde_json::{Value, json};
 
 use super::jobs;
 use super::subject::{Result, Subject};
-use super::view::{View, truncate_text};
-
-fn status_of(object: &Object) -> ServiceStatus {
-    object.status.as_deref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
-}
+use super::view::{View, row_with_status, status_of, truncate_text};
 
 fn phase(status: &ServiceStatus) -> &'static str {
     let state_of = |kind| status.conditions.get(kind).map(|condition| condition.status);
@@ -42,7 +38,15 @@ fn faces_clients(key: &ObjectKey, status: &ServiceStatus) -> impl Fn(&BackendNam
 }
 
 pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Value> {
-    let status = status_of(object);
+    row_with_status(key, object, |status| render_row(view, key, object, &status))
+}
+
+fn render_row(
+    view: View<'_>,
+    key: &ObjectKey,
+    object: &Object,
+    status: &ServiceStatus,
+) -> Option<Value> {
     let revisions = || status.components.values().flat_map(|component| &component.revisions);
     let conditions = [ConditionType::LatestDeploymentReady, ConditionType::Ready];
     let conditions = conditions.into_iter().filter_map(|kind| status.conditions.get(kind));
@@ -54,10 +58,10 @@ pub(super) fn row(view: View<'_>, key: &ObjectKey, object: &Object) -> Option<Va
         "uid": object.uid,
         "user": object.owner,
         "created": object.created,
-        "phase": phase(&status),
+        "phase": phase(status),
         "detail": messages.next().map(truncate_text),
         "url": status.url,
-        "traffic": view.traffic.total(key, faces_clients(key, &status)),
+        "traffic": view.traffic.total(key, faces_clients(key, status)),
         "runtime": status.serving_runtime_name
             .as_ref()
             .or(status.cluster_serving_runtime_name.as_ref()),
@@ -77,7 +81,7 @@ pub(super) fn list(view: View<'_>) -> Value {
 pub(super) fn page(view: View<'_>, subject: &Subject) -> Result {
     let key = subject.key();
     let object = subject.object(view.state)?;
-    let status = status_of(object);
+    let status: ServiceStatus = status_of(&key, object)?;
     let mut revisions = Vec::new();
 
     let traffic = view.traffic.figures(&key);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use muster_apimachinery::Query;
 use muster_apiserver::{Caller, LeaderView};
 use muster_gateway::Traffic;
+use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{EventId, Namespace, ObjectKey, Resources, RoleSpec, Severity, Uid};
 use muster_state::{Object, Owned, State};
 use serde::Serialize;
@@ -130,12 +131,36 @@ impl<'v> View<'v> {
 pub(super) fn parse_object(object: &Object) -> Value {
     let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
     value["metadata"]["uid"] = json!(object.uid);
-    value["status"] = object
-        .status
-        .as_deref()
-        .and_then(|text| serde_json::from_str(text).ok())
-        .unwrap_or_default();
+    if let Some(text) = &object.status {
+        // Text that is not JSON is passed on, so that it is not mistaken for a missing status.
+        value["status"] = serde_json::from_str(text).unwrap_or_else(|_| text.as_str().into());
+    }
     value
+}
+
+pub(super) fn status_of<S: ResourceStatus>(
+    key: &ObjectKey,
+    object: &Object,
+) -> Result<S, UnreadableStatus> {
+    S::read(key, object.status.as_deref())
+}
+
+/// Renders the row of an object from its status. If that is unreadable, the row shows the error in
+/// place of a phase, so that the rest of a list stays usable.
+pub(super) fn row_with_status<S: ResourceStatus>(
+    key: &ObjectKey,
+    object: &Object,
+    row: impl FnOnce(S) -> Option<Value>,
+) -> Option<Value> {
+    let error = match status_of(key, object) {
+        Ok(status) => return row(status),
+        Err(error) => error,
+    };
+
+    let mut row = row(S::default())?;
+    row["phase"] = "Unreadable".into();
+    row["detail"] = truncate_text(&error.to_string()).into();
+    Some(row)
 }
 
 /// Counts the GPUs of any vendor, including MIG slices.

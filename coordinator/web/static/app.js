@@ -55,11 +55,9 @@ function content() {
   if (state === 'refused') return heading('You are not logged in', sentence(message));
   if (!view) return null;
   if (!view.problem) return PAGES[current.query.page](view);
+  const titles = { 403: 'You may not see this', 500: 'This cannot be shown' };
   return [
-    heading(
-      view.problem.code === 403 ? 'You may not see this' : 'This is not here',
-      view.problem.message,
-    ),
+    heading(titles[view.problem.code] ?? 'This is not here', view.problem.message),
     html`<p><a href="#/">Back to the cluster</a></p>`,
   ];
 }

@@ -19,7 +19,7 @@ pub(crate) use fields::{ALGORITHM, OBJECTIVE};
 
 use crate::action::Action;
 use crate::admit::AdmitContext;
-use crate::experiments::TRIALS;
+use crate::experiments::{TRIALS, TrialPhase};
 use crate::object::ObjectView;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
@@ -139,13 +139,13 @@ impl Definition for Experiment {
             if trial.resource != TRIALS {
                 continue;
             }
-            let list = match trial.phase {
-                "Running" => "runningTrialList",
-                "Succeeded" => "succeededTrialList",
-                "Failed" => "failedTrialList",
-                "Killed" => "killedTrialList",
-                "EarlyStopped" => "earlyStoppedTrialList",
-                "MetricsUnavailable" => "metricsUnavailableTrialList",
+            let list = match TrialPhase::named(trial.phase) {
+                Some(TrialPhase::Running) => "runningTrialList",
+                Some(TrialPhase::Succeeded) => "succeededTrialList",
+                Some(TrialPhase::Failed) => "failedTrialList",
+                Some(TrialPhase::Killed) => "killedTrialList",
+                Some(TrialPhase::EarlyStopped) => "earlyStoppedTrialList",
+                Some(TrialPhase::MetricsUnavailable) => "metricsUnavailableTrialList",
                 _ => "pendingTrialList",
             };
             match &mut lists[list] {

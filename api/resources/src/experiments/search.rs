@@ -14,18 +14,6 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Returns the value of an observed metric that the objective's strategy selects, or the latest one
-/// if they are not numbers. A metric that did not end with a value has none.
-pub fn metric_value<'o>(objective: &Value, observed: &'o Value) -> Option<&'o str> {
-    let strategy = items(&objective["metricStrategies"])
-        .iter()
-        .find(|strategy| strategy["name"] == observed["name"]);
-    let strategy = strategy.and_then(|strategy| strategy["value"].as_str());
-    let value = |field: &str| observed[field].as_str().filter(|text| *text != UNAVAILABLE);
-    let latest = value("latest")?;
-    Some(strategy.and_then(value).unwrap_or(latest))
-}
-
 /// Returns the path at which trials have a folder for checkpoints, given `spec.algorithm`.
 pub fn trial_folder(algorithm: &Value) -> Option<&str> {
     let mut settings = items(&algorithm["algorithmSettings"]).iter();

@@ -3,13 +3,14 @@
 use muster_apimachinery::{Column, ResourceInfo};
 use serde_json::Value;
 
+use crate::experiments::TrialStatus;
 use crate::experiments::experiment::{INFO, OBJECTIVE, STATUS, TYPE, remove_katib_finalizers};
-use crate::experiments::metric_value;
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, List, Map, Object as Obj, Text};
 use crate::schema::{Object, ignored_with_advice, used};
+use crate::status::{ResourceStatus, UNREADABLE_CELL};
 
 static SPEC: Object = Object {
     name: "TrialSpec",
@@ -45,8 +46,7 @@ impl Definition for Trial {
                 TYPE,
                 STATUS,
                 Column::AGE,
-                Column::text("Objective", |trial, _| objective(trial).unwrap_or_default().into())
-                    .wide(),
+                Column::text("Objective", |trial, _| objective(trial)).wide(),
                 Column::text("Parameters", |trial, _| assignments(trial).into()).wide(),
             ]
         }
@@ -86,13 +86,12 @@ impl Definition for Trial {
     }
 }
 
-fn objective(trial: &Value) -> Option<&str> {
+fn objective(trial: &Value) -> Value {
+    let Ok(status) = TrialStatus::of(trial) else { return UNREADABLE_CELL.into() };
     let objective = &trial["spec"]["objective"];
-    let mut observed = trial["status"]["observation"]["metrics"].as_array()?.iter();
-    metric_value(
-        objective,
-        observed.find(|metric| metric["name"] == objective["objectiveMetricName"])?,
-    )
+    let metric =
+        status.metrics().iter().find(|metric| objective["objectiveMetricName"] == *metric.name);
+    metric.and_then(|metric| metric.value(objective)).unwrap_or_default().into()
 }
 
 fn assignments(trial: &Value) -> String {

@@ -3,7 +3,6 @@
 use muster_apimachinery::{Column, ResourceInfo, Subresource, age};
 use muster_model::annotations::Scope;
 use muster_pipelines::{Pipeline, Problems};
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::action::Action;
@@ -16,6 +15,7 @@ use crate::pipelines::schema::check_fields;
 use crate::resource::Definition;
 use crate::schema::Type::{Any, Flag, Int32, Int64, Map, Object as Obj, Text};
 use crate::schema::{Object, used};
+use crate::status::{ResourceStatus, UNREADABLE_CELL};
 
 /// The group and version of the pipeline resources that upstream does not define.
 pub(crate) const INFO: ResourceInfo = ResourceInfo {
@@ -128,7 +128,10 @@ impl Definition for PipelineRun {
 }
 
 fn duration(run: &Value, now: u64) -> Value {
-    age(RunStatus::deserialize(&run["status"]).unwrap_or_default().running_seconds(now)).into()
+    match RunStatus::of(run) {
+        Ok(status) => age(status.running_seconds(now)).into(),
+        Err(_) => UNREADABLE_CELL.into(),
+    }
 }
 
 /// Formats the entries of an object as `NAME=VALUE`, on one short line.

@@ -7,6 +7,7 @@ use muster_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::parse::rfc3339::rfc3339;
+use crate::status::{ConditionStatus, ResourceStatus};
 
 /// A part of an InferenceService that has replicas of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -73,6 +74,8 @@ pub struct ServiceStatus {
     pub canary_statuses: Vec<CanaryStatus>,
 }
 
+impl ResourceStatus for ServiceStatus {}
+
 impl ServiceStatus {
     /// Whether the controller has seen this `metadata.generation`, even if the update is still in
     /// progress.
@@ -92,6 +95,8 @@ pub struct GraphStatus {
     pub url: Option<String>,
     pub conditions: Conditions,
 }
+
+impl ResourceStatus for GraphStatus {}
 
 /// The address of a service for clients inside the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,32 +269,8 @@ pub enum ConditionType {
     TransformerReady,
 }
 
-/// Whether a condition holds. `Unknown` means that work is in progress, and `False` that the user
-/// has to act.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ConditionStatus {
-    False,
-    Unknown,
-    True,
-}
-
 /// A condition in Knative's format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Condition {
-    #[serde(rename = "type")]
-    pub kind: ConditionType,
-    pub status: ConditionStatus,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub reason: String,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub message: String,
-    pub last_transition_time: String,
-    /// The `metadata.generation` that the condition describes, if it may differ from that of the
-    /// status.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub observed_generation: Option<u64>,
-}
+pub type Condition = crate::status::Condition<ConditionType>;
 
 /// The conditions of an object, sorted by type.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

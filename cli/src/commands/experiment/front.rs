@@ -1,20 +1,22 @@
 //! The Pareto front of an experiment with several objectives.
 
-use serde_json::Value;
+use muster_kinds::experiments::{Assignment, ParetoTrial};
 
 use crate::output::{TextTable, line, print_rows};
 
 /// Prints the Pareto front, if the experiment has one.
-pub(crate) fn show_front(experiment: &Value) {
-    let Some(front) = experiment["status"]["paretoFront"].as_array() else { return };
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let pairs = |list: &Value| {
-        let pair = |entry: &Value| format!("{}={}", text(&entry["name"]), text(&entry["value"]));
-        list.as_array().into_iter().flatten().map(pair).collect::<Vec<_>>().join(" ")
+pub(crate) fn show_front(front: &[ParetoTrial]) {
+    if front.is_empty() {
+        return;
+    }
+
+    let pairs = |list: &[Assignment]| {
+        let pair = |entry: &Assignment| format!("{}={}", entry.name, entry.value);
+        list.iter().map(pair).collect::<Vec<_>>().join(" ")
     };
-    let row = |entry: &Value| {
-        let name = format!("  {}", text(&entry["trialName"]));
-        vec![name, pairs(&entry["objectives"]), pairs(&entry["parameterAssignments"])]
+    let row = |trial: &ParetoTrial| {
+        let name = format!("  {}", trial.trial_name);
+        vec![name, pairs(&trial.objectives), pairs(&trial.parameter_assignments)]
     };
     line("\nPareto front, the trials that no other one beats in all objectives:");
     let header = vec!["  TRIAL", "OBJECTIVES", "PARAMETERS"];

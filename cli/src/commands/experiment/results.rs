@@ -35,7 +35,7 @@ impl Results {
         let trials = trials.filter(|trial: &Value| {
             trial["metadata"]["ownerReferences"][0]["uid"] == experiment["metadata"]["uid"]
         });
-        Ok(Self(ExperimentResults::read(experiment, trials.collect())))
+        Ok(Self(ExperimentResults::read(experiment, trials.collect())?))
     }
 }
 
@@ -65,12 +65,15 @@ pub(crate) mod tests {
                     {"name": "kind", "value": kind},
                 ]},
                 "status": {
-                    "conditions": [{"type": "Running"}, {"type": "Succeeded"}],
+                    "conditions": [
+                        {"type": "Running", "status": "False"},
+                        {"type": "Succeeded", "status": "True"},
+                    ],
                     "observation": {"metrics": [{"name": "loss", "min": loss, "max": "99", "latest": loss}]},
                 },
             })
         };
-        Results(ExperimentResults::read(&experiment, (0..40).rev().map(trial).collect()))
+        Results(ExperimentResults::read(&experiment, (0..40).rev().map(trial).collect()).unwrap())
     }
 
     #[test]
@@ -81,6 +84,6 @@ pub(crate) mod tests {
         let best = results.best_so_far();
         assert_eq!((best[0], best.last()), ((1, 20.0), Some(&(40, 0.0))));
         assert_eq!(results.importance()[0].0, "x");
-        assert_eq!(results.trials[3].state, "Succeeded");
+        assert_eq!(results.trials[3].state.as_str(), "Succeeded");
     }
 }

@@ -15,7 +15,7 @@ const BAR_LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', 
 pub(crate) fn show(results: &Results) {
     let mut states: BTreeMap<&str, usize> = BTreeMap::new();
     for trial in &results.trials {
-        *states.entry(&trial.state).or_default() += 1;
+        *states.entry(trial.state.as_str()).or_default() += 1;
     }
     let states: Vec<String> =
         states.iter().map(|(state, count)| format!("{count} {state}")).collect();

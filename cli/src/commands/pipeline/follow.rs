@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use muster_client::{Client, PipelineRunStream, api};
+use muster_kinds::pipelines::RunState;
 use serde_json::{Value, json};
 
 use super::graph;
@@ -94,7 +95,7 @@ pub(super) async fn follow(
 }
 
 pub(super) fn is_over(progress: &api::PipelineRunProgress) -> bool {
-    ["SUCCEEDED", "FAILED", "CANCELED"].contains(&&*progress.state)
+    RunState::named(&progress.state).is_some_and(RunState::is_final)
 }
 
 /// Prints the outcome and outputs of a run, and returns the exit code.
@@ -134,12 +135,12 @@ fn report_outcome(
         }
     }
 
-    match &*last.state {
-        "SUCCEEDED" => {
+    match RunState::named(&last.state) {
+        Some(RunState::Succeeded) => {
             print_message(format!("{run} succeeded"));
             Ok(ExitCode::SUCCESS)
         }
-        "CANCELED" => {
+        Some(RunState::Canceled) => {
             print_message(format!("{run} was stopped"));
             Ok(ExitCode::from(EXIT_JOB_FAILED))
         }

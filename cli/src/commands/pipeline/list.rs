@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_kinds::pipelines::state;
+use muster_kinds::pipelines::RunState;
 use muster_pipelines::TaskState;
 use serde_json::Value;
 
@@ -46,7 +46,7 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
     let options = TableOptions { namespaces: args.all_namespaces, ..TableOptions::of(format) };
     let mut table = table_of(&runs, options);
     let rows = table.rows.iter_mut().zip(&listed);
-    let active = rows.filter(|(_, run)| run.status["state"] == state::RUNNING);
+    let active = rows.filter(|(_, run)| run.status["state"] == RunState::Running.as_str());
     let mut has_details = false;
     for (row, run) in active.take(MAX_EXPLAINED_RUNS) {
         row.push(activity(&client, run).await.unwrap_or_default());

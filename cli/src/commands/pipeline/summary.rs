@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_kinds::pipelines::{RunSpec, RunStatus};
-use muster_kinds::timestamp;
+use muster_kinds::{ResourceStatus, timestamp};
 use muster_pipelines::Pipeline;
 use serde::{Deserialize as _, Serialize};
 use serde_json::{Value, json};
@@ -40,17 +40,17 @@ struct Summary {
 }
 
 impl Summary {
-    fn new(object: &Value, progress: &api::PipelineRunProgress) -> Self {
+    fn new(object: &Value, progress: &api::PipelineRunProgress) -> Result<Self, Failure> {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
         let spec = RunSpec::deserialize(&object["spec"]).unwrap_or_default();
-        let status = RunStatus::deserialize(&object["status"]).unwrap_or_default();
+        let status = RunStatus::of(object)?;
         let created = text("creationTimestamp");
         let given = spec.expanded_parameters(&text("uid"), timestamp(&created).unwrap_or_default());
         let pipeline = Pipeline::read(&spec.pipeline_spec).ok();
         let outputs: Value = serde_json::from_slice(&progress.outputs).unwrap_or_default();
         let lineage = lineage_of(progress);
         let metrics = lineage.metrics().into_iter().map(|(name, value)| (name, value.clone()));
-        Self {
+        Ok(Self {
             run: text("name"),
             pipeline: (pipeline.as_ref())
                 .map_or_else(String::new, |pipeline| pipeline.spec().pipeline_info.name.clone()),
@@ -62,7 +62,7 @@ impl Summary {
                 .unwrap_or_default(),
             outputs: Values::deserialize(&outputs["parameters"]).unwrap_or_default(),
             metrics: metrics.collect(),
-        }
+        })
     }
 
     fn duration(&self) -> String {
@@ -97,7 +97,7 @@ pub(crate) async fn describe(
 ) -> Result<(), Failure> {
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let progress = progress(client, global, name).await?;
-    let summary = Summary::new(object, &progress);
+    let summary = Summary::new(object, &progress)?;
     print_field("Pipeline:", &summary.pipeline);
     print_field("Created:", &summary.created);
     print_field("State:", &format!("{}, {}", summary.state, summary.duration()));
@@ -124,7 +124,7 @@ pub(crate) async fn compare(
     let mut runs = Vec::new();
     for run in &args.runs {
         let object = fetch_run(&client, global, run).await?;
-        runs.push(Summary::new(&object, &progress(&client, global, run).await?));
+        runs.push(Summary::new(&object, &progress(&client, global, run).await?)?);
     }
     match args.output.output {
         Format::Table => print_aligned(comparison(&runs, MAX_VALUE_CHARS)),

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
-use muster_kinds::experiments::{EXPERIMENTS, metric_value};
-use muster_kinds::parse_documents;
+use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
+use muster_kinds::{ResourceStatus, parse_documents};
 use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
 use self::earlier::Earlier;
-use self::status::{condition, has_ended, job_of};
+use self::status::{has_ended, job_of};
 use super::args::Run;
 use super::node_files::{self, namespace_option};
 use crate::args::{Format, Global};
@@ -120,16 +120,20 @@ pub(super) async fn follow_all(
         }
 
         let ended = follow(client, experiment).await?;
-        let failed = condition(&ended, "Failed");
-        if let Some(reason) = &failed {
+        let status = ExperimentStatus::of(&ended)?;
+        let failed = status.failure();
+        if let Some(reason) = failed {
             print_message(format!("{}: {reason}", experiment.name));
             exit = ExitCode::from(EXIT_JOB_FAILED);
         }
 
-        let best_job = best_job(client, experiment, &ended).await;
+        let best_job = match status.best_trial() {
+            Some(trial) => job_of(client, experiment, trial).await,
+            None => None,
+        };
         if matches!(args.output.output, Format::Json | Format::Yaml) {
             results.push(ended);
-        } else if let Some(best) = best(&ended) {
+        } else if let Some(best) = best(&ended["spec"], &status) {
             line(best);
         } else if failed.is_none() {
             // A coordinator before 0.3 lets such an experiment succeed.
@@ -144,11 +148,6 @@ pub(super) async fn follow_all(
         print_value(&Value::Array(results), args.output.output)?;
     }
     Ok(exit)
-}
-
-async fn best_job(client: &Client, experiment: &api::Ref, ended: &Value) -> Option<api::Ref> {
-    job_of(client, experiment, ended["status"]["currentOptimalTrial"]["bestTrialName"].as_str()?)
-        .await
 }
 
 /// Carries out `--fetch` for the best trial, and `--rm`.
@@ -210,7 +209,8 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
 
         let Some(object) = event.object else { continue };
         let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
-        if let Some(failure) = object["status"]["firstFailure"].as_str()
+        let status = ExperimentStatus::of(&object)?;
+        if let Some(failure) = &status.first_failure
             && !has_shown_failure
         {
             has_shown_failure = true;
@@ -220,11 +220,11 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
             }
         }
 
-        if has_ended(&object) {
+        if has_ended(&object["spec"], &status) {
             return Ok(object);
         }
 
-        let current = progress(&object);
+        let current = progress(&object["spec"], &status);
         // Without a terminal, avoid printing a line for every trial.
         let is_due = stderr_is_terminal()
             || last_printed.is_none_or(|last_printed| last_printed.elapsed() >= PROGRESS_INTERVAL);
@@ -237,35 +237,34 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
 }
 
 /// Describes the progress of an experiment in finished trials.
-fn progress(experiment: &Value) -> String {
-    let status = &experiment["status"];
-    let count = |name: &str| status[name].as_u64().unwrap_or(0);
-    let active = count("trialsRunning") + count("trialsPending");
-    let ended = count("trials").saturating_sub(active);
-    let max_trials = experiment["spec"]["maxTrialCount"].as_u64();
+fn progress(spec: &Value, status: &ExperimentStatus) -> String {
+    let ended = status.counts.ended();
+    let max_trials = spec["maxTrialCount"].as_u64();
     let max_trials = max_trials.map_or_else(String::new, |max_trials| format!(" of {max_trials}"));
     let mut text = format!("{ended}{max_trials} trials have ended");
-    if let Some(best) = best(experiment) {
+    if let Some(best) = best(spec, status) {
         text += &format!("; best so far: {best}");
     }
-    if let Some(reason) = status["waitingFor"].as_str() {
+    if let Some(reason) = &status.waiting_for {
         text += &format!("; waits: {reason}");
     }
     text
 }
 
 /// Describes the best trial in one line: `NAME: loss=0.1 with lr=0.03`.
-fn best(experiment: &Value) -> Option<String> {
-    let best = &experiment["status"]["currentOptimalTrial"];
-    let objective = &experiment["spec"]["objective"];
-    let name = best["bestTrialName"].as_str()?;
+fn best(spec: &Value, status: &ExperimentStatus) -> Option<String> {
+    let name = status.best_trial()?;
+    let best = &status.current_optimal_trial;
+    let objective = &spec["objective"];
     let metric = objective["objectiveMetricName"].as_str()?;
-    let observed = best["observation"]["metrics"].as_array()?;
-    let value = metric_value(objective, observed.iter().find(|entry| entry["name"] == metric)?)?;
-    let assigned = best["parameterAssignments"].as_array()?.iter();
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let assigned =
-        assigned.map(|entry| format!("{}={}", text(&entry["name"]), text(&entry["value"])));
+    let observed = best.observation.metrics.iter().find(|observed| observed.name == metric)?;
+    let value = observed.value(objective)?;
+    if best.parameter_assignments.is_empty() {
+        return None;
+    }
+
+    let assigned = best.parameter_assignments.iter();
+    let assigned = assigned.map(|entry| format!("{}={}", entry.name, entry.value));
     let assigned = assigned.collect::<Vec<_>>().join(", ");
     Some(format!("{name}: {metric}={value} with {assigned}"))
 }
@@ -291,7 +290,8 @@ mod tests {
             }},
         });
         let expected = "3 of 8 trials have ended; best so far: a-b: loss=0.1 with lr=0.03";
-        assert_eq!(progress(&experiment), expected);
-        assert_eq!(progress(&json!({})), "0 trials have ended");
+        let status = ExperimentStatus::of(&experiment).unwrap();
+        assert_eq!(progress(&experiment["spec"], &status), expected);
+        assert_eq!(progress(&json!({}), &ExperimentStatus::default()), "0 trials have ended");
     }
 }

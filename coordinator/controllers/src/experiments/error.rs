@@ -1,5 +1,6 @@
 //! The reasons why an experiment cannot start trials.
 
+use muster_kinds::UnreadableStatus;
 use muster_kinds::experiments::TemplateError;
 use muster_model::annotations::LEARN_FROM;
 use muster_tuning::Problem;
@@ -14,6 +15,8 @@ use crate::question::Question;
 pub(super) enum StartError {
     #[error("the suggestion service has not answered yet")]
     Unanswered(Question),
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableStatus),
     #[error("{0}")]
     ServiceUnavailable(String),
     #[error("{0}")]
@@ -54,6 +57,7 @@ impl StartError {
                 *is_inline
             }
             Self::Unanswered(_)
+            | Self::Unreadable(_)
             | Self::ServiceUnavailable(_)
             | Self::MissingExperiment { .. }
             | Self::MissingConfigMap { .. }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use muster_kinds::UnreadableStatus;
+use muster_kinds::experiments::{TRIALS, TrialPhase};
 use muster_model::{ObjectKey, Uid};
 use muster_state::{Index, State};
 use muster_tuning::Trial;
-
-use crate::trials::{TRIALS, phase};
 
 /// The trials of one experiment, in the order of their uids, which begin with their number.
 #[derive(Debug, Default)]
@@ -30,41 +30,46 @@ impl History {
         &mut self,
         state: &State,
         experiment: &Uid,
-        parse: impl Fn(&ObjectKey) -> Trial,
-    ) -> &[Trial] {
-        let Some(owned) = state.owned_index(experiment) else { return &[] };
-        let update = |parsed: &mut ParsedTrials| {
+        parse: impl Fn(&ObjectKey) -> Result<Trial, UnreadableStatus>,
+    ) -> Result<&[Trial], UnreadableStatus> {
+        let Some(owned) = state.owned_index(experiment) else { return Ok(&[]) };
+        let update = |parsed: &mut ParsedTrials| -> Result<(), UnreadableStatus> {
             let seen = Index(parsed.seen);
-            let changed =
-                phase::ALL.into_iter().flat_map(|phase| owned.objects_since(TRIALS, phase, seen));
+            let changed = TrialPhase::ALL
+                .into_iter()
+                .flat_map(|phase| owned.objects_since(TRIALS, phase.as_str(), seen));
             let mut changed: Vec<_> = changed
                 .filter_map(|key| Some((&state.tables().objects.get(key)?.uid, key)))
                 .collect();
             changed.sort();
 
             for (uid, key) in changed {
+                let trial = parse(key)?;
                 match parsed.uids.binary_search(uid) {
-                    Ok(position) => parsed.trials[position] = parse(key),
+                    Ok(position) => parsed.trials[position] = trial,
                     Err(position) => {
                         parsed.uids.insert(position, uid.clone());
-                        parsed.trials.insert(position, parse(key));
+                        parsed.trials.insert(position, trial);
                     }
                 }
             }
 
             parsed.seen = state.applied().0;
+            Ok(())
         };
 
         let parsed = self.0.entry(experiment.clone()).or_default();
-        update(parsed);
-        let count: usize =
-            phase::ALL.into_iter().map(|phase| owned.count_objects(TRIALS, phase)).sum();
+        update(parsed)?;
+        let count: usize = TrialPhase::ALL
+            .into_iter()
+            .map(|phase| owned.count_objects(TRIALS, phase.as_str()))
+            .sum();
         if parsed.trials.len() != count {
             // A trial was deleted.
             *parsed = ParsedTrials::default();
-            update(parsed);
+            update(parsed)?;
         }
 
-        &parsed.trials
+        Ok(&parsed.trials)
     }
 }

@@ -1,11 +1,11 @@
 //! Deletes the jobs that finished trials have kept, once they are of no more use.
 
-use muster_kinds::experiments::trial_folder;
+use muster_kinds::UnreadableStatus;
+use muster_kinds::experiments::{TrialPhase, trial_folder};
 use muster_state::Owned;
 use muster_tuning::Trial;
 
 use super::{Experiment, ExperimentStatus};
-use crate::trials::phase;
 
 impl Experiment<'_> {
     fn has_trial_folders(&self) -> bool {
@@ -21,9 +21,12 @@ impl Experiment<'_> {
     }
 
     /// Returns the jobs whose checkpoints no later trial can start from, except for the best one.
-    pub(super) fn jobs_of_ancestors(&self, status: &ExperimentStatus) -> Vec<Owned> {
+    pub(super) fn jobs_of_ancestors(
+        &self,
+        status: &ExperimentStatus,
+    ) -> Result<Vec<Owned>, UnreadableStatus> {
         let Some(Ok(search)) = self.has_trial_folders().then(|| self.search()) else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
         self.with_history(&self.view.object.uid, |trials| {
             let is_best = |trial: &Trial| status.best_trial() == Some(trial.name.as_str());
@@ -37,7 +40,10 @@ impl Experiment<'_> {
     fn unretained_job(&self, trial: &str) -> Option<Owned> {
         let state = self.view.state;
         let trial = state.tables().objects.get(&self.trial_key(trial))?;
-        let has_result = [phase::SUCCEEDED, phase::EARLY_STOPPED].contains(&&*trial.phase);
+        let has_result = matches!(
+            TrialPhase::named(&trial.phase),
+            Some(TrialPhase::Succeeded | TrialPhase::EarlyStopped)
+        );
         let Some(Owned::Job(job)) = state.owned(&trial.uid).next() else { return None };
         let exists = state.job(job)?.deleting.is_none();
         (exists && has_result && !self.spec.trial_template.retain).then_some(Owned::Job(job))

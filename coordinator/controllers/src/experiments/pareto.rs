@@ -1,26 +1,19 @@
 //! Experiments with several objectives: the Pareto front, and the combined result that the search
 //! algorithm sees.
 
-use muster_kinds::experiments::{Assignment, Objective, ObjectiveType, additional_objectives};
+use muster_kinds::UnreadableStatus;
+use muster_kinds::experiments::{
+    Assignment, Objective, ObjectiveType, ParetoTrial, additional_objectives,
+};
 use muster_model::ObjectKey;
 use muster_tuning::pareto::{combine, covers};
 use muster_tuning::{Outcome, Trial};
-use serde::{Deserialize, Serialize};
 
 use super::warm_start::LEARNING_ALGORITHMS;
 use super::{Experiment, trial};
 
 /// The maximum size of the Pareto front, which keeps the status small.
 const MAX_FRONT_SIZE: usize = 200;
-
-/// A trial on the Pareto front.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct ParetoTrial {
-    pub(super) trial_name: String,
-    parameter_assignments: Vec<Assignment>,
-    objectives: Vec<Assignment>,
-}
 
 /// Converts between an objective's value and a loss, by negating it if the objective is maximized.
 fn signed(objective: &Objective, value: f64) -> f64 {
@@ -36,19 +29,27 @@ impl Experiment<'_> {
 
     /// Returns the loss of a trial for each objective, or `None` if it has not reported all of
     /// them.
-    fn losses(&self, trial: &ObjectKey, objectives: &[Objective]) -> Option<Vec<f64>> {
-        let observation = trial::status(self.view, trial)?.observation?;
-        objectives
-            .iter()
-            .map(|objective| Some(signed(objective, observation.value(objective)?)))
-            .collect()
+    fn losses(
+        &self,
+        trial: &ObjectKey,
+        objectives: &[Objective],
+    ) -> Result<Option<Vec<f64>>, UnreadableStatus> {
+        let Some(observation) = trial::status(self.view, trial)?.observation else {
+            return Ok(None);
+        };
+        let loss = |objective| Some(signed(objective, observation.value(objective)?));
+        Ok(objectives.iter().map(loss).collect())
     }
 
     /// Adds a finished trial to the front unless it is dominated. The front is sorted by the first
     /// objective.
-    pub(super) fn update_front(&self, front: &mut Vec<ParetoTrial>, key: &ObjectKey) {
-        let Some(objectives) = self.objectives() else { return };
-        let Some(new) = self.losses(key, &objectives) else { return };
+    pub(super) fn update_front(
+        &self,
+        front: &mut Vec<ParetoTrial>,
+        key: &ObjectKey,
+    ) -> Result<(), UnreadableStatus> {
+        let Some(objectives) = self.objectives() else { return Ok(()) };
+        let Some(new) = self.losses(key, &objectives)? else { return Ok(()) };
         let losses = |member: &ParetoTrial| -> Vec<f64> {
             let reported = objectives.iter().zip(&member.objectives);
             reported
@@ -58,7 +59,7 @@ impl Experiment<'_> {
                 .collect()
         };
         if front.iter().any(|member| covers(&losses(member), &new)) {
-            return;
+            return Ok(());
         }
 
         front.retain(|member| !covers(&new, &losses(member)));
@@ -79,15 +80,19 @@ impl Experiment<'_> {
             let closest = (1..MAX_FRONT_SIZE).min_by(|a, b| gap(a).total_cmp(&gap(b)));
             front.remove(closest.unwrap_or(1));
         }
+        Ok(())
     }
 
     /// Returns the trials with their objectives combined into one result, or `None` if the search
     /// should see them unchanged.
-    pub(super) fn with_combined_objectives(&self, trials: &[Trial]) -> Option<Vec<Trial>> {
+    pub(super) fn with_combined_objectives(
+        &self,
+        trials: &[Trial],
+    ) -> Result<Option<Vec<Trial>>, UnreadableStatus> {
         if !LEARNING_ALGORITHMS.contains(&&*self.spec.algorithm.algorithm_name) {
-            return None;
+            return Ok(None);
         }
-        let objectives = self.objectives()?;
+        let Some(objectives) = self.objectives() else { return Ok(None) };
         let turn = trials.len() as u64;
         let mut trials = trials.to_vec();
         let mut measured = Vec::new();
@@ -97,7 +102,7 @@ impl Experiment<'_> {
             .filter(|trial| !matches!(trial.outcome, Outcome::Running | Outcome::Failed))
         {
             trial.outcome = Outcome::Failed;
-            if let Some(trial_losses) = self.losses(&self.trial_key(&trial.name), &objectives) {
+            if let Some(trial_losses) = self.losses(&self.trial_key(&trial.name), &objectives)? {
                 measured.push(trial);
                 losses.push(trial_losses);
             }
@@ -105,6 +110,6 @@ impl Experiment<'_> {
         for (trial, loss) in measured.into_iter().zip(combine(&losses, turn)) {
             trial.outcome = Outcome::Succeeded(signed(&objectives[0], loss));
         }
-        Some(trials)
+        Ok(Some(trials))
     }
 }

@@ -1,32 +1,24 @@
 //! The Suggestion object of an experiment, which exists only for clients that read it.
 
-use muster_kinds::experiments::ResumePolicy;
-use muster_kinds::rfc3339;
+use muster_kinds::experiments::{ConditionType, ResumePolicy, SuggestionStatus};
+use muster_kinds::{ResourceStatus, UnreadableStatus, rfc3339};
 use muster_model::{ObjectKey, Uid};
 use muster_state::{Owned, PutObject, PutOwned};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Experiment, ExperimentStatus};
-use crate::conditions::Conditions;
 use crate::trials::API_VERSION;
 
 /// The Suggestion is rewritten only after its count has grown by this fraction (1/n), because its
 /// rendered size grows with the trials.
 const GROWTH_DIVISOR: u64 = 10;
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct SuggestionStatus {
-    start_time: Option<String>,
-    completion_time: Option<String>,
-    suggestion_count: u64,
-    conditions: Conditions,
-}
-
 impl Experiment<'_> {
     /// Returns the Suggestion if it needs to be written.
-    pub(super) fn suggestion(&self, experiment: &ExperimentStatus) -> Option<PutOwned> {
+    pub(super) fn suggestion(
+        &self,
+        experiment: &ExperimentStatus,
+    ) -> Result<Option<PutOwned>, UnreadableStatus> {
         let view = self.view;
         let key = ObjectKey { resource: "suggestions.kubeflow.org".into(), ..view.key.clone() };
         let tables = view.state.tables();
@@ -35,34 +27,37 @@ impl Experiment<'_> {
 
         // A Suggestion of the same name may belong to something else.
         if old.is_some_and(|old| old.deleting.is_some() || !owners.contains(&view.object.uid)) {
-            return None;
+            return Ok(None);
         }
 
-        let before = old.and_then(|old| old.status.as_deref());
-        let before: Option<SuggestionStatus> =
-            before.and_then(|text| serde_json::from_str(text).ok());
-        let mut status = before.clone().unwrap_or_default();
+        let before = SuggestionStatus::read(&key, old.and_then(|old| old.status.as_deref()))?;
+        let mut status = before.clone();
         let now = view.now;
         let count = experiment.trials_started();
         status.start_time.get_or_insert_with(|| rfc3339(now));
-        status.conditions.set("Created", true, ("SuggestionCreated", "Suggestion is created"), now);
+        status.conditions.set(
+            ConditionType::Created,
+            true,
+            ("SuggestionCreated", "Suggestion is created"),
+            now,
+        );
 
         let is_over =
             experiment.has_succeeded() && self.spec.resume_policy != ResumePolicy::LongRunning;
         if is_over {
             let reason_and_message = ("Suggestion is succeeded", "Suggestion is succeeded");
-            status.conditions.set("DeploymentReady", false, reason_and_message, now);
-            status.conditions.set("Running", false, reason_and_message, now);
+            status.conditions.set(ConditionType::DeploymentReady, false, reason_and_message, now);
+            status.conditions.set(ConditionType::Running, false, reason_and_message, now);
             let reason_and_message = ("Experiment is succeeded", "Suggestion is succeeded");
-            status.conditions.set("Succeeded", true, reason_and_message, now);
+            status.conditions.set(ConditionType::Succeeded, true, reason_and_message, now);
             status.completion_time.get_or_insert_with(|| rfc3339(now));
         } else {
-            status.conditions.remove("Succeeded");
+            status.conditions.remove(ConditionType::Succeeded);
             status.completion_time = None;
             let reason_and_message = ("DeploymentReady", "Deployment is ready");
-            status.conditions.set("DeploymentReady", true, reason_and_message, now);
+            status.conditions.set(ConditionType::DeploymentReady, true, reason_and_message, now);
             status.conditions.set(
-                "Running",
+                ConditionType::Running,
                 true,
                 ("SuggestionRunning", "Suggestion is running"),
                 now,
@@ -74,8 +69,8 @@ impl Experiment<'_> {
         if has_grown || experiment.is_completed() {
             status.suggestion_count = count;
         }
-        if before.as_ref() == Some(&status) {
-            return None;
+        if before == status {
+            return Ok(None);
         }
 
         let spec = &self.object["spec"];
@@ -107,6 +102,6 @@ impl Experiment<'_> {
             owner: None,
         };
 
-        Some(PutOwned { object, status: serde_json::to_string(&status).ok() })
+        Ok(Some(PutOwned { object, status: serde_json::to_string(&status).ok() }))
     }
 }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use muster_kinds::experiments::{
-    Assignment, ConfigMapSource, Setting, TemplateText, TrialName, TrialSpec, is_started_by_shell,
+    Assignment, ConfigMapSource, Setting, TemplateText, TrialName, TrialPhase, TrialSpec,
+    TrialStatus, is_started_by_shell,
 };
+use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::annotations::{FOLDER, JobOptions, SUBMIT_DIR};
 use muster_model::{ObjectKey, Uid};
 use muster_state::{PutObject, PutOwned};
@@ -20,7 +22,7 @@ use super::{Experiment, ExperimentStatus};
 use crate::admission::admit;
 use crate::controller::View;
 use crate::services::suggestion_services;
-use crate::trials::{API_VERSION, TRIALS, TrialStatus, phase};
+use crate::trials::{API_VERSION, TRIALS};
 
 /// The label that holds the name of a trial's experiment.
 const EXPERIMENT_LABEL: &str = "katib.kubeflow.org/experiment";
@@ -40,9 +42,10 @@ pub(super) struct NewTrials {
     pub(super) settings: Vec<Setting>,
 }
 
-/// Returns the status of a trial, if the trial exists.
-pub(super) fn status(view: &View<'_>, trial: &ObjectKey) -> Option<TrialStatus> {
-    Some(TrialStatus::read(view.state.tables().objects.get(trial)?.status.as_deref()))
+/// Returns the status of a trial. One that does not exist has no conditions and no result.
+pub(super) fn status(view: &View<'_>, trial: &ObjectKey) -> Result<TrialStatus, UnreadableStatus> {
+    let object = view.state.tables().objects.get(trial);
+    TrialStatus::read(trial, object.and_then(|object| object.status.as_deref()))
 }
 
 /// The parts of a trial's manifest that the search algorithm needs.
@@ -95,19 +98,16 @@ impl Experiment<'_> {
                 let search = self.search()?;
                 let seed = self.hash(0) as u64;
                 let earlier = self.earlier_trials()?;
-                let suggest_from = |trials: &[Trial]| {
-                    search.suggest(
-                        seed,
-                        self.with_combined_objectives(trials).as_deref().unwrap_or(trials),
-                        count,
-                    )
+                let suggest_from = |trials: &[Trial]| -> Result<_, UnreadableStatus> {
+                    let combined = self.with_combined_objectives(trials)?;
+                    Ok(search.suggest(seed, combined.as_deref().unwrap_or(trials), count))
                 };
 
                 let suggest = |trials: &[Trial]| match &earlier[..] {
                     [] => suggest_from(trials),
                     earlier => suggest_from(&[earlier, trials].concat()),
                 };
-                let suggestions = self.with_history(&self.view.object.uid, suggest);
+                let suggestions = self.with_history(&self.view.object.uid, suggest)??;
                 Suggested { suggestions, settings: Vec::new() }
             };
 
@@ -135,34 +135,37 @@ impl Experiment<'_> {
         &self,
         experiment: &Uid,
         inspect: impl FnOnce(&[Trial]) -> T,
-    ) -> T {
+    ) -> Result<T, UnreadableStatus> {
         let parse = |key: &ObjectKey| {
             // Admission rejects a trial that does not parse.
             let manifest = trial_manifest(self.view, key).unwrap_or_default();
             let assignments = manifest.spec.parameter_assignments.into_iter();
-            Trial {
+            Ok(Trial {
                 name: key.name.clone(),
                 assignments: assignments
                     .map(|assignment| (assignment.name, assignment.value))
                     .collect(),
                 labels: manifest.metadata.labels,
-                outcome: self.outcome(key),
-            }
+                outcome: self.outcome(key)?,
+            })
         };
         self.view.cache.with(|history: &mut History| {
-            inspect(history.refresh(self.view.state, experiment, parse))
+            history.refresh(self.view.state, experiment, parse).map(inspect)
         })
     }
 
-    fn outcome(&self, trial: &ObjectKey) -> Outcome {
+    fn outcome(&self, trial: &ObjectKey) -> Result<Outcome, UnreadableStatus> {
         let phase = self.view.state.tables().objects.get(trial).map_or("", |object| &*object.phase);
-        let value = || status(self.view, trial)?.observation?.value(&self.spec.objective);
-        match phase {
-            phase::NEW | phase::REFUSED | phase::RUNNING => Outcome::Running,
-            phase::SUCCEEDED => value().map_or(Outcome::Failed, Outcome::Succeeded),
-            phase::EARLY_STOPPED => Outcome::Stopped(value()),
+        let value = || -> Result<_, UnreadableStatus> {
+            let observation = status(self.view, trial)?.observation;
+            Ok(observation.and_then(|observation| observation.value(&self.spec.objective)))
+        };
+        Ok(match TrialPhase::named(phase) {
+            Some(phase) if !phase.is_final() => Outcome::Running,
+            Some(TrialPhase::Succeeded) => value()?.map_or(Outcome::Failed, Outcome::Succeeded),
+            Some(TrialPhase::EarlyStopped) => Outcome::Stopped(value()?),
             _ => Outcome::Failed,
-        }
+        })
     }
 
     /// Returns the text of the template if it is in a ConfigMap, and otherwise an empty string.

@@ -39,7 +39,7 @@ impl Experiment<'_> {
                 let ended = trials.iter().filter(|trial| trial.outcome != Outcome::Running);
                 earlier_trials.extend(ended.cloned());
             };
-            self.with_history(&experiment.uid, ended);
+            self.with_history(&experiment.uid, ended)?;
         }
         Ok(earlier_trials)
     }

@@ -140,7 +140,8 @@ pub(super) fn artifact(
     output: &str,
 ) -> Result<Place, ModelError> {
     let key = scope.key(muster_kinds::pipelines::RUNS, run);
-    let found = run_progress(scope.state, &key).ok_or_else(|| scope.missing("PipelineRun", run))?;
+    let found =
+        run_progress(scope.state, &key)?.ok_or_else(|| scope.missing("PipelineRun", run))?;
     let mut uris = BTreeMap::new();
     for progress in &found.progress.tasks {
         for (name, artifacts) in &progress.outputs.artifacts {

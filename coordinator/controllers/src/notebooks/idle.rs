@@ -1,13 +1,12 @@
 //! Tracks when a notebook was last used, and stops it after its idle timeout.
 
-use muster_kinds::notebooks::{NOTEBOOKS, STOPPED_ANNOTATION};
-use muster_kinds::{rfc3339, timestamp};
+use muster_kinds::notebooks::{NOTEBOOKS, NotebookStatus, STOPPED_ANNOTATION};
+use muster_kinds::{ResourceStatus, rfc3339, timestamp};
 use muster_model::annotations::{IDLE_TIMEOUT, duration};
 use muster_model::{JobId, Millis, ObjectKey, Severity, Timestamp};
 use muster_state::{Job, Notice, PutObject, PutOwned, State, Step};
 use serde_json::Value;
 
-use super::status::Status;
 use crate::controller::{Outcome, View};
 use crate::question::{Answer, Question};
 
@@ -52,7 +51,7 @@ pub struct IdleNotebook<'s> {
 pub fn idle_notebooks(state: &State) -> impl Iterator<Item = IdleNotebook<'_>> {
     state.objects_of(NOTEBOOKS).filter_map(move |(key, object)| {
         // A notebook with an unreadable status is not known to be idle.
-        let status: Status = crate::stored_status::read(key, object).ok()?;
+        let status = NotebookStatus::read(key, object.status.as_deref()).ok()?;
         let checked = timestamp(&status.last_activity_check?)?;
         let idle_for = checked.since(timestamp(&status.last_activity?)?);
         let job = state.service_replicas(&object.uid).next()?.job;
@@ -75,7 +74,7 @@ pub(super) fn check(
     view: &View<'_>,
     id: JobId,
     base_path: String,
-    status: &mut Status,
+    status: &mut NotebookStatus,
     outcome: &mut Outcome,
 ) -> Option<Millis> {
     let job = view.state.job(id)?;

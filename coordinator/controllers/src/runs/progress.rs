@@ -1,6 +1,7 @@
 //! The progress of a run, for the API and the command line.
 
-use muster_kinds::pipelines::{RunSpec, RunStatus, state};
+use muster_kinds::pipelines::{RunSpec, RunStatus};
+use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{JobId, ObjectKey, Uid};
 use muster_pipelines::{Progress, Record, StepId, TaskProgress, TaskState};
 use muster_state::State;
@@ -13,6 +14,8 @@ use super::{describe_run, records};
 pub struct RunProgress {
     /// The spec of the run, with the macros in its parameters expanded.
     pub spec: RunSpec,
+    /// The status of the run.
+    pub status: RunStatus,
     /// The state of the run and of its tasks.
     pub progress: Progress,
     /// The uid of the run.
@@ -46,22 +49,29 @@ impl RunProgress {
 }
 
 /// Returns the progress of a run, or `None` if the run does not exist.
-pub fn run_progress(state: &State, key: &ObjectKey) -> Option<RunProgress> {
-    let object = state.tables().objects.get(key)?;
-    let parsed: ParsedRun = object.spec()?;
-    let status = RunStatus::read(object.status.as_deref());
+///
+/// # Errors
+/// The status of the run does not parse.
+pub fn run_progress(
+    state: &State,
+    key: &ObjectKey,
+) -> Result<Option<RunProgress>, UnreadableStatus> {
+    let Some(object) = state.tables().objects.get(key) else { return Ok(None) };
+    let Some(parsed) = object.spec::<ParsedRun>() else { return Ok(None) };
+    let status = RunStatus::read(key, object.status.as_deref())?;
+
     let run = describe_run(key, object, &parsed, &status);
     let ParsedRun { mut spec, pipeline, .. } = parsed;
     spec.parameters = spec.expanded_parameters(&object.uid.0, object.created);
     let latest_attempt = |path: &str| records::latest_attempt(state, &run, &status, path);
     let mut progress = pipeline.progress(&run, &latest_attempt);
-    if state::is_final(status.state_after(spec.retries)) {
+    if status.state_after(spec.retries).is_final() {
         for task in progress.tasks.iter_mut().filter(|task| !task.state.is_final()) {
             let has_started = task.step.is_some();
             task.state = if has_started { TaskState::Canceled } else { TaskState::Skipped };
         }
     }
-    Some(RunProgress { spec, progress, uid: object.uid.clone() })
+    Ok(Some(RunProgress { spec, status, progress, uid: object.uid.clone() }))
 }
 
 /// Returns the spec of the run with this uid, with the macros in its parameters expanded.

@@ -1,6 +1,6 @@
 //! Reads the attempts of a run's steps from the state.
 
-use muster_kinds::pipelines::{CachedResult, RESULTS, RunStatus, state::CANCELED};
+use muster_kinds::pipelines::{CachedResult, RESULTS, RunState, RunStatus};
 use muster_kinds::timestamp;
 use muster_model::{ExitStatus, JobId, JobPhase, Millis, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{Attempt, FailureCause, Record, Run, Step, StepId};
@@ -60,7 +60,7 @@ pub(super) fn attempts(
 
 /// Returns whether a job that failed at this time was ended by the termination of its run.
 fn is_canceled_by(status: &RunStatus, failed_at: u64) -> bool {
-    status.state == CANCELED
+    status.state == RunState::Canceled
         && timestamp(&status.completion_time).is_some_and(|ended| ended.0 <= failed_at)
 }
 

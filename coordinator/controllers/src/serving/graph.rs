@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_kinds::ResourceStatus;
 use muster_kinds::serving::{
     ConditionStatus, ConditionType, Conditions, GRAPHS, GraphStatus, SERVICES, ServiceStatus,
     graph_of,
@@ -12,7 +13,7 @@ use muster_model::routes::{Route, Routing, StepTarget, Target};
 use super::routes;
 use super::verdict::Verdict;
 use crate::controller::{Controller, Outcome, View};
-use crate::stored_status::{self, UNREADABLE_STATUS};
+use crate::stored_status::UNREADABLE_STATUS;
 
 /// Publishes each InferenceGraph, and reports whether its services are ready.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +67,7 @@ fn service_verdict(view: &View<'_>, name: &str) -> Verdict {
         let message = format!("The InferenceService {name} does not exist in this namespace.");
         return Verdict::Blocked { reason: "ServiceNotFound", message };
     };
-    let conditions = match stored_status::read::<ServiceStatus>(&key, service) {
+    let conditions = match ServiceStatus::read(&key, service.status.as_deref()) {
         Ok(status) => status.conditions,
         Err(error) => {
             return Verdict::Blocked { reason: UNREADABLE_STATUS, message: error.to_string() };

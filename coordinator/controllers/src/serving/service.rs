@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_kinds::ResourceStatus;
 use muster_kinds::serving::{
     Address, CLUSTER_RUNTIMES, Component, ComponentStatus, Condition, ConditionStatus,
     ConditionType, Conditions, ROLLOUTS_FIELD, RUNTIMES, RuntimeName, SERVICES, Service,
@@ -31,6 +32,8 @@ type Rollouts = BTreeMap<Component, Rollout>;
 struct PrivateStatus {
     rollouts: Option<Rollouts>,
 }
+
+impl ResourceStatus for PrivateStatus {}
 
 /// Runs the revisions of each InferenceService, and routes requests to them.
 #[derive(Debug, Clone, Copy)]

@@ -101,14 +101,7 @@ impl Verdict {
             Self::Failed(failure) => (failure.reason.to_string(), failure.message.clone()),
             Self::Blocked { reason, message } => ((*reason).to_owned(), message.clone()),
         };
-        Condition {
-            kind,
-            status: self.status(),
-            reason,
-            message,
-            last_transition_time: String::new(),
-            observed_generation: None,
-        }
+        Condition { reason, message, ..Condition::new(kind, self.status()) }
     }
 }
 

@@ -1,139 +1,108 @@
-//! The status of a trial.
+//! The steps that change the status of a trial.
 
 use muster_kinds::experiments::{
-    Match, Objective, StoppingRule, StrategyKind, TrialSpec, UNAVAILABLE,
+    ConditionType, Match, Objective, Observation, Observed, TrialPhase, TrialSpec, TrialStatus,
+    UNAVAILABLE,
 };
 use muster_kinds::rfc3339;
 use muster_model::{Metric, ReplicaId, ReplicaPhase, Sample, Severity, Timestamp};
 use muster_state::{Notice, Step};
-use serde::{Deserialize, Serialize};
 
-use super::{job_of, metrics, phase};
-use crate::conditions::Conditions;
+use super::{job_of, metrics};
 use crate::controller::View;
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct TrialStatus {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    start_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    completion_time: Option<String>,
-    pub(crate) conditions: Conditions,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) observation: Option<Observation>,
-    /// The rules from the early stopping service, if the experiment uses one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) early_stopping_rules: Option<Vec<StoppingRule>>,
-}
-
-/// The metrics that a trial reported.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Observation {
-    pub(crate) metrics: Vec<Observed>,
-}
-
-/// One metric, with its values as the program wrote them.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Observed {
-    pub(crate) name: String,
-    pub(crate) min: String,
-    pub(crate) max: String,
-    pub(crate) latest: String,
-}
-
-impl TrialStatus {
-    pub(crate) fn read(text: Option<&str>) -> Self {
-        // The controllers report a status that does not parse.
-        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+/// Returns the step that stores a status, with an event for the phase that the trial enters.
+fn step(status: &TrialStatus, phase: TrialPhase) -> Step {
+    let is_warning = phase.has_failed() || phase == TrialPhase::Killed;
+    let condition = phase.condition().and_then(|kind| status.conditions.get(kind));
+    let event = condition.map(|condition| Notice {
+        severity: if is_warning { Severity::Warning } else { Severity::Normal },
+        reason: format!("Trial{}", condition.kind).as_str().into(),
+        message: condition.message.clone(),
+    });
+    Step {
+        status: serde_json::to_string(status).ok(),
+        phase: phase.as_str().into(),
+        events: event.into_iter().collect(),
+        ..Step::default()
     }
+}
 
-    pub(crate) fn step(&self, phase: &str) -> Step {
-        let status = serde_json::to_string(self).ok();
-        // Every phase except that of a refused trial has a condition of its name.
-        let event = self.conditions.get(phase).map(|condition| {
-            let is_warning = [phase::FAILED, phase::UNAVAILABLE, phase::KILLED].contains(&phase);
-            Notice {
-                severity: if is_warning { Severity::Warning } else { Severity::Normal },
-                reason: format!("Trial{phase}").as_str().into(),
-                message: condition.message.clone(),
-            }
-        });
-        Step { status, phase: phase.into(), events: event.into_iter().collect(), ..Step::default() }
-    }
-
-    /// Returns the status of a new trial.
-    pub(crate) fn created(now: Timestamp) -> Self {
-        let mut status = Self { start_time: Some(rfc3339(now)), ..Self::default() };
-        status.conditions.set("Created", true, ("TrialCreated", "Trial is created"), now);
+fn or_created(status: TrialStatus, now: Timestamp) -> TrialStatus {
+    if status.conditions.is_true(ConditionType::Created) {
         status
+    } else {
+        TrialStatus::created(now)
     }
+}
 
-    pub(super) fn with_rules(self, early_stopping_rules: Option<Vec<StoppingRule>>) -> Self {
-        Self { early_stopping_rules, ..self }
-    }
+pub(super) fn running(status: TrialStatus, now: Timestamp) -> Step {
+    let mut status = or_created(status, now);
+    status.conditions.set(ConditionType::Running, true, ("TrialRunning", "Trial is running"), now);
+    step(&status, TrialPhase::Running)
+}
 
-    fn or_created(self, now: Timestamp) -> Self {
-        if self.conditions.is_true("Created") { self } else { Self::created(now) }
-    }
+/// Records that the job cannot be created for now.
+pub(super) fn refused(status: TrialStatus, reason: &str, now: Timestamp) -> Step {
+    let mut status = or_created(status, now);
+    let message = format!("Trial is waiting: {reason}");
+    status.conditions.set(ConditionType::Running, false, ("TrialRefused", &message), now);
+    step(&status, TrialPhase::Refused)
+}
 
-    pub(super) fn running(self, now: Timestamp) -> Step {
-        let mut status = self.or_created(now);
-        status.conditions.set("Running", true, ("TrialRunning", "Trial is running"), now);
-        status.step(phase::RUNNING)
-    }
+fn end(
+    mut status: TrialStatus,
+    phase: TrialPhase,
+    reason_and_message: (&str, &str),
+    now: Timestamp,
+) -> Step {
+    let kind = phase.condition().expect("each final phase has a condition");
+    status.conditions.set_false(ConditionType::Running, now);
+    status.conditions.set(kind, true, reason_and_message, now);
+    status.completion_time = Some(rfc3339(now));
+    step(&status, phase)
+}
 
-    /// Records that the job cannot be created for now.
-    pub(super) fn refused(self, reason: &str, now: Timestamp) -> Step {
-        let mut status = self.or_created(now);
-        let message = format!("Trial is waiting: {reason}");
-        status.conditions.set("Running", false, ("TrialRefused", &message), now);
-        status.step(phase::REFUSED)
-    }
+pub(super) fn failed(status: TrialStatus, job: &Match, now: Timestamp) -> Step {
+    let reason = with_reason("TrialFailed", job);
+    let message = with_message("Trial has failed", job);
+    end(or_created(status, now), TrialPhase::Failed, (&reason, &message), now)
+}
 
-    fn end(mut self, kind: &str, reason_and_message: (&str, &str), now: Timestamp) -> Self {
-        self.conditions.set_false("Running", now);
-        self.conditions.set(kind, true, reason_and_message, now);
-        self.completion_time = Some(rfc3339(now));
-        self
-    }
+/// Ends a trial whose job was deleted.
+pub(super) fn killed(status: TrialStatus, now: Timestamp) -> Step {
+    end(status, TrialPhase::Killed, ("TrialKilled", "Trial was killed: its job was deleted"), now)
+}
 
-    pub(super) fn failed(self, job: &Match, now: Timestamp) -> Step {
-        let reason = with_reason("TrialFailed", job);
-        let message = with_message("Trial has failed", job);
-        self.or_created(now).end("Failed", (&reason, &message), now).step(phase::FAILED)
-    }
+/// Ends a trial that was stopped early.
+pub(super) fn stopped(
+    mut status: TrialStatus,
+    spec: &TrialSpec,
+    reason: &str,
+    view: &View<'_>,
+) -> Step {
+    status.observation = Some(observe(&spec.objective, view));
+    let message = format!("Trial is early stopped: {reason}");
+    end(status, TrialPhase::EarlyStopped, ("TrialEarlyStopped", &message), view.now)
+}
 
-    /// Ends a trial whose job was deleted.
-    pub(super) fn killed(self, now: Timestamp) -> Step {
-        let reason_and_message = ("TrialKilled", "Trial was killed: its job was deleted");
-        self.end("Killed", reason_and_message, now).step(phase::KILLED)
-    }
-
-    /// Ends a trial that was stopped early.
-    pub(super) fn stopped(mut self, spec: &TrialSpec, reason: &str, view: &View<'_>) -> Step {
-        self.observation = Some(observe(&spec.objective, view));
-        let message = format!("Trial is early stopped: {reason}");
-        self.end("EarlyStopped", ("TrialEarlyStopped", &message), view.now)
-            .step(phase::EARLY_STOPPED)
-    }
-
-    /// Ends a trial whose job succeeded. The trial succeeds only if it reported the objective
-    /// metric.
-    pub(super) fn succeeded(mut self, spec: &TrialSpec, job: &Match, view: &View<'_>) -> Step {
-        let observation = observe(&spec.objective, view);
-        let is_available = observation.has_result(&spec.objective);
-        self.observation = Some(observation);
-        let (reason, message, phase) = if is_available {
-            ("TrialSucceeded", with_message("Trial has succeeded", job), phase::SUCCEEDED)
-        } else {
-            let message = format!("Metrics are not available: {}", explain_missing(spec, view));
-            ("MetricsUnavailable", message, phase::UNAVAILABLE)
-        };
-        self.end(phase, (&with_reason(reason, job), &message), view.now).step(phase)
-    }
+/// Ends a trial whose job succeeded. The trial succeeds only if it reported the objective metric.
+pub(super) fn succeeded(
+    mut status: TrialStatus,
+    spec: &TrialSpec,
+    job: &Match,
+    view: &View<'_>,
+) -> Step {
+    let observation = observe(&spec.objective, view);
+    let is_available = observation.has_result(&spec.objective);
+    status.observation = Some(observation);
+    let (reason, message, phase) = if is_available {
+        ("TrialSucceeded", with_message("Trial has succeeded", job), TrialPhase::Succeeded)
+    } else {
+        let message = format!("Metrics are not available: {}", explain_missing(spec, view));
+        ("MetricsUnavailable", message, TrialPhase::MetricsUnavailable)
+    };
+    end(status, phase, (&with_reason(reason, job), &message), view.now)
 }
 
 /// Returns a metric that the trial has reported.
@@ -195,26 +164,4 @@ pub(super) fn observe(objective: &Objective, view: &View<'_>) -> Observation {
         }
     };
     Observation { metrics: names.map(observed).collect() }
-}
-
-impl Observation {
-    /// Returns whether the objective ended with a finite number or with a text.
-    pub(crate) fn has_result(&self, objective: &Objective) -> bool {
-        let name = &objective.objective_metric_name;
-        self.metrics.iter().any(|metric| metric.name == *name && metric.latest != UNAVAILABLE)
-    }
-
-    /// Returns the objective's value under its strategy, if the metric was reported and its latest
-    /// value is a finite number.
-    pub(crate) fn value(&self, objective: &Objective) -> Option<f64> {
-        let name = &objective.objective_metric_name;
-        let metric = self.metrics.iter().find(|metric| metric.name == *name)?;
-        let number = |text: &str| text.trim().parse().ok().filter(|value: &f64| value.is_finite());
-        let latest = number(&metric.latest)?;
-        match objective.strategy(name) {
-            StrategyKind::Min => number(&metric.min).or(Some(latest)),
-            StrategyKind::Max => number(&metric.max).or(Some(latest)),
-            StrategyKind::Latest => Some(latest),
-        }
-    }
 }

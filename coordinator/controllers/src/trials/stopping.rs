@@ -1,7 +1,7 @@
 //! Early stopping of unpromising trials, evaluated each time a trial reports metrics.
 
 use muster_kinds::experiments::{
-    Comparison, EXPERIMENTS, ObjectiveType, StoppingRule, TrialSpec, settings,
+    Comparison, EXPERIMENTS, ObjectiveType, StoppingRule, TrialPhase, TrialSpec, settings,
 };
 use muster_model::{Sample, Uid};
 use muster_state::{Index, Object, Owned};
@@ -9,7 +9,7 @@ use muster_tuning::Goal;
 use muster_tuning::stopping::{Curve, Report, Stopping};
 use serde_json::Value;
 
-use super::{TRIALS, phase, status};
+use super::{TRIALS, status};
 use crate::controller::View;
 use crate::question::{Answer, Question};
 use crate::services::stopping_services;
@@ -17,7 +17,8 @@ use crate::services::stopping_services;
 /// The maximum number of trials in each phase that a trial is compared with. The newest are used.
 const MAX_COMPARED_TRIALS: usize = 500;
 /// The phases of the trials that are used for comparison.
-const COMPARED_PHASES: [&str; 3] = [phase::SUCCEEDED, phase::EARLY_STOPPED, phase::RUNNING];
+const COMPARED_PHASES: [TrialPhase; 3] =
+    [TrialPhase::Succeeded, TrialPhase::EarlyStopped, TrialPhase::Running];
 
 /// The early stopping rules for a trial that is about to start.
 pub(super) enum Rules {
@@ -103,11 +104,11 @@ pub(super) fn reason_by_algorithm(view: &View<'_>, spec: &TrialSpec) -> Option<S
     let owned = view.state.owned_index(&experiment.uid)?;
     let mut others = Vec::new();
     for phase in COMPARED_PHASES {
-        let trials = owned.objects_since(TRIALS, phase, Index(0)).rev();
+        let trials = owned.objects_since(TRIALS, phase.as_str(), Index(0)).rev();
         for key in trials.filter(|key| *key != view.key).take(MAX_COMPARED_TRIALS) {
             let uid = view.state.tables().objects.get(key).map(|trial| &trial.uid);
             let reports = uid.and_then(|uid| reports(view, uid, metric));
-            others.extend(reports.map(|reports| (reports, phase == phase::SUCCEEDED)));
+            others.extend(reports.map(|reports| (reports, phase == TrialPhase::Succeeded)));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use muster_controllers::{Controller, Manager, Recurring, Runs};
 use muster_kinds::pipelines::{RECURRING, RUNS, RecurringStatus, RunSpec, VERSIONS};
-use muster_kinds::timestamp;
+use muster_kinds::{ResourceStatus, timestamp};
 use muster_model::{ObjectKey, Timestamp};
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ fn scheduled_seconds(member: &Member) -> Vec<u64> {
 }
 
 fn status(member: &Member) -> RecurringStatus {
-    RecurringStatus::read(member.status(&recurring_key()))
+    RecurringStatus::read("often", member.status(&recurring_key())).unwrap()
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Pipeline runs: the order of steps, failures, retries, caching, deadlines and deletion.
 
 use muster_controllers::{Answer, Controller, Manager, Runs, run_progress};
-use muster_kinds::pipelines::{RUNS, RunStatus, state};
+use muster_kinds::ResourceStatus;
+use muster_kinds::pipelines::{RUNS, RunState, RunStatus};
 use muster_model::{
     Exit, ExitStatus, HostPathKind, ObjectKey, Rank, ReplicaId, StartFailure, Uid, VolumeSource,
 };
@@ -84,7 +85,7 @@ fn start(spec: &Value) -> (Member, Node) {
 }
 
 fn status(member: &Member, name: &str) -> RunStatus {
-    RunStatus::read(member.status(&run_key(name)))
+    RunStatus::read(name, member.status(&run_key(name))).unwrap()
 }
 
 /// Returns the arguments of the jobs that exist, oldest first.
@@ -95,11 +96,11 @@ fn arguments(member: &Member) -> Vec<&str> {
 #[test]
 fn a_step_starts_after_the_one_whose_output_it_takes() {
     let (mut member, mut node) = start(&two_steps());
-    assert_eq!((&*status(&member, "a").state, arguments(&member)), (state::RUNNING, vec!["a"]));
+    assert_eq!((status(&member, "a").state, arguments(&member)), (RunState::Running, vec!["a"]));
     node.finish(&mut member, echo);
     assert_eq!(
-        (&*status(&member, "a").state, arguments(&member)),
-        (state::SUCCEEDED, vec!["a", "a+"])
+        (status(&member, "a").state, arguments(&member)),
+        (RunState::Succeeded, vec!["a", "a+"])
     );
     assert_eq!(member.manager.tracked_objects(), 0, "a finished run needs no cache");
 }
@@ -111,7 +112,7 @@ fn no_step_runs_twice_when_the_leader_keeps_changing() {
         member.manager = Manager::new(controllers());
         member.settle();
     }
-    assert_eq!((&*status(&member, "a").state, node.ran.len()), (state::SUCCEEDED, 2));
+    assert_eq!((status(&member, "a").state, node.ran.len()), (RunState::Succeeded, 2));
 }
 
 #[test]
@@ -120,14 +121,14 @@ fn a_retry_runs_only_the_step_that_failed() {
     let (mut member, mut node) = start(&spec);
     node.finish(&mut member, second_fails);
     let failed = status(&member, "a");
-    assert_eq!(failed.state, state::FAILED);
+    assert_eq!(failed.state, RunState::Failed);
     assert!(failed.error.starts_with("second: ") && failed.error.contains("code 3"), "{failed:?}");
 
     spec["retries"] = 1.into();
     member.apply(&run_key("a"), &spec);
     node.finish(&mut member, echo);
     let retried = status(&member, "a");
-    assert_eq!((&*retried.state, &*retried.error), (state::SUCCEEDED, ""));
+    assert_eq!((retried.state, &*retried.error), (RunState::Succeeded, ""));
     assert_eq!(arguments(&member), ["a", "a+", "a+"]);
 }
 
@@ -194,13 +195,16 @@ fn cached_results_are_reused_only_while_their_files_exist() {
     member.apply(&run_key("b"), &two_steps());
     node.finish(&mut member, echo);
     let cached = status(&member, "b");
-    assert_eq!((&*cached.state, cached.cached.len(), node.ran.len()), (state::SUCCEEDED, 2, 2));
+    assert_eq!((cached.state, cached.cached.len(), node.ran.len()), (RunState::Succeeded, 2, 2));
 
     member.reply = Answer::FilesExist(false);
     member.apply(&run_key("c"), &two_steps());
     node.finish(&mut member, echo);
     let repeated = status(&member, "c");
-    assert_eq!((&*repeated.state, repeated.cached.len(), node.ran.len()), (state::SUCCEEDED, 0, 4));
+    assert_eq!(
+        (repeated.state, repeated.cached.len(), node.ran.len()),
+        (RunState::Succeeded, 0, 4)
+    );
 }
 
 #[test]
@@ -238,7 +242,7 @@ fn artifacts_and_cached_results_follow_a_moved_root() {
     node.finish(&mut member, echo);
     assert_eq!(status(&member, "b").cached.len(), 2);
     for name in ["a", "b"] {
-        let tasks = run_progress(&member.state, &run_key(name)).unwrap().progress.tasks;
+        let tasks = run_progress(&member.state, &run_key(name)).unwrap().unwrap().progress.tasks;
         assert!(tasks[0].outputs.artifacts["model"][0].uri.starts_with("/moved/"), "{name}");
     }
 }
@@ -250,9 +254,9 @@ fn terminating_a_run_ends_its_active_job_and_keeps_it() {
     spec["terminate"] = true.into();
     member.apply(&run_key("a"), &spec);
     node.finish(&mut member, echo);
-    assert_eq!(status(&member, "a").state, state::CANCELED);
+    assert_eq!(status(&member, "a").state, RunState::Canceled);
     assert!(arguments(&member) == ["a"] && node.ran.is_empty());
-    let tasks = run_progress(&member.state, &run_key("a")).unwrap().progress.tasks;
+    let tasks = run_progress(&member.state, &run_key("a")).unwrap().unwrap().progress.tasks;
     assert_eq!(tasks[0].state, TaskState::Canceled);
 }
 
@@ -268,12 +272,12 @@ fn a_run_fails_at_its_deadline() {
     let (mut member, _) = start(&with_deadline());
     member.clock_offset += 59_000;
     member.settle();
-    assert_eq!(status(&member, "a").state, state::RUNNING);
+    assert_eq!(status(&member, "a").state, RunState::Running);
     member.clock_offset += 1_000;
     member.settle();
     let status = status(&member, "a");
     assert!(
-        status.state == state::FAILED && status.error.contains("activeDeadlineSeconds"),
+        status.state == RunState::Failed && status.error.contains("activeDeadlineSeconds"),
         "{status:?}"
     );
     assert_eq!(arguments(&member), ["a"], "the job stays, with its log");
@@ -285,7 +289,7 @@ fn a_step_that_cannot_be_a_job_fails_the_run() {
     spec["pipelineRoot"] = "relative/path".into();
     let (member, _) = start(&spec);
     let status = status(&member, "a");
-    assert_eq!(status.state, state::FAILED);
+    assert_eq!(status.state, RunState::Failed);
     assert!(status.error.starts_with("first: the pipeline root \"relative/path\""), "{status:?}");
 }
 
@@ -312,7 +316,7 @@ fn a_run_reports_a_full_quota_and_continues_without_it() {
     member.delete(&quota);
     member.clock_offset += 10_000;
     node.finish(&mut member, echo);
-    assert_eq!(status(&member, "a").state, state::SUCCEEDED);
+    assert_eq!(status(&member, "a").state, RunState::Succeeded);
 }
 
 #[test]

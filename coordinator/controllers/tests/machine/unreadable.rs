@@ -2,7 +2,7 @@
 
 use muster_controllers::{
     Controller, Experiments, InferenceGraphs, InferenceServices, Manager, Notebooks, Recurring,
-    Runs, Trials,
+    Runs, Trials, run_progress,
 };
 use muster_kinds::experiments::{EXPERIMENTS, TRIALS};
 use muster_kinds::notebooks::{DEFAULT_IMAGE, NOTEBOOKS};
@@ -125,4 +125,14 @@ fn a_trial_with_an_unreadable_status_keeps_its_job() {
     let trial = member.state.objects_of(TRIALS).next().unwrap().0.clone();
     store(&mut member, &trial, FROM_THE_FUTURE, None);
     assert_only_reported(&mut member, &trial, &trial);
+}
+
+#[test]
+fn the_progress_of_a_run_with_an_unreadable_status_is_an_error() {
+    let run = key(RUNS, "default", "a");
+    let mut member = start(&run, &two_steps());
+    store(&mut member, &run, r#"{"state":"PAUSED"}"#, None);
+
+    let error = run_progress(&member.state, &run).err().unwrap().to_string();
+    assert!(error.contains("cannot be read: unknown variant `PAUSED`"), "{error}");
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_kinds::UnreadableStatus;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
@@ -15,6 +16,8 @@ pub enum Error {
     NoSuggestionService,
     #[error("no service is configured for its early stopping algorithm any more")]
     NoStoppingService,
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableStatus),
     #[error("the suggestion service {address}: {source}")]
     Suggestion { address: String, source: ServiceError },
     #[error("the early stopping service {address}: {source}")]

@@ -1,7 +1,10 @@
 //! Converts a stored experiment and its trials to Katib's messages.
 
 use muster_controllers::Experiments;
-use muster_kinds::experiments::{TRIALS, metric_value};
+use muster_kinds::experiments::{
+    ExperimentStatus, Observed, Setting, TRIALS, TrialPhase, TrialStatus,
+};
+use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::ObjectKey;
 use muster_proto::katib as wire;
 use muster_state::State;
@@ -19,14 +22,17 @@ fn count(value: &Value) -> i32 {
     value.as_i64().and_then(|count| i32::try_from(count).ok()).unwrap_or_default()
 }
 
-/// Builds the request that describes an experiment and its trials to a service.
-pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSuggestionsRequest> {
+/// Builds the request that describes an experiment and its trials to a service. Returns `None`
+/// if the experiment is gone.
+pub(super) fn describe(
+    state: &State,
+    key: &ObjectKey,
+) -> Result<Option<wire::GetSuggestionsRequest>, UnreadableStatus> {
     let objects = &state.tables().objects;
-    let experiment = objects.get(key)?;
-    let spec: Value = serde_json::from_str(&experiment.json).ok()?;
-    let spec = &spec["spec"];
-    let status = experiment.status.as_deref().and_then(|text| serde_json::from_str(text).ok());
-    let status: Value = status.unwrap_or_default();
+    let Some(experiment) = objects.get(key) else { return Ok(None) };
+    let Ok(manifest) = serde_json::from_str::<Value>(&experiment.json) else { return Ok(None) };
+    let spec = &manifest["spec"];
+    let status = ExperimentStatus::read(key, experiment.status.as_deref())?;
 
     let mut trials: Vec<_> = state
         .owned_index(&experiment.uid)
@@ -38,29 +44,35 @@ pub(super) fn describe(state: &State, key: &ObjectKey) -> Option<wire::GetSugges
 
     // Uids begin with the trial number, so this sorts by creation order.
     trials.sort_by(|(left, _), (right, _)| left.uid.cmp(&right.uid));
-    let total = status["memory"]["started"].as_u64().unwrap_or_default() as usize;
+    let total = status.trials_started() as usize;
     let requested = Experiments::wanted(state, key);
     let number = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
 
-    let trials = trials.into_iter().filter_map(|(object, key)| trial(&key.name, object, spec));
-    Some(wire::GetSuggestionsRequest {
+    let mut described = Vec::new();
+    for (object, key) in trials {
+        let status = TrialStatus::read(key, object.status.as_deref())?;
+        described.extend(trial(&key.name, object, status, spec));
+    }
+
+    Ok(Some(wire::GetSuggestionsRequest {
         experiment: Some(wire::Experiment {
             name: key.name.clone(),
-            spec: Some(experiment_spec(spec, &status["memory"]["settings"])),
+            spec: Some(experiment_spec(spec, &status.memory.settings)),
         }),
-        trials: trials.collect(),
+        trials: described,
         current_request_number: number(requested),
         total_request_number: number(total + requested),
-    })
+    }))
 }
 
-fn experiment_spec(spec: &Value, saved_settings: &Value) -> wire::ExperimentSpec {
+fn experiment_spec(spec: &Value, saved_settings: &[Setting]) -> wire::ExperimentSpec {
     let algorithm = &spec["algorithm"];
     // Settings returned by the service override those in the experiment.
     let mut settings: Vec<wire::AlgorithmSetting> = Vec::new();
-    for setting in items(&algorithm["algorithmSettings"]).chain(items(saved_settings)) {
-        let name = text(&setting["name"]);
-        let value = text(&setting["value"]);
+    let given = items(&algorithm["algorithmSettings"])
+        .map(|setting| (text(&setting["name"]), text(&setting["value"])));
+    let saved = saved_settings.iter().map(|setting| (setting.name.clone(), setting.value.clone()));
+    for (name, value) in given.chain(saved) {
         match settings.iter_mut().find(|existing| existing.name == name) {
             Some(existing) => existing.value = value,
             None => settings.push(wire::AlgorithmSetting { name, value }),
@@ -154,25 +166,25 @@ fn parameter(parameter: &Value) -> wire::ParameterSpec {
 
 /// Converts a trial. Returns `None` for a trial that ended without reporting metrics, which
 /// services do not see.
-fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire::Trial> {
+fn trial(
+    name: &str,
+    object: &muster_state::Object,
+    status: TrialStatus,
+    spec: &Value,
+) -> Option<wire::Trial> {
     use wire::trial_status::TrialConditionType as Condition;
     let manifest: Value = serde_json::from_str(&object.json).ok()?;
-    let status: Value = object
-        .status
-        .as_deref()
-        .and_then(|text| serde_json::from_str(text).ok())
-        .unwrap_or_default();
 
     let metrics: Vec<wire::Metric> =
-        items(&status["observation"]["metrics"]).map(|item| metric(item, spec)).collect();
-    let condition = match &*object.phase {
-        "" | "Refused" => Condition::Created,
-        "Running" => Condition::Running,
-        "Succeeded" => Condition::Succeeded,
-        "Killed" => Condition::Killed,
-        "EarlyStopped" if !metrics.is_empty() => Condition::Earlystopped,
-        "EarlyStopped" | "MetricsUnavailable" => return None,
-        _ => Condition::Failed,
+        status.metrics().iter().map(|observed| metric(observed, spec)).collect();
+    let condition = match TrialPhase::named(&object.phase)? {
+        TrialPhase::New | TrialPhase::Refused => Condition::Created,
+        TrialPhase::Running => Condition::Running,
+        TrialPhase::Succeeded => Condition::Succeeded,
+        TrialPhase::Killed => Condition::Killed,
+        TrialPhase::EarlyStopped if !metrics.is_empty() => Condition::Earlystopped,
+        TrialPhase::EarlyStopped | TrialPhase::MetricsUnavailable => return None,
+        TrialPhase::Failed => Condition::Failed,
     };
 
     let assignments = items(&manifest["spec"]["parameterAssignments"]).map(|item| {
@@ -189,8 +201,8 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
             labels: labels.map(|(name, value)| (name.clone(), text(value))).collect(),
         }),
         status: Some(wire::TrialStatus {
-            start_time: text(&status["startTime"]),
-            completion_time: text(&status["completionTime"]),
+            start_time: status.start_time.unwrap_or_default(),
+            completion_time: status.completion_time.unwrap_or_default(),
             condition: condition.into(),
             observation: Some(wire::Observation { metrics }),
         }),
@@ -198,8 +210,7 @@ fn trial(name: &str, object: &muster_state::Object, spec: &Value) -> Option<wire
 }
 
 /// Converts an observed metric, using the value that the objective's strategy selects.
-fn metric(observed: &Value, spec: &Value) -> wire::Metric {
-    let value = metric_value(&spec["objective"], observed);
-    let value = value.map_or_else(|| text(&observed["latest"]), str::to_owned);
-    wire::Metric { name: text(&observed["name"]), value }
+fn metric(observed: &Observed, spec: &Value) -> wire::Metric {
+    let value = observed.value(&spec["objective"]).unwrap_or(&observed.latest);
+    wire::Metric { name: observed.name.clone(), value: value.to_owned() }
 }

@@ -26,7 +26,7 @@ pub async fn stopping_rules(
     let snapshot = Arc::clone(&state);
     let described = tokio::task::spawn_blocking(move || describe(&snapshot, &key)).await;
     let wire::GetSuggestionsRequest { experiment, trials, .. } =
-        described.ok().flatten().unwrap_or_default();
+        described.ok().transpose()?.flatten().unwrap_or_default();
     let algorithm = early_stopping(experiment.as_ref()).unwrap_or_default().algorithm_name;
     let address = stopping_services(&state).remove(&algorithm).ok_or(Error::NoStoppingService)?;
     let db_manager_address = db_manager(&state, &algorithm);

@@ -18,12 +18,13 @@ use super::describe::describe;
 /// # Errors
 /// When no service is configured for the algorithm, or the call fails.
 pub async fn suggest(state: Arc<State>, experiment: ObjectKey) -> Result<Reply, Error> {
-    let described = tokio::task::spawn_blocking(move || {
-        let request = describe(&state, &experiment)?;
-        let algorithm = request.experiment.as_ref()?.spec.as_ref()?.algorithm.as_ref()?;
-        Some((suggestion_services(&state).remove(&algorithm.algorithm_name)?, request))
-    });
-    let (address, request) = described.await.ok().flatten().ok_or(Error::NoSuggestionService)?;
+    let snapshot = Arc::clone(&state);
+    let described = tokio::task::spawn_blocking(move || describe(&snapshot, &experiment)).await;
+    let request = described.ok().transpose()?.flatten().ok_or(Error::NoSuggestionService)?;
+
+    let algorithm = request.experiment.as_ref().and_then(|it| it.spec.as_ref()?.algorithm.as_ref());
+    let address = algorithm.and_then(|it| suggestion_services(&state).remove(&it.algorithm_name));
+    let address = address.ok_or(Error::NoSuggestionService)?;
     call(&address, request).await.map_err(|source| Error::Suggestion { address, source })
 }
 

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_driver::{Driver, DriverError};
-use muster_kinds::pipelines::RUNS;
+use muster_kinds::pipelines::{RUNS, RunStatus};
+use muster_kinds::{ResourceStatus, UnreadableStatus};
 use muster_model::{ISOLATION_LABEL, Uid};
 use muster_proto::v1::{ArtifactSweep, answer, question};
 use muster_sessions::AgentCalls;
 use muster_state::State;
 use tracing::warn;
 
-use super::{SCAN_INTERVAL, UnreadableRun, run_status};
+use super::SCAN_INTERVAL;
 
 /// While the set of runs stays the same, the agents are asked only once in this many scans. That
 /// covers nodes that were away, and runs that existed only between two scans.
@@ -75,10 +76,10 @@ async fn sweep(driver: &Driver, agents: &Arc<AgentCalls>, cluster: &str) {
 }
 
 /// Returns the ids of those steps of `runs` whose results an existing run has reused.
-fn reused_steps(state: &State, runs: &BTreeSet<String>) -> Result<Vec<String>, UnreadableRun> {
+fn reused_steps(state: &State, runs: &BTreeSet<String>) -> Result<Vec<String>, UnreadableStatus> {
     let mut steps = BTreeSet::new();
     for (key, run) in state.objects_of(RUNS) {
-        for result in run_status(key, run)?.cached.into_values() {
+        for result in RunStatus::read(key, run.status.as_deref())?.cached.into_values() {
             if result.folder.split('/').any(|part| runs.contains(part)) {
                 steps.insert(result.step);
             }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use muster_apiserver::{Caller, LeaderView, job_summary, status_of};
 use muster_controllers::{RunProgress, run_progress};
-use muster_kinds::pipelines::{RUNS, RunStatus, state};
+use muster_kinds::pipelines::{RUNS, RunState};
 use muster_model::{GangPhase, ObjectKey, Timestamp, Uid};
 use muster_pipelines::{TaskProgress, TaskState};
 use muster_proto::v1 as wire;
@@ -82,9 +82,8 @@ async fn send_progress(
             .await?;
 
         let pause = (started_at.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, REFRESH_INTERVAL);
-        let progress = progress
-            .ok_or_else(|| Status::not_found(format!("there is no pipeline run {}", key.name)))?;
-        let is_last = once || state::is_final(&progress.state);
+        let progress = progress?;
+        let is_last = once || RunState::named(&progress.state).is_some_and(RunState::is_final);
 
         if last_sent.as_ref() != Some(&progress) {
             if sender.send(Ok(progress.clone())).await.is_err() {
@@ -105,21 +104,17 @@ async fn send_progress(
     }
 }
 
-fn progress(
-    state: &State,
-    leader: LeaderView<'_>,
-    key: &ObjectKey,
-) -> Option<wire::PipelineRunProgress> {
-    let object = state.tables().objects.get(key)?;
-    let status = RunStatus::read(object.status.as_deref());
-    let run = run_progress(state, key)?;
-    let RunProgress { spec, progress, .. } = &run;
-    Some(wire::PipelineRunProgress {
-        state: status.state_after(spec.retries).into(),
-        error: status.error,
+fn progress(state: &State, leader: LeaderView<'_>, key: &ObjectKey) -> ProgressResult {
+    let run = run_progress(state, key).map_err(|error| Status::internal(error.to_string()))?;
+    let run =
+        run.ok_or_else(|| Status::not_found(format!("there is no pipeline run {}", key.name)))?;
+    let RunProgress { spec, status, progress, .. } = &run;
+    Ok(wire::PipelineRunProgress {
+        state: status.state_after(spec.retries).as_str().into(),
+        error: status.error.clone(),
         tasks: progress.tasks.iter().map(|task| task_to_wire(state, leader, &run, task)).collect(),
         outputs: json!(progress.outputs).to_string().into_bytes(),
-        warnings: status.warnings,
+        warnings: status.warnings.clone(),
     })
 }
 
@@ -136,7 +131,6 @@ fn task_to_wire(
     // A job counts as started while it still waits for a node.
     let placed_at = job.and_then(|job| state.gang(job)?.placed_at);
     let at = |time: Option<Timestamp>| time.map_or(0, |time| time.0);
-    let state_name = serde_json::to_value(task.state).unwrap_or_default();
     let wait_reason = match job {
         _ if task.state != TaskState::Running || task.step.is_none() => None,
         None => Some("it failed and will be retried".into()),
@@ -161,7 +155,7 @@ fn task_to_wire(
     wire::PipelineTask {
         path: task.path.clone(),
         name: task.name.clone(),
-        state: state_name.as_str().unwrap_or_default().into(),
+        state: task.state.as_str().into(),
         error: task.error.clone().or(wait_reason).unwrap_or_default(),
         job: job.map(job_name).unwrap_or_default(),
         started_ms: at(status.and_then(|status| placed_at.or(status.started))),

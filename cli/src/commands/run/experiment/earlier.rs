@@ -1,11 +1,12 @@
 //! An experiment that has the name that a new one needs.
 
 use muster_client::{Client, api};
-use muster_kinds::experiments::EXPERIMENTS;
+use muster_kinds::ResourceStatus;
+use muster_kinds::experiments::{EXPERIMENTS, ExperimentStatus};
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
-use super::status::{condition, has_ended, job_of};
+use super::status::{has_ended, job_of};
 use crate::args::Global;
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::commands::experiment::results::Results;
@@ -18,6 +19,7 @@ use crate::target::{Target, get_request};
 pub(crate) struct Earlier {
     pub(crate) reference: api::Ref,
     pub(crate) object: Value,
+    status: ExperimentStatus,
 }
 
 impl Earlier {
@@ -27,25 +29,29 @@ impl Earlier {
         name: &str,
     ) -> Result<Option<Self>, Failure> {
         let request = get_request(EXPERIMENTS, namespace, name);
-        match client.get(request).await {
-            Ok(found) => Ok(Some(Self {
-                reference: api::Ref { kind: EXPERIMENTS.into(), ..found.r#ref.unwrap_or_default() },
-                object: serde_json::from_slice(&found.json).unwrap_or_default(),
-            })),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let found = match client.get(request).await {
+            Ok(found) => found,
+            Err(error) if error.is_not_found() => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+
+        let object = serde_json::from_slice(&found.json).unwrap_or_default();
+        Ok(Some(Self {
+            reference: api::Ref { kind: EXPERIMENTS.into(), ..found.r#ref.unwrap_or_default() },
+            status: ExperimentStatus::of(&object)?,
+            object,
+        }))
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        has_ended(&self.object)
+        has_ended(&self.object["spec"], &self.status)
     }
 
     /// Whether a manifest raises the budget of this experiment, which then resumes.
     pub(crate) fn is_continued_by(&self, new: &Value) -> bool {
-        let mut raised = self.object.clone();
-        raised["spec"]["maxTrialCount"] = new["spec"]["maxTrialCount"].clone();
-        !has_ended(&raised)
+        let mut raised = self.object["spec"].clone();
+        raised["maxTrialCount"] = new["spec"]["maxTrialCount"].clone();
+        !has_ended(&raised, &self.status)
     }
 
     /// Saves the results, and the files that trials wrote on their nodes, and deletes the
@@ -54,9 +60,10 @@ impl Earlier {
         let api::Ref { namespace, name, .. } = &self.reference;
         let results = Results::fetch(client, &self.object).await?;
         if JobOptions::of(&self.object).sent_folder().is_some() {
-            let best = &self.object["status"]["currentOptimalTrial"]["bestTrialName"];
+            let best = self.status.best_trial();
             let retains = self.object["spec"]["trialTemplate"]["retain"] == true;
-            for trial in results.trials.iter().filter(|trial| retains || *best == trial.name) {
+            for trial in results.trials.iter().filter(|trial| retains || best == Some(&*trial.name))
+            {
                 if let Some(job) = job_of(client, &self.reference, &trial.name).await {
                     node_files::save(client, global, &job).await?;
                 }
@@ -64,7 +71,7 @@ impl Earlier {
         }
 
         let file = RunHistory::of(global, namespace, name)?.save_results(&results.csv())?;
-        let end = if condition(&self.object, "Failed").is_some() { "failed" } else { "succeeded" };
+        let end = if self.status.failure().is_some() { "failed" } else { "succeeded" };
         print_message(format!(
             "replacing {name} from an earlier run ({end}); its results are in {}",
             file.display()
