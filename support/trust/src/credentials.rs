@@ -48,7 +48,7 @@ impl Credentials {
         Some(Self { dialer: Dialer::pinning(fingerprint), bearer: Some(header(token)?) })
     }
 
-    /// Returns the dialler that connects with these credentials.
+    /// Returns the dialer that connects with these credentials.
     pub fn dialer(&self) -> &Dialer {
         &self.dialer
     }

@@ -78,7 +78,7 @@ impl Dialer {
         Self { tls: Tls::to_members(TrustAnchor::Pinned(fingerprint), None) }
     }
 
-    /// Returns a dialler with the same credentials that connects to agents instead of members.
+    /// Returns a dialer with the same credentials that connects to agents instead of members.
     pub fn to_agents(&self) -> Self {
         let tls = self.tls.as_ref();
         Self { tls: tls.map(|tls| Tls { config: Arc::clone(&tls.config), name: AGENT_NAME }) }
