@@ -86,7 +86,7 @@ impl Record {
 }
 
 /// Restores a word as it was typed; a manifest has `$$` for `$`.
-fn unescape(word: &str) -> String {
+pub(crate) fn unescape(word: &str) -> String {
     if word.contains("$$") { word.replace("$$", "$") } else { word.to_owned() }
 }
 

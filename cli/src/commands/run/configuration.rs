@@ -6,6 +6,8 @@ use muster_launch::git::{COMMIT_VARIABLE, DIRTY_VARIABLE};
 use muster_launch::shell::shell_line;
 use serde_json::Value;
 
+use crate::runs::record::unescape;
+
 /// The commands and the variables of a job's containers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Configuration {
@@ -25,7 +27,7 @@ impl Configuration {
     fn collect(&mut self, value: &Value) {
         let mut command = Vec::new();
         for word in items(&value["command"]).iter().chain(items(&value["args"])) {
-            command.extend(word.as_str().map(str::to_owned));
+            command.extend(word.as_str().map(unescape));
         }
         if !command.is_empty() {
             self.commands.insert(command);
@@ -35,8 +37,11 @@ impl Configuration {
             let Some(name) = variable["name"].as_str() else { continue };
             // A correction of the script changes the commit, and not the configuration.
             if name != COMMIT_VARIABLE && name != DIRTY_VARIABLE {
-                let text = variable["value"].as_str().unwrap_or_default();
-                self.variables.insert((name.to_owned(), text.to_owned()));
+                let source = match &variable["valueFrom"] {
+                    Value::Null => variable["value"].as_str().unwrap_or_default().to_owned(),
+                    reference => reference.to_string(),
+                };
+                self.variables.insert((name.to_owned(), source));
             }
         }
 

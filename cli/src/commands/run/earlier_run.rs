@@ -33,14 +33,22 @@ pub(super) struct EarlierRun {
 impl EarlierRun {
     async fn fetch(client: &Client, job: api::Ref) -> Result<Option<Self>, Failure> {
         let Some(object) = fetch_existing(client, &job).await? else { return Ok(None) };
+        Self::from_object(client, job, object).await.map(Some)
+    }
+
+    async fn from_object(
+        client: &Client,
+        job: api::Ref,
+        object: api::Object,
+    ) -> Result<Self, Failure> {
         let manifest = training::decode(&object.json)?;
-        Ok(Some(Self {
+        Ok(Self {
             latest: training::latest_checkpoint(client, &job).await?,
             job,
             summary: object.summary.unwrap_or_default(),
             configuration: Configuration::of(&manifest),
             manifest,
-        }))
+        })
     }
 
     /// Returns the runs of this program from this directory, the one with the newest checkpoint
@@ -63,14 +71,14 @@ impl EarlierRun {
             if !is_name_of(&training.run, &job.name) {
                 continue;
             }
-            let Some(run) = Self::fetch(client, program_job(global, job.name)).await? else {
-                continue;
-            };
-            let options = JobOptions::of(&run.manifest);
+            let job = program_job(global, job.name);
+            let Some(object) = fetch_existing(client, &job).await? else { continue };
+            let manifest: Value = training::decode(&object.json)?;
+            let options = JobOptions::of(&manifest);
             if options.run == Some(&*training.run)
                 && options.submit_dir == Some(&*training.directory)
             {
-                runs.push(run);
+                runs.push(Self::from_object(client, job, object).await?);
             }
         }
 
@@ -138,7 +146,7 @@ impl EarlierRun {
 
         print_message(format!(
             "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its \
-         checkpoint and replaces the older ones",
+             checkpoint and replaces the older ones",
             self.configuration.command_line(),
             new.command_line()
         ));
@@ -153,7 +161,7 @@ impl EarlierRun {
             }
             Err(error) => print_message(format!(
                 "warning: the checkpoint of step {step} may be replaced too, because it cannot be \
-             pinned: {error}"
+                 pinned: {error}"
             )),
         }
     }

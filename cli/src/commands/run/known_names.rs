@@ -8,6 +8,7 @@ use muster_model::annotations::DEFAULT_GPUS;
 use serde_json::Value;
 
 use crate::target::get_request;
+
 /// Whatever cannot be read is left to the coordinator, which warns about names that it does not
 /// know.
 pub(super) async fn look_up(client: &Client, namespace: &str, flags: &Program) -> KnownNames {
