@@ -10,6 +10,7 @@ use jiff::civil::Date;
 use jiff::tz::Offset;
 use muster_client::api;
 use muster_client::api::ledger_request::Period;
+use muster_model::{BareNumber, DurationError, parse_duration};
 use serde_json::{Map, Value, json};
 
 use crate::args::{Format, Global};
@@ -115,17 +116,27 @@ fn unix_millis(text: &str) -> Result<u64, String> {
     })
 }
 
+const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
+
 /// Parses a time into milliseconds since the epoch. Earlier times become the epoch.
 fn parse_time(text: &str, now: Timestamp) -> Option<u64> {
     let millis = |time: Timestamp| u64::try_from(time.as_millisecond()).unwrap_or(0);
     if text == "all" {
         return Some(0);
     }
-    for (unit, seconds) in [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 604_800)] {
-        if let Some(count) = text.strip_suffix(unit).and_then(|count| count.parse::<u64>().ok()) {
-            return Some(millis(now).saturating_sub(count.saturating_mul(seconds * 1000)));
-        }
+    if let Some(weeks) = text.strip_suffix('w').and_then(|count| count.parse::<u64>().ok()) {
+        return Some(millis(now).saturating_sub(weeks.saturating_mul(WEEK_MS)));
     }
+    // A bare `0` is refused, because it could mean the epoch as well as now.
+    match parse_duration(text, BareNumber::Refused) {
+        Ok(span) if text != "0" => {
+            let span_ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+            return Some(millis(now).saturating_sub(span_ms));
+        }
+        Err(DurationError::TooLong) => return Some(0),
+        _ => {}
+    }
+
     // jiff would also take the date of a time without an offset, and drop the rest.
     if text.len() == "2026-10-01".len() {
         let midnight = text.parse::<Date>().ok()?.at(0, 0, 0, 0);
@@ -348,6 +359,7 @@ mod tests {
             ("all", 0),
             ("12h", 204),
             ("1w", 48),
+            ("1d12h", 180),
             ("18446744073709551615d", 0),
             ("1970-01-02", 24),
             ("1969-01-01", 0),
@@ -355,8 +367,7 @@ mod tests {
         ] {
             assert_eq!(hours(text), Some(expected), "{text}");
         }
-        for text in
-            ["", "7", "d", "-1d", "1.5h", "yesterday", "1970-02-30", "1970-01-02T09:00", "é"]
+        for text in ["", "7", "d", "-1d", "0", "yesterday", "1970-02-30", "1970-01-02T09:00", "é"]
         {
             assert_eq!(hours(text), None, "{text}");
         }
