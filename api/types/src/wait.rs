@@ -194,6 +194,7 @@ impl Shortage {
 }
 
 impl fmt::Display for Wait {
+    #[expect(clippy::too_many_lines, reason = "one message for each variant")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoUsableNode { known: 0, .. } => {

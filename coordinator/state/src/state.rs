@@ -53,6 +53,7 @@ impl State {
     }
 
     /// Puts or deletes a record, and updates the digest and the indexes.
+    #[expect(clippy::too_many_lines, reason = "one arm for each table")]
     fn write(&mut self, change: &Change, (version, hash): Stamp) {
         macro_rules! replace {
             ($table:ident, $key:expr, $new:expr) => {{
