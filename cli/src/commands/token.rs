@@ -94,6 +94,11 @@ pub(super) async fn run(global: &Global, args: &Token) -> Result<ExitCode, Failu
                     "there is no {subject} at the moment; `muster nodes`, `muster members` and \
                      `muster token list` show the names"
                 ));
+            } else if let Some(id) = subject.strip_prefix("member/") {
+                print_message(format!(
+                    "if `muster members` still lists member {id}, it can issue itself a new \
+                     certificate; remove it with `muster members remove {id}`"
+                ));
             }
         }
     }

@@ -127,9 +127,9 @@ fn parse_time(text: &str, now: Timestamp) -> Option<u64> {
     if let Some(weeks) = text.strip_suffix('w').and_then(|count| count.parse::<u64>().ok()) {
         return Some(millis(now).saturating_sub(weeks.saturating_mul(WEEK_MS)));
     }
-    // A bare `0` is refused, because it could mean the epoch as well as now.
+    // An age needs a unit, because `09:00:00` could mean a time of day, and `0` the epoch.
     match parse_duration(text, BareNumber::Refused) {
-        Ok(span) if text != "0" => {
+        Ok(span) if text.ends_with(char::is_alphabetic) => {
             let span_ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
             return Some(millis(now).saturating_sub(span_ms));
         }
@@ -367,8 +367,18 @@ mod tests {
         ] {
             assert_eq!(hours(text), Some(expected), "{text}");
         }
-        for text in ["", "7", "d", "-1d", "0", "yesterday", "1970-02-30", "1970-01-02T09:00", "é"]
-        {
+        for text in [
+            "",
+            "7",
+            "d",
+            "-1d",
+            "0",
+            "09:00:00",
+            "yesterday",
+            "1970-02-30",
+            "1970-01-02T09:00",
+            "é",
+        ] {
             assert_eq!(hours(text), None, "{text}");
         }
     }
