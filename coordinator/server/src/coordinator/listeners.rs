@@ -1,0 +1,199 @@
+//! The coordinator's gRPC and HTTP servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_apiserver::AccessLayer;
+use muster_blobs::BlobService;
+use muster_folders::{Arrivals, FolderSource, Store as FolderStore};
+use muster_gateway::{GatewayService, Parts as GatewayParts};
+use muster_proto::v1::agents_server::AgentsServer;
+use muster_proto::v1::blobs_server::BlobsServer;
+use muster_proto::v1::folder_parts_server::FolderPartsServer;
+use muster_proto::v1::folders_server::FoldersServer;
+use muster_proto::v1::gateways_server::GatewaysServer;
+use muster_proto::v1::members_server::MembersServer;
+use muster_proto::v1::muster_server::MusterServer;
+use muster_proto::v1::notebooks_server::NotebooksServer;
+use muster_proto::v1::peers_server::PeersServer;
+use muster_proto::v1::trust_server::TrustServer;
+use muster_proto::v1::witness_server::WitnessServer;
+use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
+use muster_sessions::{Tunnels, WitnessService};
+use muster_trust::{Identity, Listener, ListenerLimits};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Server;
+
+use super::{Coordinator, Started};
+use crate::grpc::{Api, ApiContext, FoldersApi, MembersApi};
+use crate::http::{HttpContext, router, serve_connections};
+use crate::peers::PeerService;
+use crate::routes::HttpApis;
+use crate::sessions::{AgentService, SessionContext};
+use crate::trust::TrustApi;
+use crate::tunnels::TunnelAcceptor;
+
+const GRPC_TASK: TaskKind =
+    TaskKind { name: "grpc", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
+const HTTP_TASK: TaskKind =
+    TaskKind { name: "http", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
+
+/// The maximum number of concurrent streams per gRPC connection.
+const MAX_CONCURRENT_STREAMS: u32 = 1024;
+
+/// The services that the listeners expose.
+pub(super) struct Apis {
+    pub(super) native: ApiContext,
+    pub(super) sessions: SessionContext,
+    pub(super) peers: PeerService,
+    pub(super) http: HttpContext,
+    pub(super) rest: HttpApis,
+    /// The certificate of the HTTP listener.
+    pub(super) https: Identity,
+    pub(super) folders: FolderStore,
+    pub(super) arrivals: Arrivals,
+    pub(super) tunnels: Tunnels,
+    pub(super) gateway: GatewayParts,
+}
+
+impl Coordinator {
+    /// Spawns the gRPC and HTTP servers.
+    pub(super) fn serve(
+        self,
+        apis: Apis,
+        started: &Started,
+        tasks: &Tasks,
+        driver_stopped: CancellationToken,
+    ) {
+        let Apis {
+            native,
+            sessions,
+            peers,
+            http,
+            rest,
+            https,
+            folders,
+            arrivals,
+            tunnels,
+            gateway,
+        } = apis;
+
+        let gateway = self.gateway.start(gateway, &https, &http.metrics);
+        let guard = Arc::clone(&rest.context.guard);
+        let identity = started.trust.as_ref().map(|trust| trust.identity().clone());
+
+        let driver = started.driver.clone();
+        let acceptor = TunnelAcceptor {
+            tunnels,
+            guard: Arc::clone(&guard),
+            driver: driver.clone(),
+            tasks: tasks.clone(),
+        };
+
+        let limit = muster_proto::MAX_MESSAGE_BYTES;
+        let members =
+            MembersApi::new(started.driver.clone(), native.cluster.clone(), peers.disk_status());
+        let trust = TrustApi::new(started.driver.clone(), members.clone(), started.trust.clone());
+        let blobs = BlobService {
+            folders: Some(Arc::new(FolderSource::new(folders.clone(), arrivals))),
+            images: None,
+            models: None,
+        };
+
+        let parts = FolderPartsServer::new(blobs.clone()).max_decoding_message_size(limit);
+        let folders = FoldersServer::new(FoldersApi::new(native.clone(), folders));
+        let native = MusterServer::new(Api::new(native))
+            .max_decoding_message_size(limit)
+            .max_encoding_message_size(limit);
+        let agents =
+            AgentsServer::new(AgentService::new(sessions)).max_decoding_message_size(limit);
+
+        let peers = PeersServer::new(peers)
+            .max_decoding_message_size(limit)
+            .max_encoding_message_size(limit);
+        let server = Server::builder()
+            .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+            .http2_keepalive_interval(Some(Duration::from_secs(20)))
+            .http2_keepalive_timeout(Some(Duration::from_secs(20)))
+            .layer(AccessLayer::new(guard))
+            .add_service(native)
+            .add_service(rest.web.clone())
+            .add_service(folders)
+            .add_service(BlobsServer::new(blobs).max_decoding_message_size(limit))
+            .add_service(parts)
+            .add_service(agents)
+            .add_service(peers)
+            .add_service(GatewaysServer::new(GatewayService(Arc::clone(&gateway))))
+            .add_service(NotebooksServer::new(GatewayService(gateway)))
+            .add_service(WitnessServer::new(WitnessService(started.driver.clone())))
+            .add_service(MembersServer::new(members))
+            .add_service(TrustServer::new(trust));
+
+        let is_joining = self.config.join.is_some();
+        let metrics = http.metrics.clone();
+        let stop = tasks.token().clone();
+        tasks.spawn(GRPC_TASK, async move {
+            // A single member accepts connections only once it leads; until then they wait in the
+            // backlog. A member of a larger cluster must accept them at once to take part
+            // in elections.
+            let is_only_member = driver.read_applied(|state| state.tables().members.len() <= 1);
+            if is_only_member && !is_joining && driver.leads().await.is_err() {
+                return Ok(());
+            }
+
+            let limits = ListenerLimits::grpc();
+            let listener = match &identity {
+                Some(identity) => Listener::tls(self.grpc, identity, limits),
+                None => Listener::plain(self.grpc, limits),
+            };
+            let (incoming, accept_loop) = listener.open();
+            metrics.track_listener("grpc", incoming.counts());
+
+            let incoming = acceptor.divert(incoming);
+            tokio::select! {
+                served = server.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()) => served,
+                never = accept_loop => match never {},
+                () = linger_after(&driver_stopped) => Ok(()),
+            }
+        });
+
+        serve_http(self.http, https, http, rest, tasks);
+    }
+}
+
+fn serve_http(
+    socket: TcpListener,
+    https: Identity,
+    http: HttpContext,
+    rest: HttpApis,
+    tasks: &Tasks,
+) {
+    let connections = tasks.clone();
+    tasks.spawn(HTTP_TASK, async move {
+        // Loopback also accepts plaintext: it cannot be eavesdropped on, and metrics scrapers
+        // do not know the certificate authority.
+        let listener = if socket.local_addr()?.ip().is_loopback() {
+            Listener::tls_or_plain(socket, &https, ListenerLimits::http())
+        } else {
+            Listener::tls(socket, &https, ListenerLimits::http())
+        };
+        let (incoming, accept_loop) = listener.open();
+        http.metrics.track_listener("http", incoming.counts());
+
+        let routes = router(http, rest);
+        tokio::select! {
+            () = serve_connections(incoming, routes, &connections) => Ok::<(), std::io::Error>(()),
+            never = accept_loop => match never {},
+        }
+    });
+}
+
+/// How long connections stay open after the Raft thread has ended, so that agents and clients learn
+/// of it. They are then closed, because they would wait in vain.
+const SHUTDOWN_LINGER: Duration = Duration::from_secs(1);
+
+async fn linger_after(driver_stopped: &CancellationToken) {
+    driver_stopped.cancelled().await;
+    tokio::time::sleep(SHUTDOWN_LINGER).await;
+}

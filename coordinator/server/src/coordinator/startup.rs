@@ -1,0 +1,445 @@
+//! Recovers a coordinator's state and starts its tasks.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use muster_apiserver::audit::AuditLog;
+use muster_apiserver::{Activity, AuthCache, Feed, Guard, PendingReasons, RestContext, Writer};
+use muster_controllers::Runs;
+use muster_driver::{AddressBook, Driver, DriverConfig, Fatal, Opened, Origin, Outbox, Parts};
+use muster_folders::{Arrivals, Store as FolderStore};
+use muster_gateway::{NotebookLinks, Parts as GatewayParts, Scaler, Traffic};
+use muster_model::{MemberId, Uid};
+use muster_service::{OnEnd, OnStop, Readiness, TaskKind, Tasks};
+use muster_sessions::{AgentCalls, Hub, PeerDialer, PreparationProgress, Tunnels};
+use muster_trust::Credentials;
+use muster_web::{WebService, WebStreams};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use super::listeners::Apis;
+use super::{Coordinator, Error, Started, is_member, member_dir, run_with_driver};
+use crate::artifacts::{Artifacts, former_roots, sweep_claims};
+use crate::commits::CommitSubscriber;
+use crate::config::JoinCredential;
+use crate::grpc::ApiContext;
+use crate::http::HttpContext;
+use crate::leader::Leader;
+use crate::metrics::Metrics;
+use crate::peers::{self, DiskStatus, InboundStreams, Joined, PeerContext, PeerService};
+use crate::routes::HttpApis;
+use crate::sessions::SessionContext;
+use crate::trust::{Error as TrustError, Trust};
+use crate::{caches, controllers, folders, notebooks};
+
+const RAFT_TASK: TaskKind =
+    TaskKind { name: "raft", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
+const FEED_TASK: TaskKind =
+    TaskKind { name: "feed", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const CONTROLLERS_TASK: TaskKind =
+    TaskKind { name: "controllers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const ARTIFACTS_TASK: TaskKind =
+    TaskKind { name: "artifacts", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const UTILIZATION_TASK: TaskKind =
+    TaskKind { name: "utilization", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const NOTEBOOKS_TASK: TaskKind =
+    TaskKind { name: "notebooks", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+const FOLDERS_TASK: TaskKind =
+    TaskKind { name: "folders", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const LEADER_TASK: TaskKind =
+    TaskKind { name: "leader", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const PEERS_TASK: TaskKind =
+    TaskKind { name: "peers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const ANNOUNCE_TASK: TaskKind =
+    TaskKind { name: "announce", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const RENEW_TASK: TaskKind =
+    TaskKind { name: "renew", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+
+/// A member whose Raft thread and peer connections are running.
+struct Member {
+    id: u64,
+    cluster: String,
+    driver: Driver,
+    driver_stopped: CancellationToken,
+    hub: Arc<Hub>,
+    metrics: Metrics,
+    authorities: AuthCache,
+    /// The trust of the gRPC API, or `None` without TLS.
+    trust: Option<Trust>,
+    /// The trust of the HTTP API.
+    https: Trust,
+    dialer: PeerDialer,
+    peers: PeerContext,
+}
+
+/// The values that the background loops share with the APIs.
+struct Shared {
+    pending_reasons: Arc<PendingReasons>,
+    preparation: Arc<PreparationProgress>,
+    leader: Arc<Leader>,
+    calls: Arc<AgentCalls>,
+    tunnels: Tunnels,
+    feed: Arc<Feed>,
+    folders: FolderStore,
+    arrivals: Arrivals,
+}
+
+impl Coordinator {
+    /// Recovers the state and starts all tasks. `readiness` reports when the coordinator is ready.
+    ///
+    /// # Errors
+    /// If the state cannot be recovered, or joining the cluster fails.
+    pub async fn start(self, tasks: &Tasks, readiness: &Readiness) -> Result<Started, Error> {
+        let member = self.start_member(tasks, readiness).await?;
+        let shared = self.start_loops(&member, tasks)?;
+
+        let activity = Activity::new();
+        let context = self.rest_context(&member, &shared, &activity, tasks)?;
+        let apis = self.start_apis(&member, shared, context, tasks, readiness);
+
+        let Member { driver, driver_stopped, hub, trust, .. } = member;
+        let started = Started { driver, hub, activity, trust };
+        self.serve(apis, &started, tasks, driver_stopped);
+        Ok(started)
+    }
+
+    /// Returns the token credentials that this member presents without TLS.
+    fn token_credentials(&self) -> Result<Option<Credentials>, Error> {
+        let Some(token) = &self.token else { return Ok(None) };
+        Credentials::plain(token).map(Some).ok_or(Error::Token)
+    }
+
+    /// Determines the cluster that this member starts in. A new member that is configured to join
+    /// does so here.
+    async fn origin(&self) -> Result<(Origin, AddressBook), Error> {
+        let Some(join) = &self.config.join else {
+            return Ok((Origin::NewCluster, AddressBook::new()));
+        };
+        if is_member(&self.config) {
+            info!(data = %self.config.data.display(), "this member already belongs to a cluster, \
+                and does not join again");
+            return Ok((Origin::NewCluster, AddressBook::new()));
+        }
+
+        let failed = |status: tonic::Status| Error::Join {
+            through: join.through.clone(),
+            reason: status.message().to_owned(),
+            answered: status.code() != tonic::Code::Unavailable,
+        };
+
+        let joined = match (&join.with, self.token_credentials()?) {
+            (JoinCredential::Token(token), None) => {
+                let enrolled = peers::enrol(token, &join.through, &self.address).await;
+                let (joined, authority) = enrolled.map_err(failed)?;
+                let directory = Trust::directory(&self.config.data);
+                authority.store(&directory).map_err(|error| Error::Trust(error.to_string()))?;
+                joined
+            }
+            (JoinCredential::OwnersToken(_), Some(credentials)) => {
+                let dialer = PeerDialer::new(credentials);
+                peers::join(&dialer, &join.through, &self.address).await.map_err(failed)?
+            }
+            (JoinCredential::Token(_), Some(_)) => {
+                return Err(Error::Trust(
+                    "a join token requires TLS: add --tls, or listen on an address that others can \
+                     reach"
+                        .into(),
+                ));
+            }
+            (JoinCredential::OwnersToken(_), None) => {
+                return Err(Error::Trust(
+                    "with TLS a member joins with a join token: `muster token create --role \
+                     member` on a member makes one"
+                        .into(),
+                ));
+            }
+        };
+
+        let Joined { cluster, member, known } = joined;
+        Ok((Origin::Joined { cluster, member }, known))
+    }
+
+    /// Opens this member's certificate authority and identity. Returns `None` without TLS.
+    async fn trust(
+        &self,
+        driver: &Driver,
+        cluster: &str,
+        member: u64,
+    ) -> Result<Option<Trust>, Error> {
+        if !self.config.is_tls() {
+            return Ok(None);
+        }
+        let is_only_member = driver.read_applied(|state| state.tables().members.len() <= 1);
+        let is_only_member = is_only_member && self.config.join.is_none();
+        let opened =
+            Trust::open(&self.config.data, cluster, member, &self.gateway.hosts, is_only_member);
+        opened.map(Some).map_err(|error: TrustError| Error::Trust(error.to_string()))
+    }
+
+    /// Recovers the state, and starts the Raft thread and the connections to other members.
+    async fn start_member(&self, tasks: &Tasks, readiness: &Readiness) -> Result<Member, Error> {
+        let (origin, known) = self.origin().await?;
+        let hub = Arc::new(Hub::default());
+        let metrics = Metrics::new();
+        let config = DriverConfig { data: member_dir(&self.config), origin, known };
+        let outbox = Outbox::default();
+
+        let (auth_changes, changes) = watch::channel(0);
+        let parts = Parts {
+            subscriber: Box::new(CommitSubscriber {
+                hub: Arc::clone(&hub),
+                queues: metrics.queues.clone(),
+                auth_changes,
+            }),
+            metrics: metrics.driver.clone(),
+            outbox: outbox.clone(),
+            stop: tasks.token().child_token(),
+            ready: readiness.latch(),
+            on_idle: self.config.on_idle,
+        };
+
+        let Opened { driver, peers: inbox, cluster, member, snapshots, ended } =
+            muster_driver::open(&config, parts).map_err(|error| Error::Store(error.to_string()))?;
+        let authorities = AuthCache::new(driver.states(), changes);
+        let driver_stopped = CancellationToken::new();
+        let stopped_guard = driver_stopped.clone().drop_guard();
+        tasks.spawn(RAFT_TASK, async move {
+            let _stopped_guard = stopped_guard;
+            // The sender is dropped without a result only if the thread panicked.
+            ended.await.unwrap_or(Err(Fatal::Panicked))
+        });
+
+        let trust = self.trust(&driver, &cluster, member).await?;
+        let credentials = match &trust {
+            Some(trust) => Some(Credentials::identity(trust.identity())),
+            None => self.token_credentials()?,
+        };
+        let dialer = PeerDialer::new(credentials.ok_or(Error::Token)?);
+
+        // If gRPC runs without TLS, the HTTP API has a certificate authority of its own.
+        let https = match &trust {
+            Some(trust) => trust.clone(),
+            None => Trust::open_https(&self.config.data, &cluster, member, &self.gateway.hosts)
+                .map_err(|error: TrustError| Error::Trust(error.to_string()))?,
+        };
+
+        let renewer = https.clone();
+        tasks.spawn(RENEW_TASK, async move {
+            let never: Result<(), Infallible> = Err(renewer.renew().await);
+            never
+        });
+
+        let peers = PeerContext {
+            cluster: cluster.clone(),
+            member,
+            dialer: dialer.clone(),
+            inbox,
+            outbox,
+            inbound: InboundStreams::default(),
+            disk_status: DiskStatus::new(member, self.config.data.join("coordinator")),
+            snapshots,
+            tasks: tasks.clone(),
+            driver_stopped: driver_stopped.clone(),
+        };
+        tasks.spawn(PEERS_TASK, run_with_driver(peers::run(peers.clone(), driver.clone())));
+
+        let announce =
+            peers::announce(driver.clone(), dialer.clone(), member, self.address.clone());
+        tasks.spawn(ANNOUNCE_TASK, run_with_driver(announce));
+
+        Ok(Member {
+            id: member,
+            cluster,
+            driver,
+            driver_stopped,
+            hub,
+            metrics,
+            authorities,
+            trust,
+            https,
+            dialer,
+            peers,
+        })
+    }
+
+    /// Starts the leader's loop, the controllers and the other background loops.
+    fn start_loops(&self, member: &Member, tasks: &Tasks) -> Result<Shared, Error> {
+        let Member { cluster, driver, hub, dialer, .. } = member;
+
+        let pending_reasons = Arc::new(PendingReasons::default());
+        let preparation = Arc::new(PreparationProgress::default());
+        let lease = self.config.lease;
+        let leader =
+            Leader::new(driver.clone(), Arc::clone(hub), Arc::clone(&pending_reasons), lease);
+        let leader = Arc::new(leader);
+        tasks.spawn(LEADER_TASK, run_with_driver(Arc::clone(&leader).run()));
+
+        let calls = Arc::new(AgentCalls::new(Arc::clone(hub), tasks.token().clone()));
+        let tunnels = Tunnels::default();
+        let feed = Feed::new(
+            driver.clone(),
+            Arc::clone(hub),
+            Arc::clone(&pending_reasons),
+            cluster.clone(),
+        );
+
+        let feed = Arc::new(feed);
+        let feed_task = Arc::clone(&feed);
+        tasks.spawn(FEED_TASK, async move { run_with_driver(feed_task.run()).await });
+        let runs = match self.config.pipeline_root {
+            Some(_) => Runs::new(self.config.pipeline_root()),
+            None => Runs::new(self.config.pipeline_root())
+                .with_private_root(true)
+                .with_former_roots(former_roots(&self.config.data, &self.config.pipeline_root())),
+        };
+
+        tasks.spawn(
+            CONTROLLERS_TASK,
+            run_with_driver(controllers::run(
+                driver.clone(),
+                Arc::clone(&calls),
+                tunnels.clone(),
+                runs,
+            )),
+        );
+
+        let artifacts = Artifacts {
+            root: self.config.pipeline_root().into(),
+            limit: self.config.artifact_limit,
+            cluster: cluster.clone(),
+        };
+        tasks.spawn(ARTIFACTS_TASK, run_with_driver(artifacts.collect_garbage(driver.clone())));
+
+        let sweep = sweep_claims(driver.clone(), Arc::clone(&calls), cluster.clone());
+        tasks.spawn(ARTIFACTS_TASK, run_with_driver(sweep));
+
+        caches::save_settings(&self.config);
+        let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
+        let folders = folders.map_err(|error| Error::Store(error.to_string()))?;
+        let arrivals = Arrivals::default();
+        let replicate =
+            folders::replicate(driver.clone(), dialer.clone(), folders.clone(), arrivals.clone());
+        tasks.spawn(FOLDERS_TASK, run_with_driver(replicate));
+
+        Ok(Shared { pending_reasons, preparation, leader, calls, tunnels, feed, folders, arrivals })
+    }
+
+    /// Opens the audit log, and builds the context that the HTTP APIs and the gateway share.
+    fn rest_context(
+        &self,
+        member: &Member,
+        shared: &Shared,
+        activity: &Activity,
+        tasks: &Tasks,
+    ) -> Result<RestContext, Error> {
+        let Member { cluster, driver, hub, authorities, dialer, .. } = member;
+
+        let audit_log = AuditLog::start(&self.config.data.join("audit")).map_err(|source| {
+            Error::Data { path: self.config.data.display().to_string(), source }
+        })?;
+        let guard =
+            Guard::new(self.token.clone(), authorities.clone(), activity.clone(), audit_log);
+
+        Ok(RestContext {
+            driver: driver.clone(),
+            feed: Arc::clone(&shared.feed),
+            writer: Writer::new(driver.clone(), Arc::clone(hub), cluster.clone()),
+            hub: Arc::clone(hub),
+            calls: Arc::clone(&shared.calls),
+            guard: Arc::new(guard),
+            dial: dialer.clone(),
+            tasks: tasks.clone(),
+        })
+    }
+
+    /// Builds the services that the listeners expose, and starts their tasks.
+    fn start_apis(
+        &self,
+        member: &Member,
+        shared: Shared,
+        context: RestContext,
+        tasks: &Tasks,
+        readiness: &Readiness,
+    ) -> Apis {
+        let Member { cluster, driver, hub, metrics, authorities, https, .. } = member;
+        let Shared {
+            pending_reasons,
+            preparation,
+            leader,
+            calls,
+            tunnels,
+            feed,
+            folders,
+            arrivals,
+        } = shared;
+
+        let traffic = Traffic::default();
+        let streams = Arc::new(WebStreams::new(
+            Arc::clone(&pending_reasons),
+            Arc::clone(&preparation),
+            traffic.clone(),
+        ));
+
+        let native = ApiContext {
+            driver: driver.clone(),
+            writer: context.writer.clone(),
+            feed,
+            hub: Arc::clone(hub),
+            pending_reasons: Arc::clone(&pending_reasons),
+            preparation: Arc::clone(&preparation),
+            calls: Arc::clone(&calls),
+            tasks: tasks.clone(),
+            cluster: cluster.clone(),
+        };
+
+        let sessions = SessionContext {
+            driver: driver.clone(),
+            authorities: authorities.clone(),
+            hub: Arc::clone(hub),
+            leader,
+            preparation,
+            calls: Arc::clone(&calls),
+            tasks: tasks.clone(),
+            cluster: Uid(cluster.clone()),
+        };
+
+        // Only members have these secrets, and all of them have the same.
+        let secret = self.token.as_deref().unwrap_or(https.authority().key_pem());
+        let used_links = self.config.data.join("notebook-links");
+        let links = NotebookLinks::new(secret, used_links, self.gateway.loopback_port);
+        let (api_connections, notebook_connections) = mpsc::channel(1);
+        let gateway = GatewayParts {
+            member: MemberId(member.id),
+            url: self.gateway.url.clone(),
+            allowed_hosts: self.config.gateway.allowed_hosts.clone(),
+            api: context.clone(),
+            tunnels: tunnels.clone(),
+            meters: metrics.gateway.clone(),
+            scaler: Scaler::new(traffic),
+            links: links.clone(),
+            api_connections,
+        };
+
+        let browsers = Arc::clone(&self.browsers);
+        let web = WebService { context: context.clone(), browsers, streams, notebook_links: links };
+        tasks.spawn(UTILIZATION_TASK, run_with_driver(web.clone().record_utilization()));
+        let rest = HttpApis { context, web };
+        tasks.spawn(NOTEBOOKS_TASK, notebooks::serve_apis(rest.clone(), notebook_connections));
+
+        let peers = PeerService::new(member.peers.clone(), driver.clone(), rest.clone());
+        metrics.track_certificate(https.identity().clone());
+        metrics.track_disk(self.config.data.join("coordinator"));
+        let http = HttpContext {
+            readiness: readiness.clone(),
+            metrics: metrics.clone(),
+            driver: driver.clone(),
+            hub: Arc::clone(hub),
+            calls,
+            pending_reasons,
+        };
+
+        let https = https.identity().clone();
+        Apis { native, sessions, peers, http, rest, https, folders, arrivals, tunnels, gateway }
+    }
+}
