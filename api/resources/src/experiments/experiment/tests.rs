@@ -73,9 +73,22 @@ fn an_experiment_is_stored_with_its_defaults() {
     assert_eq!(spec.max_trial_count, Some(12));
 }
 
+/// Asserts that each value, set at its path, causes an error at or below the expected field.
+fn assert_errors_name_fields(cases: &[(&str, Value, &str)]) {
+    assert_eq!(errors(&[]), [""; 0]);
+
+    for (field, value, expected) in cases {
+        let errors = errors(&[(field, value.clone())]);
+        let is_there = errors.iter().any(|error| {
+            error.starts_with(&format!("{expected}:")) || error.starts_with(&format!("{expected}."))
+        });
+        assert!(is_there, "{field} = {value}: {errors:#?}");
+    }
+}
+
 #[test]
-fn each_rule_names_its_field() {
-    for (field, value, expected) in [
+fn each_rule_for_the_search_names_its_field() {
+    assert_errors_name_fields(&[
         ("metadata.name", json!("Upper"), "metadata.name"),
         ("metadata.name", json!("a".repeat(41)), "metadata.name"),
         ("spec.maxFailedTrialCount", json!(-1), "spec.maxFailedTrialCount"),
@@ -94,6 +107,28 @@ fn each_rule_names_its_field() {
         ("spec.algorithm", Value::Null, "spec.algorithm"),
         ("spec.algorithm.algorithmName", json!("rondom"), "spec.algorithm.algorithmName"),
         ("spec.earlyStopping", json!({"algorithmName": "x"}), "spec.earlyStopping.algorithmName"),
+        ("spec.nasConfig", json!({"graphConfig": {"numLayers": 1}}), "spec.nasConfig"),
+        (
+            "spec.metricsCollectorSpec",
+            json!({"collector": {"kind": "Pull"}}),
+            "spec.metricsCollectorSpec.collector.kind",
+        ),
+        (
+            "spec.algorithm.algorithmSettings",
+            json!([{"name": "random_state", "value": "-1"}]),
+            "spec.algorithm.algorithmSettings[0].value",
+        ),
+        (
+            "spec.metricsCollectorSpec",
+            json!({"source": {"filter": {"metricsFormat": ["(a", "(a)b"]}}}),
+            "spec.metricsCollectorSpec.source.filter.metricsFormat[0]",
+        ),
+    ]);
+}
+
+#[test]
+fn each_rule_for_parameters_names_its_field() {
+    assert_errors_name_fields(&[
         ("spec.parameters.0.parameterType", json!("float"), "spec.parameters[0].parameterType"),
         ("spec.parameters.0.feasibleSpace", Value::Null, "spec.parameters[0].feasibleSpace"),
         (
@@ -137,7 +172,13 @@ fn each_rule_names_its_field() {
             "spec.parameters[1].feasibleSpace.list",
         ),
         ("spec.parameters.1.feasibleSpace.max", json!("1"), "spec.parameters[1].feasibleSpace.max"),
-        ("spec.nasConfig", json!({"graphConfig": {"numLayers": 1}}), "spec.nasConfig"),
+        ("spec.algorithm.algorithmName", json!("grid"), "spec.parameters[0].feasibleSpace"),
+    ]);
+}
+
+#[test]
+fn each_rule_for_the_trial_template_names_its_field() {
+    assert_errors_name_fields(&[
         (
             "spec.trialTemplate.primaryContainerName",
             json!("other"),
@@ -155,22 +196,6 @@ fn each_rule_names_its_field() {
             "spec.trialTemplate.trialParameters[0].name",
         ),
         ("spec.trialTemplate.trialParameters.1", Value::Null, "spec.trialTemplate.trialParameters"),
-        (
-            "spec.metricsCollectorSpec",
-            json!({"collector": {"kind": "Pull"}}),
-            "spec.metricsCollectorSpec.collector.kind",
-        ),
-        (
-            "spec.algorithm.algorithmSettings",
-            json!([{"name": "random_state", "value": "-1"}]),
-            "spec.algorithm.algorithmSettings[0].value",
-        ),
-        ("spec.algorithm.algorithmName", json!("grid"), "spec.parameters[0].feasibleSpace"),
-        (
-            "spec.metricsCollectorSpec",
-            json!({"source": {"filter": {"metricsFormat": ["(a", "(a)b"]}}}),
-            "spec.metricsCollectorSpec.source.filter.metricsFormat[0]",
-        ),
         (
             "spec.trialTemplate.trialSpec.metadata",
             json!({"name": "x"}),
@@ -191,15 +216,7 @@ fn each_rule_names_its_field() {
             json!(-1),
             "spec.trialTemplate.trialSpec.spec.backoffLimit",
         ),
-    ] {
-        let errors = errors(&[(field, value.clone())]);
-        let is_there = errors.iter().any(|error| {
-            error.starts_with(&format!("{expected}:")) || error.starts_with(&format!("{expected}."))
-        });
-        assert!(is_there, "{field} = {value}: {errors:#?}");
-    }
-
-    assert_eq!(errors(&[]), [""; 0]);
+    ]);
 }
 
 #[test]
