@@ -11,8 +11,8 @@ use crate::commands::Cli;
 
 const PREFIX: &str = "MUSTER_";
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p muster variables_reference";
-const PRODUCT_FOLDERS: [&str; 6] =
-    ["cli", "coordinator", "operators", "python", "service", "worker"];
+const PRODUCT_FOLDERS: [&str; 7] =
+    ["api", "cli", "coordinator", "operators", "python", "support", "worker"];
 
 /// Variables that no flag stands for, as pairs of name and description.
 struct Section {

@@ -186,8 +186,11 @@ async fn an_environment_that_somebody_deleted_is_built_again() {
     let mut node = lab.open().await;
     let first = replica(&lab.job, python("main", "true"));
     assert!(node.run(&first).await.is_success());
-    // Delete the environment directly instead of pruning it.
-    std::fs::remove_dir_all(&store(&folder).list().expect("a list")[0].path).expect("it is there");
+    // Delete the environment directly instead of pruning it. It is moved away in one step, because
+    // the agent may still be writing its bytecode.
+    let path = &store(&folder).list().expect("a list")[0].path;
+    let trash = TempDir::new_in(folder.path()).unwrap();
+    std::fs::rename(path, trash.path().join("environment")).unwrap();
     let second = at_rank(replica(&lab.job, python("main", "python -c 'print(1)'")), 2);
     assert!(node.run(&second).await.is_success(), "it is built again");
     node.finish(&lab).await;
