@@ -127,6 +127,10 @@ for step in range(resume.step + 1 if resume else 1, int(sys.argv[1]) + 1):
     assert_eq!(steps, [2, 5]);
     assert_eq!(kept[0]["pins"], json!(["resumed-2"]));
     instance.muster(&["checkpoints", "verify", "train", "2"]).ok();
+
+    let resumed = project.run_with(&["--resume", "-e", "SEED=2"], &["5"]).ok();
+    contains(&resumed.stderr, "train ran with other values of SEED");
+    contains(&resumed.stderr, "kept, with the pin resumed-5");
 }
 
 #[test]

@@ -133,23 +133,25 @@ impl EarlierRun {
         JobOptions::of(&self.manifest).sent_folder().is_some()
     }
 
-    /// Warns if the run continues with other arguments or variables. With other arguments, it also
-    /// pins the latest checkpoint, which those of the new configuration would displace.
+    /// Warns if the run continues with other arguments or variables, and pins the latest
+    /// checkpoint, which those of the new configuration would displace.
     pub(super) async fn announce_change(&self, client: &Client, new: &Configuration) {
+        if self.configuration == *new {
+            return;
+        }
+
         let name = &self.job.name;
         if let Some(variables) = self.configuration.differing_variables(new) {
             print_message(format!("warning: {name} ran with other values of {variables}"));
         }
-        if self.configuration.has_same_arguments(new) {
-            return;
+        if !self.configuration.has_same_arguments(new) {
+            print_message(format!(
+                "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its \
+                 checkpoint and replaces the older ones",
+                self.configuration.command_line(),
+                new.command_line()
+            ));
         }
-
-        print_message(format!(
-            "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its \
-             checkpoint and replaces the older ones",
-            self.configuration.command_line(),
-            new.command_line()
-        ));
 
         let Some(Checkpoint { name: checkpoint, step, .. }) = &self.latest else { return };
         let pin = format!("resumed-{step}");
