@@ -73,7 +73,7 @@ fn every_construct_of_the_sdk_gives_what_it_should() {
 }
 
 #[test]
-#[ignore = "verify: needs the SDK"]
+#[ignore = "long: builds the environments of several pipelines"]
 fn runs_are_compiled_explained_compared_and_scheduled_on_the_command_line() {
     let Some(bin) = clients("pipelines-clients") else { return };
     let instance = Instance::up();
@@ -208,7 +208,7 @@ impl Drop for Minio {
 }
 
 #[test]
-#[ignore = "verify: needs MinIO and the SDK"]
+#[ignore = "long: needs MinIO and the SDK"]
 fn artifacts_travel_through_a_bucket() {
     let folder = tempfile::tempdir().expect("the file system is writable");
     let server = format!("127.0.0.1:{}", free_port());

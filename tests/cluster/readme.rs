@@ -184,7 +184,7 @@ fn the_training_of_a_script() {
 }
 
 #[test]
-#[ignore = "verify: needs root, kubectl and torch"]
+#[ignore = "long: needs root, kubectl and torch"]
 fn the_session_with_kubectl() {
     let Some(machines) = Machines::new(1) else { return };
     let mut shell = machines.shell(0, &block("muster kubeconfig")).spawn().expect("a shell");

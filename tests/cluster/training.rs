@@ -12,7 +12,7 @@ fn torch_job(name: &str, workers: u32, command: &[&str]) -> Job {
 }
 
 #[test]
-#[ignore = "verify: needs torch"]
+#[ignore = "long: needs torch, and the README's test trains the same model"]
 fn the_example_trains_and_its_result_is_the_exit_code() {
     let instance = Instance::up();
     let outcome = instance.muster(&["run", EXAMPLE, "-o", "json"]);

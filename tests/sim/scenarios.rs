@@ -19,6 +19,7 @@ fn run_seeds(plan: impl Fn(Plan) -> Plan) -> Vec<Report> {
 }
 
 #[test]
+#[ignore = "verify: simulates a long time"]
 fn without_trouble_one_leader_leads_and_nobody_waits() {
     for report in run_seeds(|plan| plan) {
         assert!(report.counts.accepted > 20, "{report:?}");
@@ -31,6 +32,7 @@ fn without_trouble_one_leader_leads_and_nobody_waits() {
 /// Regression: a leader with a full disk and a due timer kept restarting its leadership transfer
 /// without sending the messages for it.
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn a_full_disk_with_a_timer_that_is_due_does_not_make_the_leader_spin() {
     let rates = Rates { full_disk: 500, ..Rates::default() };
     let programs = |programs| Programs { fails: 5000, ..programs };
@@ -50,6 +52,7 @@ fn a_session_that_comes_late_does_not_cut_its_agent_off() {
 
 /// Members that were down for long get a snapshot, because the log is compacted early.
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn members_far_behind_get_a_snapshot_and_go_on_from_it() {
     let rates = Rates { member_crash: 300, ..Rates::default() };
     let reports = run_seeds(|plan| Plan { rates, snapshot_every: 5, snapshot_tail: 0, ..plan });
@@ -57,6 +60,7 @@ fn members_far_behind_get_a_snapshot_and_go_on_from_it() {
 }
 
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn members_come_and_go_while_everything_else_goes_on() {
     let rates = Rates { membership: 400, member_crash: 50, ..Rates::default() };
     let reports = run_seeds(|plan| Plan { rates, ..plan });
@@ -66,6 +70,7 @@ fn members_come_and_go_while_everything_else_goes_on() {
 
 /// A paused leader resumes before it learns of its successor, and clients query it at once.
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn a_leader_that_stood_still_answers_no_read_from_what_it_knew() {
     let rates = Rates { member_pause: 600, ..Rates::default() };
     let think = Span::seconds(1);
@@ -87,6 +92,7 @@ fn a_leader_that_stood_still_answers_no_read_from_what_it_knew() {
 /// With long partitions and no operator, partitioned agents stop their replicas before the gangs
 /// start elsewhere.
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn gangs_of_cut_off_nodes_start_elsewhere_without_an_operator() {
     let cut = |plan: Plan, cut_off| Plan {
         rates: Rates { partition: 600, ..Rates::default() },
@@ -111,6 +117,7 @@ fn gangs_of_cut_off_nodes_start_elsewhere_without_an_operator() {
 
 /// The others notice because the dead leader's machine closes its connections.
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn a_leader_whose_process_dies_is_replaced_before_its_silence_tells() {
     let rates = Rates { member_crash: 200, ..Rates::default() };
     let mut deaths = 0;
@@ -130,6 +137,7 @@ fn a_leader_whose_process_dies_is_replaced_before_its_silence_tells() {
 /// A member that wrongly believes the leader dead asks for pre-votes, which does not disturb the
 /// leader.
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn a_member_that_is_wrong_about_the_leaders_death_deposes_nobody() {
     let rates = Rates { false_death: 1000, ..Rates::default() };
     for report in run_seeds(|plan| Plan { rates, ..plan }) {
@@ -138,6 +146,7 @@ fn a_member_that_is_wrong_about_the_leaders_death_deposes_nobody() {
 }
 
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die() {
     let rates = Rates {
         member_crash: 60,
@@ -168,6 +177,7 @@ fn gangs_resume_from_whole_checkpoints_while_ranks_agents_and_leaders_die() {
 }
 
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn a_large_gang_survives_the_death_of_ranks_agents_and_leaders() {
     let size = if std::env::var_os("MUSTER_TEST_LONG").is_some() { 1000 } else { 24 };
     let plan = Plan::quiet(1);

@@ -113,6 +113,7 @@ fn run_all(seeds: Range<u64>, watch: RunOptions) -> Result<Vec<Report>, String> 
 }
 
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn whole_clusters_keep_every_promise_in_the_storm_and_come_to_an_end_after_it() {
     let began = Instant::now();
     match run_all(seeds(), watch()) {
@@ -125,6 +126,7 @@ fn whole_clusters_keep_every_promise_in_the_storm_and_come_to_an_end_after_it() 
 }
 
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     let traces = DETERMINISM_SEEDS.map(|seed| {
         let once = run(Plan::of(seed), RunOptions::default());

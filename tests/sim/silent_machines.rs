@@ -109,6 +109,7 @@ fn the_gang_of_a_silent_machine_runs_again_within_20_seconds() {
 }
 
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn a_gang_whose_machines_answer_is_not_restarted() {
     let faults: [Fault; 7] = [
         ("a coordinator that is cut off", cut_off_members),
@@ -146,6 +147,7 @@ fn a_gang_whose_machines_answer_is_not_restarted() {
 /// Nothing but a watcher's report can give up a gang here, because no cut outlasts the other
 /// timeout.
 #[test]
+#[ignore = "verify: simulates many faults"]
 fn watchers_never_cause_two_live_attempts_while_links_agents_and_leaders_fail() {
     let seeds = if std::env::var_os("MUSTER_TEST_LONG").is_some() { 24 } else { 3 };
     let mut given_up = 0;

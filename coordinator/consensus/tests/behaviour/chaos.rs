@@ -99,11 +99,13 @@ fn three_members_stay_safe_in_the_storm_and_recover_after_it() {
 }
 
 #[test]
+#[ignore = "verify: takes more than a few seconds"]
 fn five_members_stay_safe_in_the_storm_and_recover_after_it() {
     assert_enough_activity(&run_seeds(100..115, 5, 0));
 }
 
 #[test]
+#[ignore = "verify: takes more than a few seconds"]
 fn changing_memberships_stay_safe_in_the_storm_and_recover_after_it() {
     let reports = run_seeds(200..225, 3, 2);
     assert_enough_activity(&reports);

@@ -44,7 +44,7 @@ macro_rules! contract_tests {
 
         mod in_containers {
             $(#[tokio::test(flavor = "multi_thread")]
-            #[ignore = "verify: needs root and Podman"]
+            #[ignore = "long: needs root and Podman, which is slow"]
             async fn $test() {
                 if let Some(lab) = crate::lab::Lab::with_containers() {
                     super::$test(lab).await;
