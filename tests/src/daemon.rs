@@ -9,7 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::binary::{Outcome, command_of, muster};
-use crate::cache::environments;
+use crate::cache::{cache, environments};
 use crate::orphans::replica_processes;
 use crate::port::free_port;
 use crate::wait::until;
@@ -188,7 +188,9 @@ impl Instance {
             .args(arguments)
             .env("MUSTER_DATA_DIR", &self.data)
             .env("MUSTER_SERVER", self.server())
-            .env("MUSTER_ENVIRONMENTS", environments());
+            .env("MUSTER_ENVIRONMENTS", environments())
+            // Clients record there which member answered last.
+            .env("XDG_CONFIG_HOME", cache().join("config"));
         if let Some(token) = &self.token {
             command.env("MUSTER_TOKEN_FILE", token);
         }
