@@ -188,9 +188,11 @@ impl Instance {
             .args(arguments)
             .env("MUSTER_DATA_DIR", &self.data)
             .env("MUSTER_SERVER", self.server())
-            .env("MUSTER_ENVIRONMENTS", environments())
-            // Clients record there which member answered last.
-            .env("XDG_CONFIG_HOME", cache().join("config"));
+            .env("MUSTER_ENVIRONMENTS", environments());
+        // Clients record there which member answered last. `env` needs the user's settings for pip.
+        if arguments.first() != Some(&"env") {
+            command.env("XDG_CONFIG_HOME", cache().join("config"));
+        }
         if let Some(token) = &self.token {
             command.env("MUSTER_TOKEN_FILE", token);
         }

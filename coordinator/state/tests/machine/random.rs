@@ -340,7 +340,7 @@ proptest! {
 
     #[test]
     #[ignore = "verify: takes more than a few seconds"]
-fn any_history_keeps_the_invariants_and_every_job_ends(
+    fn any_history_keeps_the_invariants_and_every_job_ends(
         version in proptest::sample::select(vec!["0.1.0", "0.2.0", "0.3.0", "0.4.0"]),
         steps in proptest::collection::vec(step(), 1..80)
     ) {

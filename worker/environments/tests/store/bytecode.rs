@@ -35,7 +35,7 @@ fn assert_loads_from_bytecode(environment: &Environment, module: &str) {
 }
 
 #[test]
-#[ignore = "verify: takes more than a few seconds"]
+#[ignore = "verify: needs a package index"]
 fn a_build_leaves_modules_that_it_does_not_import_for_later() {
     for variables in [&[][..], &[("MUSTER_UV", "off")]] {
         let Some(fixture) = TestStore::with(variables) else { return };
