@@ -4,6 +4,7 @@ use muster_client::{Client, api};
 use serde_json::Value;
 
 use crate::args::Global;
+use crate::cluster::objects;
 use crate::exit::Failure;
 use crate::target::get_request;
 
@@ -27,5 +28,5 @@ pub(super) async fn fetch_run(
     run: &str,
 ) -> Result<Value, Failure> {
     let object = client.get(get_request(KIND, &global.namespace, run)).await?;
-    Ok(serde_json::from_slice(&object.json).unwrap_or_default())
+    Ok(objects::parse(&object))
 }

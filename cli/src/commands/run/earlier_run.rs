@@ -33,19 +33,20 @@ pub(super) struct EarlierRun {
 impl EarlierRun {
     async fn fetch(client: &Client, job: api::Ref) -> Result<Option<Self>, Failure> {
         let Some(object) = fetch_existing(client, &job).await? else { return Ok(None) };
-        Self::from_object(client, job, object).await.map(Some)
+        let manifest = training::decode(&object.json)?;
+        Self::new(client, job, manifest, object.summary).await.map(Some)
     }
 
-    async fn from_object(
+    async fn new(
         client: &Client,
         job: api::Ref,
-        object: api::Object,
+        manifest: Value,
+        summary: Option<api::JobSummary>,
     ) -> Result<Self, Failure> {
-        let manifest = training::decode(&object.json)?;
         Ok(Self {
             latest: training::latest_checkpoint(client, &job).await?,
             job,
-            summary: object.summary.unwrap_or_default(),
+            summary: summary.unwrap_or_default(),
             configuration: Configuration::of(&manifest),
             manifest,
         })
@@ -78,7 +79,7 @@ impl EarlierRun {
             if options.run == Some(&*training.run)
                 && options.submit_dir == Some(&*training.directory)
             {
-                runs.push(Self::from_object(client, job, object).await?);
+                runs.push(Self::new(client, job, manifest, object.summary).await?);
             }
         }
 

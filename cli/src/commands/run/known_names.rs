@@ -7,6 +7,7 @@ use muster_model::Dependency;
 use muster_model::annotations::DEFAULT_GPUS;
 use serde_json::Value;
 
+use crate::cluster::objects;
 use crate::target::get_request;
 
 /// Whatever cannot be read is left to the coordinator, which warns about names that it does not
@@ -17,7 +18,7 @@ pub(super) async fn look_up(client: &Client, namespace: &str, flags: &Program) -
     if flags.gpus.is_none()
         && let Ok(queue) = get("localqueues", flags.queue.as_deref().unwrap_or("default")).await
     {
-        let queue: Value = serde_json::from_slice(&queue.json).unwrap_or_default();
+        let queue: Value = objects::parse(&queue);
         known.default_gpus = queue["metadata"]["annotations"][DEFAULT_GPUS]
             .as_str()
             .map(|text| text.trim().to_owned());

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::status::{has_ended, job_of};
 use crate::args::Global;
 use crate::cluster::deletion::{self, DeleteOptions};
+use crate::cluster::objects;
 use crate::commands::experiment::results::Results;
 use crate::commands::run::node_files;
 use crate::exit::Failure;
@@ -35,7 +36,7 @@ impl Earlier {
             Err(error) => return Err(error.into()),
         };
 
-        let object = serde_json::from_slice(&found.json).unwrap_or_default();
+        let object = objects::parse(&found);
         Ok(Some(Self {
             reference: api::Ref { kind: EXPERIMENTS.into(), ..found.r#ref.unwrap_or_default() },
             status: ExperimentStatus::of(&object)?,
