@@ -78,12 +78,16 @@ macro_rules! tables {
 
         impl Tables {
             /// Returns every record as a put, with the index that wrote it.
+            ///
+            /// The iterators are boxed so that callers do not compile the encoders again.
             pub(crate) fn export(&self) -> impl Iterator<Item = (Index, Write)> + '_ {
-                std::iter::empty()
-                    $(.chain(self.$field.rows().map(|(key, version, value)| {
+                let tables: Vec<Box<dyn Iterator<Item = (Index, Write)> + Send + '_>> = vec![
+                    $(Box::new(self.$field.rows().map(|(key, version, value)| {
                         let value = Some(codec::encode(value));
                         (version, Write { table: $id, key: key.encode(), value })
-                    })))*
+                    })),)*
+                ];
+                tables.into_iter().flatten()
             }
         }
     };
