@@ -27,6 +27,8 @@ mod status;
 #[cfg(test)]
 mod testing;
 
+pub use access::namespace::{NamespaceCondition, NamespacePhase, NamespaceStatus};
+pub use access::profile::{ProfileCondition, ProfileStatus};
 pub use action::Action;
 pub use admit::{Admission, AdmitContext, Admitted, Rejection};
 pub use cluster::retention;
@@ -53,4 +55,6 @@ pub use queues::scheduling::{
 pub use registry::Resource;
 pub use resource::{Access, QuotaResource, Source};
 pub use resources::is_quota_key;
-pub use status::{Condition, ConditionStatus, ResourceStatus, UnreadableStatus};
+pub use status::{
+    CommonStatus, Condition, ConditionStatus, ResourceStatus, UnreadableStatus, shown_status,
+};

@@ -73,6 +73,22 @@ pub trait ResourceStatus: Default + DeserializeOwned {
     }
 }
 
+/// Converts a stored status to what the API shows. Anything but a JSON object is passed on as a
+/// string, so that clients cannot mistake it for a missing status.
+pub fn shown_status(stored: &str) -> Value {
+    serde_json::from_str(stored).map_or_else(|_| stored.into(), Value::Object)
+}
+
+/// The fields that the statuses of all resources spell alike, for code that handles any resource.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+pub struct CommonStatus {
+    pub phase: Option<String>,
+    pub conditions: Vec<Condition<String>>,
+}
+
+impl ResourceStatus for CommonStatus {}
+
 /// Whether a condition holds. For services, `Unknown` means that work is in progress, and `False`
 /// that the user has to act.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -80,6 +96,17 @@ pub enum ConditionStatus {
     False,
     Unknown,
     True,
+}
+
+impl ConditionStatus {
+    /// Returns the name that statuses use.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::False => "False",
+            Self::Unknown => "Unknown",
+            Self::True => "True",
+        }
+    }
 }
 
 impl From<bool> for ConditionStatus {

@@ -1,5 +1,6 @@
 //! The controller of namespaces. Deleting a namespace deletes everything in it.
 
+use muster_kinds::{Condition, ConditionStatus, NamespaceCondition, NamespaceStatus};
 use muster_model::{Namespace, Severity};
 use muster_state::{Notice, Owned, State, Step};
 use serde_json::json;
@@ -46,13 +47,14 @@ fn report_finalizers(view: &View<'_>, held: impl Iterator<Item = String>) -> Ste
         return Step { status: view.object.status.clone(), ..Step::default() };
     }
     let message = format!("finalizers hold {}", named.join(", "));
-    let condition = json!({
-        "type": "NamespaceFinalizersRemaining",
-        "status": "True",
-        "reason": "SomeFinalizersRemain",
-        "message": message,
-    });
-    let status = Some(json!({"conditions": [condition]}).to_string());
+    let condition = Condition {
+        reason: "SomeFinalizersRemain".into(),
+        message: message.clone(),
+        ..Condition::new(NamespaceCondition::NamespaceFinalizersRemaining, ConditionStatus::True)
+    };
+    let status = NamespaceStatus { conditions: vec![condition], phase: None };
+    let status = Some(json!(status).to_string());
+
     let reason = "FinalizersRemaining".into();
     let notice = Notice { severity: Severity::Warning, reason, message };
     let events = if status == view.object.status { Vec::new() } else { vec![notice] };

@@ -4,7 +4,7 @@
 
 mod parts;
 
-use muster_kinds::{Resource, Source};
+use muster_kinds::{Condition, ConditionStatus, ProfileCondition, ProfileStatus, Resource, Source};
 use muster_model::{Millis, Namespace, ObjectKey, Severity};
 use muster_state::{Notice, Owned, PutObject, PutOwned, Step};
 use serde_json::{Value, json};
@@ -81,7 +81,7 @@ impl Controller for Profiles {
             });
         }
 
-        step.status = Some(status(view, &errors).to_string());
+        step.status = Some(json!(status(view, &errors)).to_string());
         let wake = (!errors.is_empty()).then(|| view.now.plus(RETRY_INTERVAL));
         Outcome { step, wake, ..Outcome::default() }
     }
@@ -169,11 +169,10 @@ fn obsolete(view: &View<'_>, parts: &[Part]) -> Vec<Owned> {
     owned.filter(|item| !crate::namespaces::is_deleting(view.state, item)).collect()
 }
 
-/// Builds the status, with the condition types of Kubeflow.
-fn status(view: &View<'_>, errors: &[Error]) -> Value {
-    let condition = match errors {
-        [] => json!({"type": "Successful", "status": "True"}),
-        _ => json!({"type": "Failed", "status": "True", "message": crate::admission::join(errors)}),
-    };
-    json!({"conditions": [condition], "observedGeneration": view.object.generation})
+fn status(view: &View<'_>, errors: &[Error]) -> ProfileStatus {
+    let kind =
+        if errors.is_empty() { ProfileCondition::Successful } else { ProfileCondition::Failed };
+    let message = crate::admission::join(errors);
+    let condition = Condition { message, ..Condition::new(kind, ConditionStatus::True) };
+    ProfileStatus { conditions: vec![condition], observed_generation: view.object.generation }
 }

@@ -132,8 +132,7 @@ pub(super) fn parse_object(object: &Object) -> Value {
     let mut value: Value = serde_json::from_str(&object.json).unwrap_or_default();
     value["metadata"]["uid"] = json!(object.uid);
     if let Some(text) = &object.status {
-        // Text that is not JSON is passed on, so that it is not mistaken for a missing status.
-        value["status"] = serde_json::from_str(text).unwrap_or_else(|_| text.as_str().into());
+        value["status"] = muster_kinds::shown_status(text);
     }
     value
 }

@@ -3,11 +3,40 @@
 use muster_apimachinery::{Column, ResourceInfo, Verb};
 use muster_model::Namespace as Name;
 use muster_model::annotations::Scope;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::object::ObjectView;
 use crate::resource::{Definition, InvalidName, Source};
 use crate::schema::{Field, Type::Any, descriptive};
+use crate::status::{Condition, ResourceStatus};
+
+/// The `status` of a Namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamespaceStatus {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition<NamespaceCondition>>,
+    /// It is not stored, but added when the namespace is shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub phase: Option<NamespacePhase>,
+}
+
+impl ResourceStatus for NamespaceStatus {}
+
+/// What a condition of a namespace is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NamespaceCondition {
+    /// Finalizers of its objects delay the deletion.
+    NamespaceFinalizersRemaining,
+}
+
+/// Whether a namespace is being deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NamespacePhase {
+    Active,
+    Terminating,
+}
 
 pub(crate) struct Namespace;
 
@@ -62,8 +91,13 @@ impl Definition for Namespace {
         let name = namespace["metadata"]["name"].clone();
         namespace["metadata"]["labels"]["kubernetes.io/metadata.name"] = name;
         namespace["spec"] = json!({"finalizers": ["kubernetes"]});
-        let phase = if view.deleting.is_some() { "Terminating" } else { "Active" };
-        // Keep the conditions that a controller has written.
-        namespace["status"]["phase"] = phase.into();
+
+        // An unreadable status is shown as it is stored, so that clients report it.
+        let Ok(mut status) = NamespaceStatus::of(namespace) else { return };
+        status.phase = Some(match view.deleting {
+            Some(_) => NamespacePhase::Terminating,
+            None => NamespacePhase::Active,
+        });
+        namespace["status"] = json!(status);
     }
 }

@@ -2,6 +2,7 @@
 
 use muster_apimachinery::{Column, ResourceInfo, Subresource};
 use muster_model::{Namespace, is_dns1035_label};
+use serde::{Deserialize, Serialize};
 
 use crate::parse::cursor::JsonCursor;
 use crate::parse::findings::Findings;
@@ -9,6 +10,7 @@ use crate::queues::resource_quota;
 use crate::resource::{Access, Definition, InvalidName};
 use crate::schema::Type::{Any, List, Object as Obj};
 use crate::schema::{Object, used};
+use crate::status::{Condition, ResourceStatus};
 
 static SPEC: Object = Object {
     name: "ProfileSpec",
@@ -18,6 +20,35 @@ static SPEC: Object = Object {
         used("plugins", List(&Any)),
     ],
 };
+
+/// The `status` of a Profile.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProfileStatus {
+    /// One condition, once the controller has acted.
+    pub conditions: Vec<Condition<ProfileCondition>>,
+    /// The `metadata.generation` that the controller last acted on.
+    pub observed_generation: u64,
+}
+
+impl ResourceStatus for ProfileStatus {}
+
+/// Whether all parts of a team exist, in Kubeflow's terms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProfileCondition {
+    Successful,
+    Failed,
+}
+
+impl ProfileCondition {
+    /// Returns the name of the type.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Successful => "Successful",
+            Self::Failed => "Failed",
+        }
+    }
+}
 
 pub(crate) struct Profile {
     pub(crate) version: &'static str,

@@ -71,7 +71,8 @@ impl Definition for Suggestion {
             let assignments = spec.parameter_assignments;
             suggested.push(json!({"name": trial.name, "parameterAssignments": assignments}));
         }
-        if !suggested.is_empty() {
+        let is_readable = matches!(suggestion["status"], Value::Null | Value::Object(_));
+        if is_readable && !suggested.is_empty() {
             suggestion["status"]["suggestions"] = suggested.into();
         }
     }

@@ -1,6 +1,7 @@
 use std::fmt::Debug;
 use std::fs;
 
+use muster_model::{Timestamp, Uid};
 use serde_json::json;
 
 use super::*;
@@ -8,6 +9,7 @@ use crate::experiments::{ExperimentStatus, SuggestionStatus, TrialStatus};
 use crate::notebooks::NotebookStatus;
 use crate::pipelines::{RecurringStatus, RunState, RunStatus};
 use crate::serving::{GraphStatus, ServiceStatus};
+use crate::{NamespaceStatus, ObjectView, OwnedObject, ProfileStatus, Resource};
 
 /// Returns the objects of a resource as a release showed them.
 fn released(version: &str, resource: &str) -> Vec<Value> {
@@ -40,7 +42,9 @@ fn statuses_of_releases_are_written_back_unchanged() {
         assert_unchanged::<TrialStatus>(version, "trials");
         assert_unchanged::<SuggestionStatus>(version, "suggestions");
         assert_unchanged::<RunStatus>(version, "pipelineruns");
+        assert_unchanged::<NamespaceStatus>(version, "namespaces");
     }
+    assert_unchanged::<ProfileStatus>("0.3", "profiles");
     assert_unchanged::<ServiceStatus>("0.3", "inferenceservices");
     assert_unchanged::<GraphStatus>("0.3", "inferencegraphs");
     assert_unchanged::<NotebookStatus>("0.3", "notebooks");
@@ -69,6 +73,9 @@ fn only_a_missing_status_reads_as_the_default() {
     assert_strict::<SuggestionStatus>(&condition);
     assert_strict::<ServiceStatus>(&condition);
     assert_strict::<GraphStatus>(&condition);
+    assert_strict::<ProfileStatus>(&condition);
+    assert_strict::<NamespaceStatus>(&condition);
+    assert_strict::<CommonStatus>(&json!({"conditions": [{"type": "Ready", "status": "Maybe"}]}));
     assert_strict::<NotebookStatus>(&json!({"phase": "Hibernating"}));
     assert_strict::<RunStatus>(&json!({"state": "PAUSED"}));
     assert_strict::<RecurringStatus>(&json!({"runs": "many"}));
@@ -80,4 +87,52 @@ fn a_run_whose_first_step_was_refused_keeps_its_empty_state() {
     let status = RunStatus::read("a", Some(stored)).unwrap();
     assert_eq!(status.state_after(0), RunState::Pending);
     assert_eq!(serde_json::to_string(&status).unwrap(), stored);
+}
+
+/// Returns the objects of all resources as version 0.3 showed them.
+fn all_released() -> Vec<Value> {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/0.3/objects");
+    let mut objects = Vec::new();
+    for file in fs::read_dir(folder).unwrap() {
+        let path = file.unwrap().path();
+        objects.extend(released("0.3", path.file_stem().unwrap().to_str().unwrap()));
+    }
+    assert!(!objects.is_empty());
+    objects
+}
+
+#[test]
+fn the_common_status_reads_the_conditions_of_every_resource() {
+    for object in all_released() {
+        let conditions = object["status"]["conditions"].as_array().map_or(0, Vec::len);
+        assert_eq!(CommonStatus::of(&object).unwrap().conditions.len(), conditions);
+    }
+}
+
+#[test]
+fn a_stored_status_that_is_not_an_object_is_shown_as_unreadable() {
+    let trial = json!({"spec": {"parameterAssignments": []}}).to_string();
+    let resource = crate::experiments::TRIALS;
+    let trial = OwnedObject { resource, name: "a", phase: "Running", json: &trial };
+    let with_controller = ["Experiment", "Suggestion", "Notebook", "Namespace", "Profile"];
+    let mut objects = all_released();
+    objects.retain(|object| with_controller.iter().any(|kind| object["kind"] == *kind));
+
+    for object in objects {
+        for stored in ["{", "", "[]", "null"] {
+            let view = ObjectView {
+                manifest: &object,
+                uid: &Uid("u".into()),
+                created: Timestamp(0),
+                deleting: None,
+                generation: 1,
+                status: Some(shown_status(stored)),
+                used: &|_| 0,
+                owned_by: &|_| vec![trial],
+            };
+            let shown = view.show(Resource::of_manifest(&object).unwrap());
+            assert_eq!(shown["status"], stored, "{}", object["kind"]);
+            assert!(CommonStatus::of(&shown).is_err());
+        }
+    }
 }

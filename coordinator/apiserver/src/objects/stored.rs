@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source};
+use muster_kinds::{ObjectView, OwnedObject, QuotaResource, Resource, Source, shown_status};
 use muster_model::{Namespace, ObjectKey, Timestamp, Uid};
 use muster_state::{OwnedIndex, State, limit_of};
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ pub fn stored_object(state: &State, resource: Resource, key: &ObjectKey) -> Opti
         created: object.created,
         deleting: object.deleting,
         generation: object.generation,
-        status: object.status.as_deref().and_then(|status| serde_json::from_str(status).ok()),
+        status: object.status.as_deref().map(shown_status),
         used: &|limited| match limited {
             QuotaResource::Requests(resource) => usage.requested(resource),
             QuotaResource::Limits(resource) => usage.requests.get(&limit_of(resource)),
