@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::experiments::{self, set_if_not_empty};
 use super::listing::{ListSchema, page};
 use super::request::{Request, Result, field, number, text};
-use super::runs::{common_spec, with_pipeline};
+use super::runs::{common_spec, with_error, with_pipeline};
 use super::stored::{RECURRING, StoredObject, object_name};
 
 const RECURRING_RUNS: ListSchema = ListSchema {
@@ -18,10 +18,9 @@ const RECURRING_RUNS: ListSchema = ListSchema {
     fields: &["display_name", "created_at", "updated_at", "description", "status", "experiment_id"],
 };
 
-fn render(recurring: &StoredObject<RecurringSpec>) -> Result {
+fn render(recurring: &StoredObject<RecurringSpec>, status: &RecurringStatus) -> Value {
     let spec = &recurring.spec;
     let display_name = &spec.run.display_name;
-    let status = RecurringStatus::read(&recurring.key, recurring.status.as_deref())?;
     let mut row = json!({
         "recurring_run_id": recurring.uid,
         "display_name": if display_name.is_empty() { &recurring.key.name } else { display_name },
@@ -51,7 +50,15 @@ fn render(recurring: &StoredObject<RecurringSpec>) -> Result {
 
     let kind = if spec.cron.is_empty() { "periodic_schedule" } else { "cron_schedule" };
     row["trigger"] = json!({kind: schedule});
-    Ok(with_pipeline(row, spec.run.clone()))
+    with_pipeline(row, spec.run.clone())
+}
+
+/// Renders a recurring run for a list, which one unreadable status must not fail.
+fn list_row(recurring: &StoredObject<RecurringSpec>) -> Value {
+    match RecurringStatus::read(&recurring.key, recurring.status.as_deref()) {
+        Ok(status) => render(recurring, &status),
+        Err(error) => with_error(render(recurring, &RecurringStatus::default()), &error),
+    }
 }
 
 pub(super) async fn list(request: &Request<'_>) -> Result {
@@ -60,12 +67,14 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
     objects.retain(|recurring| {
         experiment.as_ref().is_none_or(|id| recurring.spec.run.experiment == *id)
     });
-    let rows = objects.iter().map(render).collect::<Result<_>>()?;
+    let rows = objects.iter().map(list_row).collect();
     page(&RECURRING_RUNS, rows, &request.query, |row| row)
 }
 
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
-    render(&request.find(RECURRING, "get", id).await?)
+    let recurring = request.find::<RecurringSpec>(RECURRING, "get", id).await?;
+    let status = RecurringStatus::read(&recurring.key, recurring.status.as_deref())?;
+    Ok(render(&recurring, &status))
 }
 
 pub(super) async fn create(request: &Request<'_>) -> Result {
@@ -125,4 +134,27 @@ pub(super) async fn enable(request: &Request<'_>, id: &str, enabled: bool) -> Re
     let recurring = request.find::<RecurringSpec>(RECURRING, "patch", id).await?;
     request.patch(RECURRING, &recurring.key, json!({"disabled": !enabled})).await?;
     Ok(json!({}))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::ObjectKey;
+
+    use super::*;
+
+    fn stored(status: &str) -> StoredObject<RecurringSpec> {
+        let key = ObjectKey { resource: "r".into(), namespace: "team".into(), name: "a".into() };
+        let created = "2026-01-01T00:00:00.000Z".into();
+        let spec = RecurringSpec::default();
+        StoredObject { key, uid: "id".into(), created, spec, status: Some(status.into()) }
+    }
+
+    #[test]
+    fn a_recurring_run_with_an_unreadable_status_is_listed_with_its_error() {
+        assert_eq!(list_row(&stored("{}")).get("error"), None);
+
+        let row = list_row(&stored(r#"{"runs":"many"}"#));
+        assert_eq!(row["recurring_run_id"], "id");
+        assert!(text(&row["error"], "message").contains("cannot be read"), "{row}");
+    }
 }

@@ -2,8 +2,8 @@
 
 use muster_apimachinery::ApiStatus;
 use muster_controllers::run_progress;
-use muster_kinds::ResourceStatus;
 use muster_kinds::pipelines::{RunSpec, RunState, RunStatus, VersionReference};
+use muster_kinds::{ResourceStatus, UnreadableStatus};
 use serde_json::{Map, Value, json};
 
 use super::experiments::{self, set_if_not_empty, storage_state};
@@ -12,6 +12,9 @@ use super::package::combine_specs;
 use super::request::{Request, Result, field, text};
 use super::stored::{RUN, RunSummary, StoredObject, object_name};
 use super::{tasks, uploads};
+
+/// The gRPC code of internal errors.
+const INTERNAL: u8 = 13;
 
 pub(super) const RUNS: ListSchema = ListSchema {
     key: "runs",
@@ -30,9 +33,8 @@ pub(super) const RUNS: ListSchema = ListSchema {
     ],
 };
 
-/// Renders a run in the format of the API, without its pipeline.
-fn row(run: &StoredObject<RunSummary>) -> Result {
-    let status = RunStatus::read(&run.key, run.status.as_deref())?;
+/// Renders the fields of a run that do not depend on its status.
+fn row_without_status(run: &StoredObject<RunSummary>) -> Value {
     let RunSummary {
         display_name,
         description,
@@ -40,7 +42,7 @@ fn row(run: &StoredObject<RunSummary>) -> Result {
         recurring_run,
         scheduled_time,
         archived,
-        retries,
+        ..
     } = &run.spec;
 
     let non_empty_or =
@@ -50,14 +52,21 @@ fn row(run: &StoredObject<RunSummary>) -> Result {
         "display_name": non_empty_or(display_name, &run.key.name),
         "created_at": run.created,
         "scheduled_at": non_empty_or(scheduled_time, &run.created),
-        "finished_at": non_empty_or(&status.completion_time, "1970-01-01T00:00:00Z"),
-        "state": status.state_after(*retries),
+        "finished_at": "1970-01-01T00:00:00Z",
+        "state": "RUNTIME_STATE_UNSPECIFIED",
         "storage_state": storage_state(*archived),
         "experiment_id": experiment,
     });
     set_if_not_empty(&mut row, "description", description);
-
     set_if_not_empty(&mut row, "recurring_run_id", recurring_run);
+    row
+}
+
+/// Renders a run in the format of the API, without its pipeline.
+fn row(run: &StoredObject<RunSummary>, status: &RunStatus) -> Value {
+    let mut row = row_without_status(run);
+    row["state"] = json!(status.state_after(run.spec.retries));
+    set_if_not_empty(&mut row, "finished_at", &status.completion_time);
     if status.state == RunState::Failed {
         row["error"] = json!({"code": 2, "message": status.error});
     }
@@ -65,7 +74,21 @@ fn row(run: &StoredObject<RunSummary>) -> Result {
     let history = status.history.iter();
     let history = history.map(|entry| json!({"update_time": entry.since, "state": entry.state}));
     row["state_history"] = history.collect();
-    Ok(row)
+    row
+}
+
+/// Renders a run for a list, which one unreadable status must not fail.
+fn list_row(run: &StoredObject<RunSummary>) -> Value {
+    match RunStatus::read(&run.key, run.status.as_deref()) {
+        Ok(status) => row(run, &status),
+        Err(error) => with_error(row_without_status(run), &error),
+    }
+}
+
+/// Adds the reason why its status is missing to a row.
+pub(super) fn with_error(mut row: Value, error: &UnreadableStatus) -> Value {
+    row["error"] = json!({"code": INTERNAL, "message": error.to_string()});
+    row
 }
 
 /// Adds the pipeline and its parameters to a row.
@@ -88,7 +111,7 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
     let is_wanted = |run: &&StoredObject<RunSummary>| {
         experiment.as_ref().is_none_or(|experiment| run.spec.experiment == *experiment)
     };
-    let rows = runs.iter().filter(is_wanted).map(row).collect::<Result<_>>()?;
+    let rows = runs.iter().filter(is_wanted).map(list_row).collect();
     let snapshot = request.state().await?;
     page(&RUNS, rows, &request.query, |row| {
         let id = text(&row, "run_id");
@@ -102,7 +125,7 @@ pub(super) async fn list(request: &Request<'_>) -> Result {
 pub(super) async fn get(request: &Request<'_>, id: &str) -> Result {
     let run = request.find::<RunSummary>(RUN, "get", id).await?;
     let snapshot = request.state().await?;
-    let mut row = row(&run)?;
+    let mut row = row(&run, &RunStatus::read(&run.key, run.status.as_deref())?);
     if let Some(progress) = run_progress(&snapshot, &run.key)? {
         row["run_details"] =
             json!({"task_details": tasks::details(&snapshot, &run.key, id, &progress)});
@@ -196,4 +219,32 @@ pub(super) async fn change(request: &Request<'_>, id: &str, verb: &str) -> Resul
     }
     request.patch(RUN, &run.key, change.into()).await?;
     Ok(json!({}))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_model::ObjectKey;
+
+    use super::*;
+
+    fn stored(status: &str) -> StoredObject<RunSummary> {
+        let key = ObjectKey { resource: "r".into(), namespace: "team".into(), name: "a".into() };
+        let created = "2026-01-01T00:00:00.000Z".into();
+        let spec = RunSummary::default();
+        StoredObject { key, uid: "id".into(), created, spec, status: Some(status.into()) }
+    }
+
+    #[test]
+    fn a_run_with_an_unreadable_status_is_listed_with_its_error() {
+        let readable = list_row(&stored(r#"{"state":"RUNNING"}"#));
+        assert_eq!(readable["state"], "RUNNING");
+        assert_eq!(readable.get("error"), None);
+
+        for status in [r#"{"state":"PAUSED"}"#, "{"] {
+            let row = list_row(&stored(status));
+            assert_eq!(row["run_id"], "id");
+            assert_eq!(row["state"], "RUNTIME_STATE_UNSPECIFIED");
+            assert!(text(&row["error"], "message").contains("cannot be read"), "{row}");
+        }
+    }
 }
