@@ -49,7 +49,7 @@ pub(crate) async fn fetch(
     global: &Global,
     target: &Target,
 ) -> Result<Value, Failure> {
-    Ok(parse(&client.get(get_request(&target.kind, &global.namespace, &target.name)).await?))
+    parse(&client.get(get_request(&target.kind, &global.namespace, &target.name)).await?)
 }
 
 /// Reads the status of a service, or the part of it that a graph has, too.

@@ -12,9 +12,12 @@ mod connect;
 mod daemon;
 mod exit;
 mod files;
+#[cfg(test)]
+mod help_snapshot;
 mod inference;
 mod interrupts;
 mod jobs;
+mod json;
 mod last_member;
 mod login;
 mod output;

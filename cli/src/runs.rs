@@ -15,6 +15,7 @@ use self::history::{RunHistory, StoredRun};
 use self::record::Record;
 use crate::args::{Format, Global};
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::age;
 use crate::output::{
     TableOptions, TextTable, elapsed, line, print_list, print_message, print_rows, print_value,
@@ -73,14 +74,13 @@ pub(crate) enum LastRun {
 pub(crate) async fn last(client: &Client, global: &Global) -> Result<LastRun, Failure> {
     let request =
         api::ListRequest { max_ended: Some(100), skip_owned: true, ..jobs_request(global) };
-    let mut jobs = client.list(request).await?.items;
-
-    // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
-    let is_owned = |job: &api::Object| {
-        let job: Value = serde_json::from_slice(&job.json).unwrap_or_default();
-        job["metadata"]["ownerReferences"].is_array()
-    };
-    jobs.retain(|job| !is_owned(job));
+    let mut jobs = Vec::new();
+    for job in client.list(request).await?.items {
+        // A coordinator of version 0.2 also returns the jobs of experiments and schedules.
+        if !decode::<Value>(&job.json)?["metadata"]["ownerReferences"].is_array() {
+            jobs.push(job);
+        }
+    }
 
     let created = |job: &api::Object| job.summary.as_ref().map_or(0, |summary| summary.created_ms);
     let newest = jobs.iter().max_by_key(|job| created(job));
@@ -92,7 +92,7 @@ pub(crate) async fn last(client: &Client, global: &Global) -> Result<LastRun, Fa
             if stored.as_ref().is_none_or(|(run, _)| run.created_ms < created(job)) =>
         {
             let reference = job.r#ref.clone().unwrap_or_default();
-            let command = Record::of(job).map(|run| format!(": {}", run.command_line()));
+            let command = Record::of(job)?.map(|run| format!(": {}", run.command_line()));
             print_message(format!(
                 "the last run is {}{}",
                 reference.name,
@@ -125,7 +125,9 @@ fn jobs_request(global: &Global) -> api::ListRequest {
 /// Returns all runs, newest first.
 fn all_runs(global: &Global, jobs: &[api::Object]) -> Result<Vec<StoredRun>, Failure> {
     let mut runs = RunHistory::all(global, &global.namespace)?;
-    runs.extend(jobs.iter().filter_map(Record::of).map(|run| StoredRun { run, log: None }));
+    for job in jobs {
+        runs.extend(Record::of(job)?.map(|run| StoredRun { run, log: None }));
+    }
     runs.sort_by_key(|stored| std::cmp::Reverse(stored.run.created_ms));
     Ok(runs)
 }

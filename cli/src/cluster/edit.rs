@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::submit::{ApplyOptions, refused, submit};
 use crate::exit::Failure;
 use crate::files::Manifest;
+use crate::json::decode;
 use crate::target::{Target, get_request};
 
 /// How many times to try an edit that fails with a conflict.
@@ -58,12 +59,7 @@ async fn try_edit(
     let request = get_request(&target.kind, namespace, &target.name);
 
     let object = client.get(request).await?;
-    let mut job: Value = serde_json::from_slice(&object.json).map_err(|error| {
-        Failure::refused(
-            ErrorCode::UNEXPECTED_MESSAGE,
-            format!("the coordinator sent invalid JSON: {error}"),
-        )
-    })?;
+    let mut job: Value = decode(&object.json)?;
 
     let phase = object.summary.unwrap_or_default().phase();
     if !change(&mut job, phase)? {

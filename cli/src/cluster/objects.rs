@@ -10,6 +10,7 @@ use super::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::args::Format;
 use crate::exit::Failure;
 use crate::files::Manifest;
+use crate::json::decode;
 use crate::output::{line, print_one};
 use crate::target::get_request;
 
@@ -21,8 +22,12 @@ pub(crate) fn request(kind: &str, name: &str) -> api::GetRequest {
     get_request(kind, "", name)
 }
 
-pub(crate) fn parse(object: &api::Object) -> Value {
-    serde_json::from_slice(&object.json).unwrap_or_default()
+pub(crate) fn parse(object: &api::Object) -> Result<Value, Failure> {
+    decode(&object.json)
+}
+
+pub(crate) fn parse_all(objects: &[api::Object]) -> Result<Vec<Value>, Failure> {
+    objects.iter().map(parse).collect()
 }
 
 /// Returns a cluster-scoped object, if it exists.
@@ -32,7 +37,7 @@ pub(crate) async fn find(
     name: &str,
 ) -> Result<Option<Value>, Failure> {
     match client.get(request(kind, name)).await {
-        Ok(object) => Ok(Some(parse(&object))),
+        Ok(object) => Ok(Some(parse(&object)?)),
         Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error.into()),
     }

@@ -136,7 +136,7 @@ async fn map(
 async fn allow(client: &Client, name: &str, run_as: &str, format: Format) -> Result<(), Failure> {
     // The permission must not wait for whoever later takes a mistyped name.
     let change = async || {
-        let mut namespace = parse(&client.get(request("namespaces", name)).await?);
+        let mut namespace = parse(&client.get(request("namespaces", name)).await?)?;
         namespace["metadata"]["annotations"][RUN_AS] = run_as.into();
         Ok::<_, Failure>(vec![namespace])
     };
@@ -199,7 +199,7 @@ fn changed_policy(spec: &Value, names: &[String], is_required: bool) -> Result<V
 }
 
 async fn name_nodes_without_isolation(client: &Client, consequence: &str) -> Result<(), Failure> {
-    let nodes: Vec<Value> = objects::list(client, "nodes", "").await?.iter().map(parse).collect();
+    let nodes = objects::parse_all(&objects::list(client, "nodes", "").await?)?;
     let others = nodes.iter().filter(|node| node["metadata"]["labels"][ISOLATION_LABEL] != "true");
     let count = others.count();
     if count > 0 {

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{Spinner, counted, print_message};
 use crate::target::get_request;
 
@@ -179,7 +180,7 @@ impl<'a> WrittenFiles<'a> {
         let get = get_request(&kind, &namespace, &name);
 
         let object = client.get(get).await?;
-        let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        let manifest: Value = decode(&object.json)?;
         if JobOptions::of(&manifest).folder.is_none() {
             return Ok(None);
         }

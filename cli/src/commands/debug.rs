@@ -15,6 +15,7 @@ use muster_model::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
+use crate::cluster::objects::parse_all;
 use crate::connect::{connect, data_dir};
 use crate::exit::Failure;
 use crate::output::{Spinner, line, print_value};
@@ -127,7 +128,7 @@ impl Bundle {
             spinner.set_message(&format!("collecting {kind}"));
             let request = api::ListRequest { kind: kind.into(), ..api::ListRequest::default() };
             let list = client.list(request).await.map_err(to_text);
-            self.add_json(&format!("{kind}.json"), list.map(|list| list_to_json(&list)))?;
+            self.add_json(&format!("{kind}.json"), list.and_then(|list| list_to_json(&list)))?;
         }
         Ok(())
     }
@@ -179,17 +180,10 @@ fn members_to_json(reply: &api::ListMembersReply) -> Value {
     })
 }
 
-fn list_to_json(list: &api::ListReply) -> Value {
-    let items: Vec<Value> = list
-        .items
-        .iter()
-        .map(|item| {
-            let mut value = serde_json::from_slice(&item.json).unwrap_or(Value::Null);
-            redact(&mut value);
-            value
-        })
-        .collect();
-    json!({ "resourceVersion": list.resource_version, "items": items })
+fn list_to_json(list: &api::ListReply) -> Result<Value, String> {
+    let mut items = Value::from(parse_all(&list.items).map_err(|error| error.to_string())?);
+    redact(&mut items);
+    Ok(json!({ "resourceVersion": list.resource_version, "items": items }))
 }
 
 /// Replaces all values that may be secret with a placeholder.

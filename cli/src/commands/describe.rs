@@ -1,15 +1,19 @@
 //! `muster describe`
 
+#[cfg(test)]
+mod tests;
+
 use std::process::ExitCode;
 
 use muster_client::{Client, api};
-use muster_kinds::ResourceStatus;
 use muster_kinds::experiments::ExperimentStatus;
+use muster_kinds::{CommonStatus, ResourceStatus};
 use serde_json::{Value, json};
 
 use super::experiment::{front, metrics, results};
 use super::pipeline::summary;
 use crate::args::{Format, Global, NamedObject};
+use crate::cluster::objects::{parse, parse_all};
 use crate::connect::connect;
 use crate::exit::Failure;
 use crate::inference;
@@ -26,13 +30,12 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     let target = inference::qualify(&client, global, target).await;
     let kind = target.kind.clone();
     let found = client.get(get_request(&kind, &global.namespace, &target.name)).await?;
-    let object: Value = serde_json::from_slice(&found.json).unwrap_or(Value::Null);
+    let object = parse(&found)?;
     let events = events(&client, &found, global).await?;
 
     let training = training::of(&client, &found).await?;
     if matches!(args.output.output, Format::Json | Format::Yaml) {
-        let events: Vec<Value> =
-            events.iter().filter_map(|event| serde_json::from_slice(&event.json).ok()).collect();
+        let events = parse_all(&events)?;
         let mut description = json!({"object": object, "events": events});
         if let Some(training) = training {
             description["training"] = training;
@@ -56,7 +59,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             let namespace = reference.namespace;
             let name = reference.name;
             let explained = client.explain(api::ExplainRequest { kind, namespace, name }).await?;
-            print_job(&object, summary, &explained.replicas);
+            print_job(&object, summary, &explained.replicas)?;
             training.map_or(Ok(()), training::show)?;
         }
         None if object["kind"] == "PipelineRun" => {
@@ -66,7 +69,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             inference::describe(&client, global, &object).await?;
         }
         None if object["kind"] == "Experiment" => {
-            print_conditions(&object);
+            print_conditions(&object)?;
             let status = ExperimentStatus::of(&object)?;
             if let Some(failure) = &status.first_failure {
                 line(format!("\nFirst trial without a result: {failure}"));
@@ -88,7 +91,7 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     if events.is_empty() {
         line("  none");
     } else {
-        let mut rows = table_of(&events, TableOptions::of(Format::Table));
+        let mut rows = table_of(&events, TableOptions::of(Format::Table))?;
         rows.header[0] = "  LAST SEEN";
         for row in &mut rows.rows {
             row[0].insert_str(0, "  ");
@@ -117,17 +120,22 @@ async fn events(
         job: if is_job { reference.name.clone() } else { String::new() },
         ..api::ListRequest::default()
     };
-    let mut events = client.list(request).await?.items;
-    events.retain(|event| {
-        let event: Value = serde_json::from_slice(&event.json).unwrap_or(Value::Null);
-        let involved = &event["involvedObject"];
-        is_job || (involved["name"] == *reference.name && involved["kind"] == *reference.kind)
-    });
+    let mut events = Vec::new();
+    for event in client.list(request).await?.items {
+        let involved = &parse(&event)?["involvedObject"];
+        if is_job || (involved["name"] == *reference.name && involved["kind"] == *reference.kind) {
+            events.push(event);
+        }
+    }
     Ok(events)
 }
 
 /// Prints the sections that only jobs have.
-fn print_job(object: &Value, summary: &api::JobSummary, replicas: &[api::ReplicaSummary]) {
+fn print_job(
+    object: &Value,
+    summary: &api::JobSummary,
+    replicas: &[api::ReplicaSummary],
+) -> Result<(), Failure> {
     let created = object["metadata"]["creationTimestamp"].as_str().unwrap_or("-");
     print_field("Created:", &format!("{created} ({} ago)", age(summary.created_ms)));
     let priority = summary.priority.filter(|priority| *priority != 0);
@@ -149,7 +157,7 @@ fn print_job(object: &Value, summary: &api::JobSummary, replicas: &[api::Replica
     print_field("Attempt:", &summary.attempt.to_string());
     let restarts = counted(summary.restarts as usize, "restart");
     print_field("Generation:", &format!("{} ({restarts})", summary.generation));
-    print_conditions(object);
+    print_conditions(object)?;
     print_roles(summary);
 
     if !replicas.is_empty() {
@@ -160,6 +168,7 @@ fn print_job(object: &Value, summary: &api::JobSummary, replicas: &[api::Replica
         let header = vec!["  NAME", "PHASE", "NODE", "DETAIL"];
         print_rows(&TextTable { header, rows: rows.collect() });
     }
+    Ok(())
 }
 
 /// Prints the remaining fields of an object as YAML.
@@ -191,21 +200,23 @@ fn print_remaining_fields(object: &Value) -> Result<(), Failure> {
     print_value(&shown.into(), Format::Yaml)
 }
 
-fn print_conditions(job: &Value) {
-    line("\nConditions:");
-    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    let conditions = job["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    let rows = conditions.iter().map(|condition| {
+fn print_conditions(object: &Value) -> Result<(), Failure> {
+    let conditions = CommonStatus::of(object)?.conditions;
+    let cell = |text: String| if text.is_empty() { "-".to_owned() } else { text };
+    let rows = conditions.into_iter().map(|condition| {
         vec![
-            format!("  {}", text(&condition["type"])),
-            text(&condition["status"]),
-            text(&condition["reason"]),
-            text(&condition["lastTransitionTime"]),
-            text(&condition["message"]),
+            format!("  {}", condition.kind),
+            condition.status.as_str().to_owned(),
+            cell(condition.reason),
+            cell(condition.last_transition_time),
+            cell(condition.message),
         ]
     });
+
+    line("\nConditions:");
     let header = vec!["  TYPE", "STATUS", "REASON", "SINCE", "MESSAGE"];
     print_rows(&TextTable { header, rows: rows.collect() });
+    Ok(())
 }
 
 fn print_roles(summary: &api::JobSummary) {

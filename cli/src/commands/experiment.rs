@@ -20,6 +20,7 @@ use self::results::Results;
 use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{line, print_message, print_value};
 use crate::target::get_request;
 
@@ -79,7 +80,7 @@ async fn fetch(global: &Global, name: &str) -> Result<Results, Failure> {
     let client = connect(global)?;
     let request = get_request("experiments", &global.namespace, name);
     let found = client.get(request).await?;
-    Results::fetch(&client, &serde_json::from_slice(&found.json).unwrap_or_default()).await
+    Results::fetch(&client, &decode(&found.json)?).await
 }
 
 /// Prints a row for each trial.

@@ -8,11 +8,12 @@ use clap::Args;
 use muster_apimachinery::LabelSelector;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, api};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::args::{Format, Global, Output};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{
     Spinner, TableOptions, print_list, print_message, print_one, print_table, table_of,
 };
@@ -190,10 +191,10 @@ async fn watch(
             (Type::Synced, _) => printer.synced()?,
             // The event for a deleted job carries only its name, so the filters cannot be applied.
             (Type::Deleted, Some(object)) if printer.rows.contains_key(&key(&object)) => {
-                printer.event(Type::Deleted, object)?;
+                printer.event(Type::Deleted, with_json(object))?;
             }
             (kind, Some(object)) if kind != Type::Deleted => {
-                let parsed = serde_json::from_slice(&object.json).unwrap_or_default();
+                let parsed = decode(&object.json)?;
                 if selector.matches(&parsed) && belongs_to_job(&parsed, &args.job) {
                     printer.event(kind, object)?;
                 }
@@ -201,6 +202,17 @@ async fn watch(
             _ => {}
         }
     }
+}
+
+/// Gives a deleted object that has only its reference the JSON that identifies it.
+fn with_json(mut object: api::Object) -> api::Object {
+    if object.json.is_empty()
+        && let Some(api::Ref { kind, namespace, name, uid }) = &object.r#ref
+    {
+        let metadata = json!({"name": name, "namespace": namespace, "uid": uid});
+        object.json = json!({"kind": kind, "metadata": metadata}).to_string().into();
+    }
+    object
 }
 
 /// Returns whether an object is, or belongs to, the named job. An empty name matches everything.
@@ -259,7 +271,7 @@ impl WatchPrinter {
             self.rows.extend(objects.iter().map(|object| (key(object), Vec::new())));
             return objects.iter().try_for_each(|object| print_one(object, format));
         }
-        let mut table = table_of(objects, self.options);
+        let mut table = table_of(objects, self.options)?;
         let ages: Vec<usize> = table.ages().collect();
         let mut keys = objects.iter().map(key);
         table.rows.retain_mut(|row| {

@@ -19,6 +19,7 @@ use crate::connect::connect;
 use crate::exit::Failure;
 use crate::inference;
 use crate::jobs::log_stream::{Printed, previous_generation, print};
+use crate::json::decode;
 use crate::output::{LogFormatter, print_message};
 use crate::runs::history::RunHistory;
 use crate::runs::{self, LastRun};
@@ -95,7 +96,7 @@ async fn resolve_pod(
         Err(error) => return Err(error.into()),
     };
 
-    let pod: Value = serde_json::from_slice(&pod.json).unwrap_or_default();
+    let pod: Value = decode(&pod.json)?;
     let owner = &pod["metadata"]["ownerReferences"][0];
     let rank = &pod["metadata"]["annotations"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();

@@ -13,7 +13,7 @@ use muster_model::ErrorCode;
 use muster_model::annotations::IDLE_TIMEOUT;
 use serde_json::Value;
 
-use self::args::{CreateNotebook, Notebook, NotebookCommand, OpenNotebook};
+use self::args::{CreateNotebook, Notebook, NotebookCommand, OpenNotebook, StartNotebook};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::cluster::objects::{self, parse, report};
@@ -41,10 +41,7 @@ pub(super) async fn run(global: &Global, args: &Notebook) -> Result<ExitCode, Fa
                 notebooks.open_when_ready(args).await?
             }
         }
-        NotebookCommand::Start(args) => {
-            notebooks.set_stopped(&args.notebook.name, false).await?;
-            notebooks.open_when_ready(args).await?;
-        }
+        NotebookCommand::Start(args) => notebooks.start(args).await?,
         NotebookCommand::Stop(args) => {
             notebooks.set_stopped(&args.name, true).await?;
             notebooks.wait_for(&args.name, NotebookPhase::Stopped).await?;
@@ -110,7 +107,7 @@ impl Notebooks<'_> {
     }
 
     async fn get(&self, name: &str) -> Result<Value, Failure> {
-        Ok(parse(&self.client.get(self.request(name)).await?))
+        parse(&self.client.get(self.request(name)).await?)
     }
 
     async fn create(&self, args: &CreateNotebook) -> Result<(), Failure> {
@@ -139,6 +136,17 @@ impl Notebooks<'_> {
         self.open_when_ready(&args.open).await
     }
 
+    async fn start(&self, args: &StartNotebook) -> Result<(), Failure> {
+        let notebook = &args.open.notebook;
+        self.set_stopped(&notebook.name, false).await?;
+        if args.detach {
+            let summary = format!("notebook/{} started", notebook.name);
+            let request = self.request(&notebook.name);
+            return report(&self.client, request, &summary, notebook.output.output).await;
+        }
+        self.open_when_ready(&args.open).await
+    }
+
     async fn open_when_ready(&self, args: &OpenNotebook) -> Result<(), Failure> {
         self.wait_for(&args.notebook.name, NotebookPhase::Ready).await?;
         open::open(self.global, &self.client, args).await
@@ -162,7 +170,7 @@ impl Notebooks<'_> {
         value: Option<&str>,
     ) -> Result<(), Failure> {
         let change = async || {
-            let mut manifest = parse(&self.client.get(object.clone()).await?);
+            let mut manifest = parse(&self.client.get(object.clone()).await?)?;
             let annotations = &mut manifest["metadata"]["annotations"];
             let mut changed = annotations.as_object().cloned().unwrap_or_default();
             match value {

@@ -18,6 +18,7 @@ use crate::args::{Format, Global};
 use crate::cluster::deletion::{DeleteOptions, delete};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::print_message;
 use crate::runtime;
 use crate::target::{Target, get_request};
@@ -39,7 +40,7 @@ async fn remove(global: &Global, name: &str, format: Format) -> Result<ExitCode,
     let client = connect(global)?;
     let request = get_request(CLUSTER_QUEUES, &global.namespace, name);
 
-    let queue = serde_json::from_slice(&client.get(request).await?.json).unwrap_or_default();
+    let queue = decode(&client.get(request).await?.json)?;
     refuse_queue_of_team(&queue)?;
     let QueueRow { running, waiting, .. } = QueueRow::of(&queue);
     let mut locals = objects(&client, LOCAL_QUEUES, "").await?;

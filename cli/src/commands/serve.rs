@@ -27,6 +27,7 @@ use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::Reconnect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
+use crate::json::decode;
 use crate::output::{StatusBar, line, print_message, print_value};
 use crate::target::get_request;
 
@@ -130,7 +131,7 @@ pub(super) async fn follow(
     loop {
         ticks.tick().await;
         let object = client.get(request.clone()).await?;
-        let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        let object: Value = decode(&object.json)?;
         let status = ServiceStatus::of(&object)?;
         if !status.has_observed(object["metadata"]["generation"].as_u64().unwrap_or(0)) {
             continue;

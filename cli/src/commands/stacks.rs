@@ -8,7 +8,8 @@ use serde::Deserialize;
 use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::Failure;
-use crate::jobs::training::{decode, request};
+use crate::jobs::training::request;
+use crate::json::decode;
 use crate::output::{line, print_value};
 
 #[derive(Debug, Deserialize)]

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use muster_client::{Client, api};
 use muster_controllers::TEAM_GPUS;
+use muster_kinds::{ProfileCondition, ProfileStatus, ResourceStatus};
 use muster_model::{AccessRole, ErrorCode};
 use serde_json::{Value, json};
 
 use self::args::{Team, TeamCommand};
 use crate::args::{Format, Global};
 use crate::cluster::deletion::{self, DeleteOptions, wait_until_gone};
-use crate::cluster::objects::{self, find, parse, report, request};
+use crate::cluster::objects::{self, find, parse, parse_all, report, request};
 use crate::cluster::submit::ApplyOptions;
 use crate::connect::connect;
 use crate::exit::Failure;
@@ -45,7 +46,7 @@ pub(super) async fn run(global: &Global, args: &Team) -> Result<ExitCode, Failur
         }
         TeamCommand::Update { team, owner, gpus, output } => {
             let change = async || {
-                let mut profile = parse(&client.get(request(PROFILES, team)).await?);
+                let mut profile = parse(&client.get(request(PROFILES, team)).await?)?;
                 set(&mut profile, owner.as_ref(), *gpus);
                 Ok::<_, Failure>(vec![profile])
             };
@@ -81,16 +82,21 @@ fn set(profile: &mut Value, owner: Option<&String>, gpus: Option<u32>) {
 async fn wait_until_synced(client: &Client, team: &str) -> Result<(), Failure> {
     let synced = async {
         loop {
-            let profile = parse(&client.get(request(PROFILES, team)).await?);
-            if profile["status"]["observedGeneration"] == profile["metadata"]["generation"] {
-                return Ok::<_, Failure>(profile["status"]["conditions"][0]["message"].clone());
+            let profile = parse(&client.get(request(PROFILES, team)).await?)?;
+            let status = ProfileStatus::of(&profile)?;
+            if profile["metadata"]["generation"] == status.observed_generation {
+                let mut conditions = status.conditions.into_iter();
+                let failed =
+                    conditions.find(|condition| condition.kind == ProfileCondition::Failed);
+                return Ok::<_, Failure>(failed.map(|failed| failed.message));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let problem = tokio::time::timeout(SYNC_TIMEOUT, synced).await;
-    let problem = problem.unwrap_or_else(|_| Ok("the coordinator has not acted on it".into()))?;
-    let Some(problem) = problem.as_str() else { return Ok(()) };
+    let problem =
+        problem.unwrap_or_else(|_| Ok(Some("the coordinator has not acted on it".into())))?;
+    let Some(problem) = problem else { return Ok(()) };
     let message = format!("team {team} is stored, but not complete yet: {problem}");
     Err(Failure::refused(ErrorCode::CONFLICT, message))
 }
@@ -100,21 +106,30 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     if profiles.is_empty() || !matches!(format, Format::Table | Format::Wide) {
         return print_list(&profiles, TableOptions::of(format));
     }
-    let bindings = objects::list(client, members::BINDINGS, "").await?;
-    let bindings: Vec<Value> = bindings.iter().map(parse).collect();
-    let row = |profile: Value| {
+
+    let bindings = parse_all(&objects::list(client, members::BINDINGS, "").await?)?;
+    let mut rows = Vec::new();
+    for profile in parse_all(&profiles)? {
         let name = &profile["metadata"]["name"];
         let of_team = bindings.iter().filter(|binding| binding["metadata"]["namespace"] == *name);
-        vec![
+        let state = match ProfileStatus::of(&profile) {
+            Ok(status) => status.conditions.first().map_or("-", |first| first.kind.as_str()),
+            Err(error) => {
+                print_message(format!("warning: {error}"));
+                "<unreadable>"
+            }
+        };
+        rows.push(vec![
             cell(name),
             cell(&profile["spec"]["owner"]["name"]),
             cell(&profile["spec"]["resourceQuotaSpec"]["hard"][TEAM_GPUS]),
             members::roles(of_team).len().to_string(),
-            cell(&profile["status"]["conditions"][0]["type"]),
-        ]
-    };
+            state.to_owned(),
+        ]);
+    }
+
     let header = vec!["NAME", "OWNER", "GPUS", "MEMBERS", "STATUS"];
-    print_rows(&TextTable { header, rows: profiles.iter().map(parse).map(row).collect() });
+    print_rows(&TextTable { header, rows });
     Ok(())
 }
 

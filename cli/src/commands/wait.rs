@@ -6,14 +6,16 @@ use std::time::Duration;
 use clap::Args;
 use muster_client::api::watch_event::Type;
 use muster_client::{Client, JobPhase, JobPhases, api};
-use muster_kinds::Resource;
+use muster_kinds::experiments::{ExperimentStatus, SuggestionStatus, TrialStatus};
 use muster_kinds::serving::SERVICES;
+use muster_kinds::{CommonStatus, Condition, Resource, ResourceStatus};
 use muster_model::ErrorCode;
 use serde_json::Value;
 
 use super::serve;
 use crate::args::Global;
 use crate::args::duration::seconds;
+use crate::cluster::objects::parse;
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, EXIT_TIMED_OUT, Failure};
 use crate::inference;
@@ -29,8 +31,8 @@ pub(crate) struct Wait {
     /// condition=NAME[=VALUE], phase=PHASE or delete.
     #[arg(long = "for", value_name = "WHAT", default_value = "condition=Succeeded")]
     pub(crate) what: String,
-    /// How long to wait.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "600")]
+    /// How long to wait: seconds, or with units, such as 1h30m.
+    #[arg(long, value_name = "TIME", value_parser = seconds, default_value = "600")]
     pub(crate) timeout: Duration,
 }
 
@@ -43,12 +45,19 @@ enum Goal {
 }
 
 /// Whether an object has reached a goal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
     Reached,
     NotYet,
     /// The object has ended, and will never reach the goal.
-    Never,
+    Never(End),
+}
+
+/// How an object has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct End {
+    phase: String,
+    detail: String,
 }
 
 /// The conditions that a training job can have.
@@ -114,20 +123,25 @@ fn has_known_conditions(kind: &str) -> bool {
     kind.is_empty() || Resource::named(kind).first().is_some_and(is_training_job)
 }
 
-/// Returns the type and message of the terminal condition of an object without phases, such as an
-/// experiment.
-fn terminal_condition(object: &Value) -> Option<(String, String)> {
-    const TERMINAL_CONDITIONS: [&str; 5] =
-        ["Succeeded", "Failed", "Killed", "EarlyStopped", "MetricsUnavailable"];
-    let is_katib_object = object["apiVersion"] == "kubeflow.org/v1beta1";
-    let conditions = if is_katib_object { object["status"]["conditions"].as_array() } else { None };
-    let mut conditions = conditions.into_iter().flatten();
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let end = conditions.find(|condition| {
-        TERMINAL_CONDITIONS.iter().any(|end| condition["type"] == **end)
-            && condition["status"] == "True"
-    });
-    end.map(|condition| (text(&condition["type"]), text(&condition["message"])))
+/// Returns how a job, or an experiment or one of its parts, has ended, if it has.
+fn end_of(object: &Value, summary: &api::JobSummary) -> Result<Option<End>, Failure> {
+    if summary.is_finished() {
+        return Ok(Some(End { phase: summary.phase.clone(), detail: summary.detail.clone() }));
+    }
+    let conditions = match object["kind"].as_str() {
+        Some("Experiment") => ExperimentStatus::of(object)?.conditions,
+        Some("Trial") => TrialStatus::of(object)?.conditions,
+        Some("Suggestion") => SuggestionStatus::of(object)?.conditions,
+        _ => return Ok(None),
+    };
+    Ok(conditions.end().map(|end| End { phase: end.kind.to_string(), detail: end.message.clone() }))
+}
+
+/// Whether two names mean the same condition.
+fn is_same_condition(first: &str, second: &str) -> bool {
+    let is_success =
+        |name: &str| SUCCESS_CONDITIONS.iter().any(|success| success.eq_ignore_ascii_case(name));
+    first.eq_ignore_ascii_case(second) || (is_success(first) && is_success(second))
 }
 
 fn timeout_failure(name: &str, goal: &str, timeout: Duration) -> Failure {
@@ -196,7 +210,7 @@ async fn wait(
             }
             (_, Some(object)) => {
                 seen = true;
-                goal.evaluate(object)
+                goal.evaluate(object)?
             }
             (_, None) => Verdict::NotYet,
         };
@@ -204,13 +218,7 @@ async fn wait(
         match verdict {
             Verdict::Reached => return Ok(()),
             Verdict::NotYet => {}
-            Verdict::Never => {
-                let object = event.object.unwrap_or_default();
-                let json = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
-                let (phase, detail) = match object.summary {
-                    Some(summary) => (summary.phase, summary.detail),
-                    None => terminal_condition(&json).unwrap_or_default(),
-                };
+            Verdict::Never(End { phase, detail }) => {
                 let message = format!("{} has ended as {phase}: {detail}", target.name);
                 return Err(Failure::refused(ErrorCode::CONDITION_UNREACHABLE, message)
                     .with_exit(EXIT_JOB_FAILED));
@@ -248,59 +256,37 @@ impl Goal {
         }
     }
 
-    fn evaluate(&self, object: &api::Object) -> Verdict {
+    fn evaluate(&self, object: &api::Object) -> Result<Verdict, Failure> {
         let summary = object.summary.clone().unwrap_or_default();
-        let json: Value = serde_json::from_slice(&object.json).unwrap_or(Value::Null);
+        let json = parse(object)?;
         let reached = match self {
-            Self::Gone => false,
-            Self::Phase(phase) => [Some(&*summary.phase), json["status"]["phase"].as_str()]
-                .into_iter()
-                .flatten()
-                .any(|candidate| candidate.eq_ignore_ascii_case(phase)),
+            // An object whose status is unreadable can still be deleted.
+            Self::Gone => return Ok(Verdict::NotYet),
+            Self::Phase(phase) => {
+                let shown = CommonStatus::of(&json)?.phase;
+                summary.phase.eq_ignore_ascii_case(phase)
+                    || shown.is_some_and(|shown| shown.eq_ignore_ascii_case(phase))
+            }
             Self::Condition { name, value } => {
-                let conditions =
-                    json["status"]["conditions"].as_array().cloned().unwrap_or_default();
+                let mut conditions = CommonStatus::of(&json)?.conditions;
                 // A pod has no terminal conditions, so derive them from the phase.
-                let implied: &[&str] = match summary.phase() {
-                    Some(JobPhase::Succeeded) => &SUCCESS_CONDITIONS,
-                    Some(JobPhase::Failed) => &["Failed"],
-                    _ => &[],
-                };
+                if summary.is_finished() {
+                    conditions.push(Condition::new(summary.phase.clone(), true.into()));
+                }
 
-                let is_implied_by_phase = value.eq_ignore_ascii_case("True")
-                    && implied.iter().any(|candidate| candidate.eq_ignore_ascii_case(name));
-                is_implied_by_phase
-                    || conditions.iter().any(|condition| {
-                        let is = |key: &str, wanted: &str| {
-                            condition[key]
-                                .as_str()
-                                .is_some_and(|text| text.eq_ignore_ascii_case(wanted))
-                        };
-
-                        let is_success = |text: &str| {
-                            SUCCESS_CONDITIONS
-                                .iter()
-                                .any(|candidate| candidate.eq_ignore_ascii_case(text))
-                        };
-
-                        let is_type = is("type", name)
-                            || (is_success(name)
-                                && condition["type"].as_str().is_some_and(is_success));
-                        let observed = &condition["observedGeneration"];
-                        let is_current =
-                            observed.is_null() || *observed == json["metadata"]["generation"];
-                        is_type && is("status", value) && is_current
-                    })
+                let generation = &json["metadata"]["generation"];
+                conditions.iter().any(|condition| {
+                    is_same_condition(&condition.kind, name)
+                        && condition.status.as_str().eq_ignore_ascii_case(value)
+                        && condition.observed_generation.is_none_or(|seen| *generation == seen)
+                })
             }
         };
 
-        let has_ended = summary.is_finished() || terminal_condition(&json).is_some();
-        match (reached, has_ended, self) {
-            (true, ..) => Verdict::Reached,
-            (false, true, Self::Gone) => Verdict::NotYet,
-            (false, true, _) => Verdict::Never,
-            (false, false, _) => Verdict::NotYet,
+        if reached {
+            return Ok(Verdict::Reached);
         }
+        Ok(end_of(&json, &summary)?.map_or(Verdict::NotYet, Verdict::Never))
     }
 }
 
@@ -320,20 +306,52 @@ mod tests {
         assert!(Goal::parse("condition=Ready").unwrap().check().is_err());
     }
 
+    fn evaluate(goal: &str, phase: &str, json: &str) -> Result<Verdict, Failure> {
+        let summary = Some(api::JobSummary { phase: phase.into(), ..Default::default() });
+        let object = api::Object { summary, json: json.to_owned().into(), r#ref: None };
+        Goal::parse(goal).unwrap().evaluate(&object)
+    }
+
+    fn never(phase: &str, detail: &str) -> Verdict {
+        Verdict::Never(End { phase: phase.into(), detail: detail.into() })
+    }
+
     #[test]
     fn a_job_that_has_ended_otherwise_is_not_waited_for() {
-        let object = |phase: &str, json: &str| api::Object {
-            summary: Some(api::JobSummary { phase: phase.into(), ..Default::default() }),
-            json: json.to_owned().into(),
-            r#ref: None,
-        };
-        let goal = Goal::parse("condition=Succeeded").unwrap();
         let holds = r#"{"status":{"conditions":[{"type":"Succeeded","status":"True"}]}}"#;
-        assert_eq!(goal.evaluate(&object("Succeeded", holds)), Verdict::Reached);
-        let complete = Goal::parse("condition=complete").unwrap();
-        assert_eq!(complete.evaluate(&object("Succeeded", holds)), Verdict::Reached);
-        assert_eq!(goal.evaluate(&object("Failed", "{}")), Verdict::Never);
-        assert_eq!(goal.evaluate(&object("Running", "{}")), Verdict::NotYet);
-        assert_eq!(Goal::Gone.evaluate(&object("Failed", "{}")), Verdict::NotYet);
+        for (goal, phase, json, expected) in [
+            ("condition=Succeeded", "Succeeded", holds, Verdict::Reached),
+            ("condition=complete", "Succeeded", holds, Verdict::Reached),
+            ("condition=complete", "Succeeded", "{}", Verdict::Reached),
+            ("condition=Succeeded", "Failed", "{}", never("Failed", "")),
+            ("condition=Succeeded", "Running", "{}", Verdict::NotYet),
+            ("delete", "Failed", "{}", Verdict::NotYet),
+        ] {
+            assert_eq!(evaluate(goal, phase, json).unwrap(), expected, "{goal} {phase} {json}");
+        }
+    }
+
+    #[test]
+    fn an_experiment_that_has_failed_is_not_waited_for() {
+        let failed = r#"{"kind":"Experiment","status":{"conditions":[
+            {"type":"Failed","status":"True","message":"no result"}]}}"#;
+        let verdict = evaluate("condition=Succeeded", "", failed).unwrap();
+        assert_eq!(verdict, never("Failed", "no result"));
+    }
+
+    #[test]
+    fn an_unreadable_object_ends_the_wait_with_an_error() {
+        for (json, expected) in [
+            ("{", "invalid JSON"),
+            (r#"{"status":"{"}"#, "cannot be read"),
+            (r#"{"status":{"conditions":7}}"#, "cannot be read"),
+            (r#"{"kind":"Experiment","status":{"trials":"many"}}"#, "cannot be read"),
+        ] {
+            for goal in ["condition=Succeeded", "phase=Running"] {
+                let error = evaluate(goal, "", json).unwrap_err().to_string();
+                assert!(error.contains(expected), "{json}: {error}");
+            }
+        }
+        assert_eq!(evaluate("delete", "", r#"{"status":"{"}"#).unwrap(), Verdict::NotYet);
     }
 }

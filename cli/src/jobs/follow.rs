@@ -8,6 +8,7 @@ use muster_client::api::watch_event::Type;
 use muster_client::{
     Client, Error as ClientError, GangStage, JobPhase, JobPhases, LogStream, WatchStream, api,
 };
+use muster_kinds::{CommonStatus, ResourceStatus};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -17,6 +18,7 @@ use super::suspension;
 use crate::connect::Reconnect;
 use crate::exit::Failure;
 use crate::interrupts::Interrupts;
+use crate::json::decode;
 use crate::output::{LogFormatter, StatusBar, elapsed};
 use crate::target::Target;
 
@@ -155,7 +157,7 @@ impl Follower {
                     let Some(event) = event? else {
                         return Err(WatchError::Connection(watch_ended(client)));
                     };
-                    if self.handle_event(event).await {
+                    if self.handle_event(event).await.map_err(WatchError::Failure)? {
                         return Ok(Ended::Gone);
                     }
                 }
@@ -171,7 +173,7 @@ impl Follower {
                     }
                 },
                 event = next_event(&mut warnings) => match event {
-                    Ok(Some(event)) => self.warn(event).await,
+                    Ok(Some(event)) => self.warn(event).await.map_err(WatchError::Failure)?,
                     _ => warnings = None,
                 },
                 () = sleep_until_deadline(self.next_update) => self.show().await,
@@ -200,9 +202,11 @@ impl Follower {
     }
 
     /// Prints a warning event, unless the status already conveys it.
-    async fn warn(&mut self, event: api::WatchEvent) {
-        let event = event.object.map(|object| object.json).unwrap_or_default();
-        let event: Value = serde_json::from_slice(&event).unwrap_or_default();
+    async fn warn(&mut self, event: api::WatchEvent) -> Result<(), Failure> {
+        let (Type::Added | Type::Modified, Some(object)) = (event.r#type(), event.object) else {
+            return Ok(());
+        };
+        let event: Value = decode(&object.json)?;
         let text = |field: &str| event[field].as_str().unwrap_or_default();
         let is_in_status = ["Manifest", "Failed", "FailedScheduling", "Restarting"]
             .iter()
@@ -221,6 +225,7 @@ impl Follower {
                     .print_message(&format!("{}warning: {message}", self.prefix));
             }
         }
+        Ok(())
     }
 
     async fn open_logs(&self, client: &Client) -> Result<Option<LogStream>, WatchError> {
@@ -242,7 +247,7 @@ impl Follower {
     }
 
     /// Handles an event. Returns whether the job was deleted.
-    async fn handle_event(&mut self, event: api::WatchEvent) -> bool {
+    async fn handle_event(&mut self, event: api::WatchEvent) -> Result<bool, Failure> {
         let kind = event.r#type();
         let is_ours = event
             .object
@@ -250,22 +255,22 @@ impl Follower {
             .and_then(|object| object.r#ref.as_ref())
             .is_some_and(|reference| reference.uid == self.job.uid);
         match kind {
-            Type::Deleted => return is_ours,
+            Type::Deleted => return Ok(is_ours),
             // The job was deleted before the watch started.
-            Type::Synced => return self.summary.phase.is_empty(),
-            _ if !is_ours => return false,
+            Type::Synced => return Ok(self.summary.phase.is_empty()),
+            _ if !is_ours => return Ok(false),
             _ => {}
         }
         if let Some(api::Object { summary: Some(summary), json, .. }) = event.object {
             if summary.restarts > self.summary.restarts
-                && let Some(reason) = restart_reason(&json)
+                && let Some(reason) = restart_reason(&json)?
             {
                 self.status_bar.lock().await.print_message(&format!("{}{reason}", self.prefix));
             }
             self.summary = summary;
             self.show().await;
         }
-        false
+        Ok(false)
     }
 
     /// Updates the status line. Major changes are printed at once; minor ones are debounced.
@@ -354,11 +359,10 @@ impl Follower {
 
 /// Returns the reason for a job's last restart: the first line of the condition's message. The
 /// other lines are program output.
-fn restart_reason(job: &[u8]) -> Option<String> {
-    let job: Value = serde_json::from_slice(job).ok()?;
-    let conditions = job["status"]["conditions"].as_array()?;
-    let restarting = conditions.iter().find(|condition| condition["type"] == "Restarting")?;
-    Some(restarting["message"].as_str()?.lines().next()?.to_owned())
+fn restart_reason(job: &[u8]) -> Result<Option<String>, Failure> {
+    let conditions = CommonStatus::of(&decode(job)?)?.conditions;
+    let restarting = conditions.iter().find(|condition| condition.kind == "Restarting");
+    Ok(restarting.and_then(|restarting| restarting.message.lines().next()).map(str::to_owned))
 }
 
 /// Sleeps until a deadline, or forever if there is none.

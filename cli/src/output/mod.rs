@@ -1,6 +1,8 @@
 //! Output for users and scripts. Data goes to stdout, and messages go to stderr.
 
 mod age;
+#[cfg(test)]
+mod capture;
 mod csv;
 mod live_view;
 mod log_lines;
@@ -10,6 +12,8 @@ mod streams;
 mod tables;
 
 pub(crate) use age::{age, elapsed};
+#[cfg(test)]
+pub(crate) use capture::capture;
 pub(crate) use csv::csv_line;
 pub(crate) use live_view::LiveView;
 pub(crate) use log_lines::LogFormatter;

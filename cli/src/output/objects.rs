@@ -8,11 +8,7 @@ use super::streams;
 use super::tables::{TableOptions, are_in_one_table, print_rows, table_of};
 use crate::args::Format;
 use crate::exit::Failure;
-
-fn parse(item: &api::Object) -> Value {
-    // The coordinator sends JSON; anything else is shown as null.
-    serde_json::from_slice(&item.json).unwrap_or(Value::Null)
-}
+use crate::json::decode;
 
 /// Prints objects. In table formats, each type of object gets its own table.
 pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result<(), Failure> {
@@ -34,7 +30,7 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
                 if index > 0 {
                     streams::line("");
                 }
-                print_rows(&table_of(table, options));
+                print_rows(&table_of(table, options)?);
             }
 
             Ok(())
@@ -46,7 +42,8 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
             Ok(())
         }
         Format::Json | Format::Yaml => {
-            let objects: Vec<Value> = items.iter().map(parse).collect();
+            let objects = items.iter().map(|item| decode(&item.json));
+            let objects: Vec<Value> = objects.collect::<Result<_, _>>()?;
             let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
             print_value(&list, options.format)
         }
@@ -56,7 +53,7 @@ pub(crate) fn print_list(items: &[api::Object], options: TableOptions) -> Result
 /// Prints one object.
 pub(crate) fn print_one(item: &api::Object, format: Format) -> Result<(), Failure> {
     match format {
-        Format::Json | Format::Yaml => print_value(&parse(item), format),
+        Format::Json | Format::Yaml => print_value(&decode(&item.json)?, format),
         _ => print_list(std::slice::from_ref(item), TableOptions::of(format)),
     }
 }

@@ -11,6 +11,10 @@ pub(crate) fn stderr_is_terminal() -> bool {
 
 /// Writes a line to stdout. A closed pipe (`muster get | head`) is not an error.
 pub(crate) fn line(text: impl AsRef<str>) {
+    #[cfg(test)]
+    if super::capture::append(text.as_ref()) {
+        return;
+    }
     let _ = writeln!(io::stdout().lock(), "{}", text.as_ref());
 }
 

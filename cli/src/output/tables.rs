@@ -1,5 +1,8 @@
 //! Formats objects as tables.
 
+#[cfg(test)]
+mod tests;
+
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
 use muster_apimachinery::Column;
 use muster_client::api;
@@ -10,6 +13,8 @@ use serde_json::Value;
 use super::age::age;
 use super::streams;
 use crate::args::Format;
+use crate::exit::Failure;
+use crate::json::decode;
 use crate::target::is_job;
 
 /// The spaces between two columns.
@@ -104,26 +109,26 @@ pub(super) fn are_in_one_table(first: &api::Object, second: &api::Object) -> boo
 }
 
 /// Builds the table for objects of one type.
-pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> TextTable {
+pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> Result<TextTable, Failure> {
     let reference = |item: &api::Object| item.r#ref.clone().unwrap_or_default();
     let kind = items.first().map(|item| reference(item).kind).unwrap_or_default();
-    let parsed = |item: &api::Object| serde_json::from_slice(&item.json).unwrap_or(Value::Null);
+    let parsed = || items.iter().map(|item| decode(&item.json)).collect::<Result<Vec<Value>, _>>();
     let is_wide = options.format == Format::Wide;
     let mut rows = match &*kind {
         "Pod" => TextTable {
             header: vec!["NAME", "STATUS", "RESTARTS", "NODE", "EXIT"],
-            rows: items.iter().map(|item| pod_row(&parsed(item))).collect(),
+            rows: parsed()?.iter().map(pod_row).collect(),
         },
         "Node" => TextTable {
             header: node_header(options.format),
-            rows: items.iter().map(|item| node_row(&parsed(item), options.format)).collect(),
+            rows: parsed()?.iter().map(|node| node_row(node, options.format)).collect(),
         },
         "Event" => TextTable {
             header: vec!["LAST SEEN", "TYPE", "REASON", "OBJECT", "COUNT", "MESSAGE"],
-            rows: items.iter().map(|item| event_row(&parsed(item))).collect(),
+            rows: parsed()?.iter().map(event_row).collect(),
         },
         _ if is_job(&kind) => jobs(items, is_wide),
-        _ => resource_table(&items.iter().map(parsed).collect::<Vec<_>>(), is_wide),
+        _ => resource_table(&parsed()?, is_wide),
     };
 
     if options.is_mixed && rows.header.first().is_some_and(|name| name.eq_ignore_ascii_case("name"))
@@ -141,7 +146,7 @@ pub(crate) fn table_of(items: &[api::Object], options: TableOptions) -> TextTabl
         }
     }
 
-    rows
+    Ok(rows)
 }
 
 /// Builds a table with the columns that the objects' resource defines. Unknown resources get a name

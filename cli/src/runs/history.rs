@@ -100,7 +100,7 @@ impl RunHistory {
         let now = now();
         self.write_record(job, &now)?;
         // A job that never started has no output.
-        let has_run = Record::of(job).is_some_and(|run| run.started_ms.is_some());
+        let has_run = Record::of(job)?.is_some_and(|run| run.started_ms.is_some());
         let (Some(reference), Some(summary), true) = (&job.r#ref, &job.summary, has_run) else {
             return Ok(());
         };
@@ -126,7 +126,7 @@ impl RunHistory {
     }
 
     fn write_record(&self, job: &api::Object, now: &str) -> Result<(), Failure> {
-        let Some(run) = Record::of(job) else { return Ok(()) };
+        let Some(run) = Record::of(job)? else { return Ok(()) };
         fs::create_dir_all(&self.folder)?;
         let text = serde_json::to_vec(&run).map_err(io::Error::other)?;
         create_private(&self.folder.join(format!("{now}.json")))?.write_all(&text)?;

@@ -8,6 +8,9 @@ use muster_model::annotations::JobOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::exit::Failure;
+use crate::json::decode;
+
 /// One run of `muster run -- PROGRAM`. Stored, so fields are only ever added, with defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,10 +31,13 @@ pub(crate) struct Record {
 
 impl Record {
     /// Returns the record of a job, or `None` if the job was created from a manifest.
-    pub(crate) fn of(object: &api::Object) -> Option<Self> {
+    pub(crate) fn of(object: &api::Object) -> Result<Option<Self>, Failure> {
+        Ok(Self::read(object, &decode(&object.json)?))
+    }
+
+    fn read(object: &api::Object, job: &Value) -> Option<Self> {
         let summary = object.summary.as_ref()?;
-        let job: Value = serde_json::from_slice(&object.json).ok()?;
-        let options = JobOptions::of(&job);
+        let options = JobOptions::of(job);
         let program = options.run?;
         let worker = job.pointer("/spec/pytorchReplicaSpecs/Worker");
         let is_array = worker.is_none();
@@ -125,7 +131,7 @@ mod tests {
         let mut waiting = job("Queued", &["sh", "-c", "echo $$(A) it's"]);
         let text = String::from_utf8_lossy(&waiting.json).replace("Running", "Created");
         waiting.json = text.into_bytes().into();
-        let run = Record::of(&waiting).unwrap();
+        let run = Record::of(&waiting).unwrap().unwrap();
         assert_eq!(run.command_line(), r"sh -c 'echo $(A) it'\''s'");
         assert_eq!((&*run.name, &*run.directory), ("train-2", "/home/me"));
         assert_eq!(run.duration(), None, "it has not run");
@@ -133,7 +139,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_run_has_a_duration() {
-        let run = Record::of(&job("Suspended", &["a"])).unwrap();
+        let run = Record::of(&job("Suspended", &["a"])).unwrap().unwrap();
         assert_eq!((&*run.phase, run.duration()), ("Interrupted", Some(Duration::from_secs(4))));
     }
 }

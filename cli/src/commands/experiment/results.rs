@@ -6,6 +6,7 @@ use muster_client::{Client, api};
 use muster_controllers::ExperimentResults;
 use serde_json::Value;
 
+use crate::cluster::objects::parse_all;
 use crate::exit::Failure;
 
 /// The results of an experiment, computed as for the web page.
@@ -29,13 +30,12 @@ impl Results {
             selector: format!("katib.kubeflow.org/experiment={}", text("name")),
             ..api::ListRequest::default()
         };
-        let trials = client.list(request).await?.items;
-        let trials = trials.iter().filter_map(|trial| serde_json::from_slice(&trial.json).ok());
+        let mut trials = parse_all(&client.list(request).await?.items)?;
         // The trials of an earlier experiment of this name may not have been deleted yet.
-        let trials = trials.filter(|trial: &Value| {
+        trials.retain(|trial| {
             trial["metadata"]["ownerReferences"][0]["uid"] == experiment["metadata"]["uid"]
         });
-        Ok(Self(ExperimentResults::read(experiment, trials.collect())?))
+        Ok(Self(ExperimentResults::read(experiment, trials)?))
     }
 }
 

@@ -21,7 +21,7 @@ pub(crate) enum NotebookCommand {
     /// Stop a notebook and free its GPUs. Its home directory and installed packages are kept.
     Stop(NotebookName),
     /// Start a stopped notebook, and open it in the browser.
-    Start(OpenNotebook),
+    Start(StartNotebook),
     /// List the notebooks.
     List(Output),
     /// Delete a notebook. The claim with its home directory is kept.
@@ -52,9 +52,19 @@ pub(crate) struct NotebookName {
 pub(crate) struct OpenNotebook {
     #[command(flatten)]
     pub(crate) notebook: NotebookName,
-    /// Only print the link.
+    /// Print the link without opening it. Unless the coordinator is your own on this machine, the
+    /// command still runs until Ctrl-C, because it is the link's proxy.
     #[arg(long)]
     pub(crate) no_open: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct StartNotebook {
+    #[command(flatten)]
+    pub(crate) open: OpenNotebook,
+    /// Return at once, without waiting for the notebook or opening it.
+    #[arg(short, long)]
+    pub(crate) detach: bool,
 }
 
 #[derive(Debug, Args)]

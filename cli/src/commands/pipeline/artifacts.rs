@@ -11,18 +11,21 @@ use super::fetch::progress;
 use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
 async fn fetch_lineage(global: &Global, run: &str) -> Result<Lineage, Failure> {
-    Ok(lineage_of(&progress(&connect(global)?, global, run).await?))
+    lineage_of(&progress(&connect(global)?, global, run).await?)
 }
 
-pub(super) fn lineage_of(progress: &api::PipelineRunProgress) -> Lineage {
-    let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
-    let tasks = progress.tasks.iter();
-    Lineage::new(tasks.map(|task| {
-        TaskArtifacts::from_json(&task.path, &parse(&task.inputs), &parse(&task.outputs))
-    }))
+pub(super) fn lineage_of(progress: &api::PipelineRunProgress) -> Result<Lineage, Failure> {
+    let mut tasks = Vec::new();
+    for task in &progress.tasks {
+        let inputs: Value = decode(&task.inputs)?;
+        let outputs: Value = decode(&task.outputs)?;
+        tasks.push(TaskArtifacts::from_json(&task.path, &inputs, &outputs));
+    }
+    Ok(Lineage::new(tasks))
 }
 
 /// `STEP.OUTPUT`, if a step of this run produced the artifact.

@@ -28,5 +28,5 @@ pub(super) async fn fetch_run(
     run: &str,
 ) -> Result<Value, Failure> {
     let object = client.get(get_request(KIND, &global.namespace, run)).await?;
-    Ok(objects::parse(&object))
+    objects::parse(&object)
 }

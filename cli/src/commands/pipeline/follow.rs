@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::graph;
 use crate::args::{Format, Global};
 use crate::exit::{EXIT_INTERRUPTED, EXIT_JOB_FAILED, Failure};
+use crate::json::decode;
 use crate::output::{LiveView, line, print_message, print_value};
 
 /// The changes of a run's progress, across restarts of the coordinator.
@@ -104,7 +105,7 @@ fn report_outcome(
     last: &api::PipelineRunProgress,
     format: Format,
 ) -> Result<ExitCode, Failure> {
-    let outputs: Value = serde_json::from_slice(&last.outputs).unwrap_or_default();
+    let outputs: Value = decode(&last.outputs)?;
     match format {
         Format::Json | Format::Yaml => {
             let task = |task: &api::PipelineTask| {

@@ -12,6 +12,7 @@ use crate::args::{Format, Global};
 use crate::commands::get::{self, Get};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{TableOptions, print_message, print_rows, table_of};
 
 /// For how many of the runs in progress the table says what they do. Each takes a request.
@@ -33,9 +34,10 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
         ..api::ListRequest::default()
     };
 
-    let mut runs: Vec<(Listed, api::Object)> = (client.list(request).await?.items.into_iter())
-        .map(|run| (serde_json::from_slice(&run.json).unwrap_or_default(), run))
-        .collect();
+    let mut runs: Vec<(Listed, api::Object)> = Vec::new();
+    for run in client.list(request).await?.items {
+        runs.push((decode(&run.json)?, run));
+    }
     if runs.is_empty() {
         print_message("no pipeline runs; `muster pipeline run FILE` starts one");
         return Ok(ExitCode::SUCCESS);
@@ -44,7 +46,7 @@ pub(super) async fn run(global: &Global, args: Get) -> Result<ExitCode, Failure>
     runs.sort_by(|(a, _), (b, _)| a.text("creationTimestamp").cmp(b.text("creationTimestamp")));
     let (listed, runs): (Vec<Listed>, Vec<api::Object>) = runs.into_iter().unzip();
     let options = TableOptions { namespaces: args.all_namespaces, ..TableOptions::of(format) };
-    let mut table = table_of(&runs, options);
+    let mut table = table_of(&runs, options)?;
     let rows = table.rows.iter_mut().zip(&listed);
     let active = rows.filter(|(_, run)| run.status["state"] == RunState::Running.as_str());
     let mut has_details = false;

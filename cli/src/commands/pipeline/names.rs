@@ -8,6 +8,7 @@ use super::fetch::KIND;
 use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::print_message;
 use crate::target::get_request;
 
@@ -49,7 +50,7 @@ pub(super) async fn resolve(global: &Global, command: &mut PipelineCommand) -> R
     };
     let client = connect(global)?;
     for run in runs {
-        if let Some(name) = find(&client, &global.namespace, run).await {
+        if let Some(name) = find(&client, &global.namespace, run).await? {
             print_message(format!("{run} is the run {name}"));
             *run = name;
         }
@@ -58,21 +59,24 @@ pub(super) async fn resolve(global: &Global, command: &mut PipelineCommand) -> R
 }
 
 /// Returns the name of the newest run with this id or display name, unless a run has it as its
-/// name. Errors are left for the command to report.
-async fn find(client: &Client, namespace: &str, wanted: &str) -> Option<String> {
+/// name. Refusals are left for the command to report.
+async fn find(client: &Client, namespace: &str, wanted: &str) -> Result<Option<String>, Failure> {
     let kind = KIND.to_owned();
     let namespace = namespace.to_owned();
     let named = get_request(&kind, &namespace, wanted);
     if client.get(named).await.is_ok() {
-        return None;
+        return Ok(None);
     }
+
     let all = api::ListRequest { kind, namespace, ..api::ListRequest::default() };
-    let listed = client.list(all).await.ok()?.items;
-    let runs = listed.iter().filter_map(|run| serde_json::from_slice::<Names>(&run.json).ok());
-    runs.filter(|run| {
-        run.metadata.uid == wanted || run.spec.display_name.as_deref() == Some(wanted)
-    })
-    .map(|run| run.metadata)
-    .max_by(|a, b| a.creation_timestamp.cmp(&b.creation_timestamp))
-    .map(|newest| newest.name)
+    let Ok(listed) = client.list(all).await else { return Ok(None) };
+    let mut found = Vec::new();
+    for run in &listed.items {
+        let Names { metadata, spec } = decode(&run.json)?;
+        if metadata.uid == wanted || spec.display_name.as_deref() == Some(wanted) {
+            found.push(metadata);
+        }
+    }
+    let newest = found.into_iter().max_by(|a, b| a.creation_timestamp.cmp(&b.creation_timestamp));
+    Ok(newest.map(|newest| newest.name))
 }

@@ -18,6 +18,7 @@ use super::graph;
 use crate::args::{Format, Global};
 use crate::connect::connect;
 use crate::exit::Failure;
+use crate::json::decode;
 use crate::output::{TextTable, elapsed, line, print_field, print_table, print_value};
 
 /// How much of a value a table shows without `-o wide`.
@@ -47,8 +48,8 @@ impl Summary {
         let created = text("creationTimestamp");
         let given = spec.expanded_parameters(&text("uid"), timestamp(&created).unwrap_or_default());
         let pipeline = Pipeline::read(&spec.pipeline_spec).ok();
-        let outputs: Value = serde_json::from_slice(&progress.outputs).unwrap_or_default();
-        let lineage = lineage_of(progress);
+        let outputs: Value = decode(&progress.outputs)?;
+        let lineage = lineage_of(progress)?;
         let metrics = lineage.metrics().into_iter().map(|(name, value)| (name, value.clone()));
         Ok(Self {
             run: text("name"),

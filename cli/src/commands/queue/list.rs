@@ -44,7 +44,7 @@ async fn rows(client: &Client, namespace: &str) -> Result<Vec<QueueRow>, Failure
             let locals = objects(client, LOCAL_QUEUES, namespace).await?;
             Ok(QueueRow::all(&locals, &locals))
         }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Reads the objects that a queue consists of.
 
-use muster_client::{Client, api};
+use muster_client::Client;
 use serde_json::Value;
 
+use crate::cluster::objects::{list, parse_all};
 use crate::exit::Failure;
 
 /// Lists the objects of a resource. An empty namespace means all.
@@ -10,11 +11,8 @@ pub(super) async fn objects(
     client: &Client,
     resource: &str,
     namespace: &str,
-) -> Result<Vec<Value>, muster_client::Error> {
-    let kind = resource.to_owned();
-    let namespace = namespace.to_owned();
-    let reply = client.list(api::ListRequest { kind, namespace, ..Default::default() }).await?;
-    Ok(reply.items.iter().filter_map(|item| serde_json::from_slice(&item.json).ok()).collect())
+) -> Result<Vec<Value>, Failure> {
+    parse_all(&list(client, resource, namespace).await?)
 }
 
 pub(super) fn metadata<'a>(object: &'a Value, field: &str) -> &'a str {

@@ -24,6 +24,7 @@ use crate::cluster::submit::{ApplyOptions, is_bad_manifest, refused, show_warnin
 use crate::commands::cp;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
 use crate::files::Manifest;
+use crate::json::decode;
 use crate::output::{Spinner, line, print_message, print_value, stderr_is_terminal};
 use crate::target::Target;
 use crate::target::is_job;
@@ -208,7 +209,7 @@ async fn follow(client: &Client, experiment: &api::Ref) -> Result<Value, Failure
         }
 
         let Some(object) = event.object else { continue };
-        let object: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+        let object: Value = decode(&object.json)?;
         let status = ExperimentStatus::of(&object)?;
         if let Some(failure) = &status.first_failure
             && !has_shown_failure

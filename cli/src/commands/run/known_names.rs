@@ -5,7 +5,6 @@ use muster_launch::options::Program;
 use muster_launch::scheduling::KnownNames;
 use muster_model::Dependency;
 use muster_model::annotations::DEFAULT_GPUS;
-use serde_json::Value;
 
 use crate::cluster::objects;
 use crate::target::get_request;
@@ -17,8 +16,8 @@ pub(super) async fn look_up(client: &Client, namespace: &str, flags: &Program) -
     let mut known = KnownNames::default();
     if flags.gpus.is_none()
         && let Ok(queue) = get("localqueues", flags.queue.as_deref().unwrap_or("default")).await
+        && let Ok(queue) = objects::parse(&queue)
     {
-        let queue: Value = objects::parse(&queue);
         known.default_gpus = queue["metadata"]["annotations"][DEFAULT_GPUS]
             .as_str()
             .map(|text| text.trim().to_owned());

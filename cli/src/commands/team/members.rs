@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::args::TeamMembers;
 use crate::args::{Format, user};
-use crate::cluster::objects::{self, parse};
+use crate::cluster::objects::{self, parse_all};
 use crate::exit::Failure;
 use crate::output::{TextTable, line, print_message, print_rows, print_value};
 
@@ -43,8 +43,7 @@ pub(super) fn roles<'b>(
 
 /// Returns the role bindings of a team. Unlike its profile, the team's own admins may read them.
 async fn bindings(client: &Client, team: &str) -> Result<Vec<Value>, Failure> {
-    let bindings: Vec<Value> =
-        objects::list(client, BINDINGS, team).await?.iter().map(parse).collect();
+    let bindings = parse_all(&objects::list(client, BINDINGS, team).await?)?;
     if team.is_empty()
         || bindings.iter().all(|binding| binding["metadata"]["name"] != OWNER_BINDING)
     {

@@ -36,7 +36,7 @@ impl Earlier {
             Err(error) => return Err(error.into()),
         };
 
-        let object = objects::parse(&found);
+        let object = objects::parse(&found)?;
         Ok(Some(Self {
             reference: api::Ref { kind: EXPERIMENTS.into(), ..found.r#ref.unwrap_or_default() },
             status: ExperimentStatus::of(&object)?,
