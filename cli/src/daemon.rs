@@ -40,6 +40,11 @@ const RECHECK_DELAY: Duration = Duration::from_millis(200);
 const MAX_LOG_BYTES: u64 = 10 << 20;
 /// The line that a background daemon writes to its standard output, a pipe, when it is ready.
 const READY_MESSAGE: &str = "ready";
+/// Replaces [`READY_MESSAGE`] if the daemon runs, but its node has not connected in time.
+const UNCONNECTED_MESSAGE: &str = "unconnected";
+/// How long a starting daemon waits for its node. The wait is limited, because the node needs a
+/// leader, and the members that elect one may be started after this daemon.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The addresses of a running daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -279,6 +284,15 @@ pub(crate) fn background(
 
     match Endpoint::find_running(data) {
         Some(endpoint) if line.trim() == READY_MESSAGE => Ok(endpoint),
+        Some(endpoint) if line.trim() == UNCONNECTED_MESSAGE => {
+            print_message(format!(
+                "warning: this machine's node has not connected within {} s, and keeps trying; {} \
+                 says why",
+                CONNECT_TIMEOUT.as_secs(),
+                log_path.display()
+            ));
+            Ok(endpoint)
+        }
         _ => {
             let status = child.wait().map_err(failed)?;
             let last = last_lines(&log_path, start_offset);
@@ -301,8 +315,20 @@ pub(crate) fn leave_session() {
 
 /// Tells the process that started this daemon that it is ready, and closes the pipe.
 pub(crate) fn notify_ready() -> io::Result<()> {
+    notify(READY_MESSAGE)
+}
+
+/// Like [`notify_ready`], but first waits until the daemon's node has connected.
+pub(crate) async fn notify_when(connected: impl Future<Output = ()>) -> io::Result<()> {
+    match timeout(CONNECT_TIMEOUT, connected).await {
+        Ok(()) => notify(READY_MESSAGE),
+        Err(_) => notify(UNCONNECTED_MESSAGE),
+    }
+}
+
+fn notify(message: &str) -> io::Result<()> {
     let mut out = io::stdout();
-    writeln!(out, "{READY_MESSAGE}")?;
+    writeln!(out, "{message}")?;
     out.flush()?;
     let dev_null = OpenOptions::new().write(true).open("/dev/null")?;
     Ok(rustix::stdio::dup2_stdout(dev_null)?)

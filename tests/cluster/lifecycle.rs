@@ -338,6 +338,23 @@ fn embedded(instance: &Instance, arguments: &[&str]) -> muster_tests::Outcome {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn a_detached_up_returns_after_its_node_has_connected() {
+    let instance = Instance::new();
+    let up = ["up", "-d", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];
+    // The node is new at the first start, and known at the second.
+    for start in 1..=2 {
+        let started = embedded(&instance, &up).ok();
+        let log = std::fs::read_to_string(instance.data().join("daemon.log")).unwrap();
+        let status = embedded(&instance, &["status", "-o", "json"]).ok().json();
+        embedded(&instance, &["down"]).ok();
+
+        assert!(!started.stderr.contains("has not connected"), "{started:?}");
+        assert_eq!(status["sessions"], 1, "start {start}: {status:#}\n{log}");
+    }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn whoever_starts_beside_a_dying_daemon_gets_a_living_one() {
     let instance = Instance::new();
     let up = ["up", "-d", "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"];

@@ -9,6 +9,7 @@ use muster_agent::agent::{Access, Agent, take_over_node};
 use muster_coordinator::Coordinator;
 use muster_model::ErrorCode;
 use muster_service::{Readiness, Signals, Supervisor};
+use tracing::warn;
 
 use crate::args::Global;
 use crate::args::duration::seconds;
@@ -24,11 +25,11 @@ use crate::startup::supervision::{run_daemon, start_logging, supervise_until};
 /// `muster up`
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Up {
-    /// Run in the background; return once everything is ready.
+    /// Run in the background; return once this machine's node has connected.
     #[arg(long, short)]
     pub(crate) detach: bool,
-    /// Stop after this time without requests and running jobs.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Stop after this time without requests and running jobs: seconds, or with units, such as 15m.
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub(crate) exit_when_idle: Option<Duration>,
     /// Set when another muster process starts this one and waits for a message on standard output.
     #[arg(long, hide = true)]
@@ -103,19 +104,27 @@ pub(super) fn run(global: &Global, args: &Up) -> Result<ExitCode, Failure> {
         let agent = Agent::open(agent_config, supervisor.tasks().clone())
             .await
             .map_err(|error| crate::startup::agent::start_failure(&error))?;
+        let connected = agent.connected();
         supervisor.tasks().spawn(crate::startup::agent::AGENT_TASK, async move {
             agent.run().await.map(|never| match never {})
         });
         endpoint.publish(&data)?;
-        if args.background {
-            daemon::notify_ready()?;
-        } else {
+        if !args.background {
             announce(&endpoint, &data, "Ctrl-C to stop");
         }
 
         // Once shutdown begins, clients must no longer find this daemon.
         let withdraw = || Endpoint::withdraw(&data);
-        let idle = started.idle(args.exit_when_idle);
+        // The wait for the node is supervised too, so that a signal or a failed task ends it.
+        let idle = async {
+            if args.background
+                && let Err(error) = daemon::notify_when(connected).await
+            {
+                warn!(%error, "the command that started this daemon has gone");
+                return;
+            }
+            started.idle(args.exit_when_idle).await;
+        };
         supervise_until(supervisor, signals, idle, withdraw).await
     })
 }

@@ -21,7 +21,7 @@ use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
 use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::warn;
 
@@ -110,6 +110,8 @@ pub struct Agent {
     lease: Duration,
     /// Whether the coordinator of this session has sent its `Welcome`.
     is_welcomed: bool,
+    /// Notified each time a coordinator has accepted a session.
+    connected: Arc<Notify>,
     /// Whether the coordinator of this session supports step outputs.
     accepts_outputs: bool,
     /// The chunks received so far of an incomplete batch of orders.
@@ -137,6 +139,12 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// Returns a future that completes once a coordinator has accepted this node.
+    pub fn connected(&self) -> impl Future<Output = ()> + use<> {
+        let connected = Arc::clone(&self.connected);
+        async move { connected.notified().await }
+    }
+
     /// Runs the main loop until the daemon stops.
     ///
     /// # Errors
@@ -419,6 +427,7 @@ impl Agent {
             if let Err(error) = self.identity.set_promise(promise) {
                 warn!(%error, "the self-fencing timeout could not be stored");
             }
+            self.connected.notify_one();
         }
         self.link.set_members(welcome.members);
         if let Err(error) = self.identity.set_cluster(&welcome.cluster) {

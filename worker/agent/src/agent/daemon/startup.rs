@@ -146,6 +146,7 @@ impl Agent {
             session: None,
             lease: INITIAL_LEASE,
             is_welcomed: false,
+            connected: Arc::default(),
             accepts_outputs: false,
             pending_orders: wire::Orders::default(),
             data: config.data,
