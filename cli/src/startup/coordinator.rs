@@ -25,8 +25,9 @@ pub(crate) struct Listeners {
     pub(crate) http_listen: SocketAddr,
     #[command(flatten)]
     pub(crate) gateway: gateway::Gateway,
-    /// Mark a node as unreachable after this time without contact to its agent.
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "10")]
+    /// Mark a node as unreachable after this time without contact to its agent: seconds, or with
+    /// units, such as 1m30s.
+    #[arg(long, value_name = "TIME", value_parser = seconds, default_value = "10")]
     pub(crate) lease: Duration,
     /// Use TLS on loopback too. It is always used on other addresses.
     #[arg(long)]

@@ -75,11 +75,13 @@ pub(crate) struct Drain {
     /// The names of the nodes.
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
-    /// The time between SIGTERM and SIGKILL. [default: that of each pod template]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// The time between SIGTERM and SIGKILL: seconds, or with units, such as 2m. [default: that of
+    /// each pod template]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub(crate) grace_period: Option<Duration>,
-    /// Give up after this time; the nodes stay cordoned. [default: never]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// Give up after this time: seconds, or with units, such as 1h30m. The nodes stay cordoned.
+    /// [default: never]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub(crate) timeout: Option<Duration>,
     /// Also evict jobs with restartPolicy Never, which start again on other nodes.
     #[arg(long)]
@@ -101,8 +103,8 @@ pub(crate) struct CheckNodes {
     /// usual for the nodes.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub(crate) min_bandwidth: Option<u64>,
-    /// How long to wait for a node to respond. [default: 10]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    /// How long to wait for a node to respond: seconds, or with units, such as 1m. [default: 10]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub(crate) timeout: Option<Duration>,
     /// Cordon the nodes that make the check fail.
     #[arg(long)]

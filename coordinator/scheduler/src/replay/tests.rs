@@ -33,6 +33,7 @@ fn traces_are_read_as_spreadsheets_save_them() {
     for text in [
         "\u{feff}submit,duration,gpus,team\r\n0,5400,0.5,a\r\n1200,60,16,zoë",
         "submit,duration,gpus,team\r0,5400,0.5,a\r1200,60,16,zoë\r",
+        "submit;duration;gpus;team\n0;1.5h;0,5;a\n1200;0-00:01:00;16;zoë\n",
         "sep=;\nSubmit;Duration;GPUs;Team\n0;5.400;0,5;a\n1 200;60,00;16;zoë\n",
         "Jobs of March,,,\n,,,\nteam, gpus, submit, duration,\na, .5, 0, 1:30:00,\n\nzoë, 16, \
          \"1,200\", 6E1,\n,,,\n",
@@ -74,7 +75,8 @@ fn all_errors_of_a_trace_are_reported_with_their_lines() {
         [
             "line 3: submit is \"-1\", but must be seconds from 0, or a time such as \
              2026-01-31T08:00:00Z",
-            "line 3: duration is \"soon\", but must be seconds from 0, or HOURS:MINUTES:SECONDS",
+            "line 3: duration is \"soon\", but must be seconds from 0, or a duration such as \
+             1h30m or 1:30:00",
         ]
     );
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use muster_model::{Millis, Timestamp, UserName, WHOLE_GPU};
+use muster_model::{BareNumber, Millis, Timestamp, UserName, WHOLE_GPU, parse_duration};
 
 use super::csv::{self, DELIMITERS, Row};
 
@@ -170,7 +170,8 @@ impl Header {
         let cells = rows.iter().flat_map(|row| {
             columns.iter().flatten().filter_map(|(index, _)| row.cells.get(*index))
         });
-        let mut numbers = cells.filter(|cell| !cell.contains(':'));
+        let mut numbers =
+            cells.filter(|cell| !cell.contains(':') && !cell.ends_with(char::is_alphabetic));
         let proven = numbers.find_map(|number| csv::proven_decimal_mark(number));
         proven.or((self.delimiter == ',').then_some('.'))
     }
@@ -263,8 +264,11 @@ impl<'r> Reader<'r> {
     }
 
     fn duration(&mut self) -> Option<Millis> {
-        let millis = clock_duration(self.text(DURATION));
-        millis.or_else(|| self.seconds(DURATION, CellProblem::NotADuration)).map(Millis)
+        // Bare numbers have the notation of the spreadsheet, such as decimal commas.
+        match parse_duration(self.text(DURATION), BareNumber::Refused) {
+            Ok(span) if span.as_secs_f64() <= MAX_SECONDS => Some(span.into()),
+            _ => self.seconds(DURATION, CellProblem::NotADuration).map(Millis),
+        }
     }
 
     fn span(&mut self) -> Option<Millis> {
@@ -281,16 +285,6 @@ impl<'r> Reader<'r> {
 fn date(text: &str) -> Option<u64> {
     let in_utc = || jiff::tz::Offset::UTC.to_timestamp(text.parse().ok()?).ok();
     text.parse::<jiff::Timestamp>().ok().or_else(in_utc)?.as_millisecond().try_into().ok()
-}
-
-/// Parses `HOURS:MINUTES:SECONDS`.
-fn clock_duration(text: &str) -> Option<u64> {
-    let mut parts = text.split(':').map(|part| part.parse::<u32>().ok().map(u64::from));
-    let hours = parts.next()??;
-    let minutes = parts.next()??;
-    let seconds = parts.next()??;
-    (parts.next().is_none() && minutes < 60 && seconds < 60)
-        .then_some(((hours * 60 + minutes) * 60 + seconds) * 1000)
 }
 
 impl fmt::Display for TraceError {
@@ -329,7 +323,9 @@ impl fmt::Display for CellProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotATime => "but must be seconds from 0, or a time such as 2026-01-31T08:00:00Z",
-            Self::NotADuration => "but must be seconds from 0, or HOURS:MINUTES:SECONDS",
+            Self::NotADuration => {
+                "but must be seconds from 0, or a duration such as 1h30m or 1:30:00"
+            }
             Self::NotAGpuCount => "but must be a number from 0 to 1000000",
             Self::NotAPriority => "but must be a whole number of 32 bits",
             Self::Ambiguous => {
