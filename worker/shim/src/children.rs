@@ -3,7 +3,7 @@
 //! The shim is a subreaper: an orphaned process becomes the shim's child, however it was forked. So
 //! when the shim has no children, the replica has no processes left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use muster_model::ExitStatus;
@@ -13,7 +13,10 @@ use rustix::process::{
 };
 
 use crate::machine::cgroup::Groups;
-use crate::machine::processes;
+use crate::machine::inspection;
+use crate::machine::processes::{self, Process};
+use crate::ranks::{Ranks, ScanSchedule};
+use crate::recipients::{self, Recipients};
 use crate::terminations::Terminations;
 
 /// The purpose of a child process.
@@ -69,7 +72,25 @@ pub(super) struct Children {
     namespace_init: Option<Pid>,
     /// When to check on those orphans again.
     next_check: Option<Instant>,
+    ranks: Ranks,
+    /// Set while the shim looks for ranks.
+    scans: Option<ScanSchedule>,
+    /// The programs that were asked to save, by the pid of their command.
+    saving: BTreeMap<i32, Saving>,
+    /// Commands that have exited while their programs save. They count as running until then.
+    outlived: Vec<ExitedChild>,
 }
+
+/// The programs behind a command that handle a signal which they were sent.
+#[derive(Debug)]
+struct Saving {
+    programs: Vec<Process>,
+    /// Whether the command got the signal, too, so that even its success may be premature.
+    is_command_signalled: bool,
+}
+
+/// How often programs that have outlived their command are checked.
+const OUTLIVING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often orphans in a PID namespace are checked while the replica terminates.
 const ORPHAN_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,15 +110,73 @@ impl Children {
         self.started.values().any(|(started, _)| *started == role)
     }
 
+    pub(super) fn ranks(&self) -> &Ranks {
+        &self.ranks
+    }
+
+    /// Looks for new ranks if that is due, or stops looking.
+    pub(super) fn watch_ranks(&mut self, is_wanted: bool) {
+        if !is_wanted {
+            self.scans = None;
+            return;
+        }
+        let commands = self.commands();
+        self.scans.get_or_insert_with(ScanSchedule::new).run(|| {
+            self.ranks.update(&processes::sample_descendants(getpid().as_raw_pid()), &commands)
+        });
+    }
+
+    /// Returns the pids of the main container's processes.
+    fn commands(&self) -> BTreeSet<i32> {
+        let main = self.started.iter().filter(|(_, (role, _))| *role == ChildKind::Main);
+        main.map(|(pid, _)| *pid).collect()
+    }
+
+    /// Returns all processes of the replica, parents first, and looks for ranks among them.
+    fn list(&mut self) -> Vec<Process> {
+        let all = processes::descendants(getpid().as_raw_pid());
+        self.ranks.update(&all, &self.commands());
+        all
+    }
+
     /// Reaps all processes that have exited.
     pub(super) fn reap(&mut self) -> Reaped {
+        // Before the shim collects orphaned ranks, and again for those that ended meanwhile.
+        self.ranks.collect();
+        let mut reaped = self.wait_for_all();
+        self.ranks.collect();
+
+        let mut exited = std::mem::take(&mut self.outlived);
+        exited.append(&mut reaped.ended);
+        for child in exited {
+            if self.is_outlived(&child) {
+                self.outlived.push(child);
+            } else {
+                self.started.remove(&child.pid.as_raw_pid());
+                self.saving.remove(&child.pid.as_raw_pid());
+                reaped.any_ended = true;
+                reaped.ended.push(child);
+            }
+        }
+        reaped
+    }
+
+    /// Whether the exit of a command would cut short the save of a program behind it.
+    fn is_outlived(&self, command: &ExitedChild) -> bool {
+        self.saving.get(&command.pid.as_raw_pid()).is_some_and(|saving| {
+            let is_premature = saving.is_command_signalled || !command.status.is_success();
+            is_premature && saving.programs.iter().any(Process::is_alive)
+        })
+    }
+
+    fn wait_for_all(&mut self) -> Reaped {
         let mut reaped = Reaped::default();
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) => {
                     reaped.any_ended = true;
                     self.terminations.forget(pid.as_raw_pid());
-                    let known = self.started.remove(&pid.as_raw_pid());
+                    let known = self.started.get(&pid.as_raw_pid()).copied();
                     if let (Some((role, container)), Some(status)) = (known, exit_status_of(status))
                     {
                         reaped.ended.push(ExitedChild { pid, role, container, status });
@@ -119,15 +198,24 @@ impl Children {
     }
 
     /// Sends the container's stop signal (SIGTERM by default) to the process groups of started
-    /// processes whose role matches `wanted`.
+    /// processes whose role matches `wanted`, and to the ranks that those have launched.
     pub(super) fn terminate(&mut self, wanted: impl Fn(ChildKind) -> bool) {
-        let started = &self.started;
-        let signals = &self.stop_signals;
-        self.terminations.send(|process| {
-            let (_, container) = started.get(&process.group).filter(|(role, _)| wanted(*role))?;
-            let signal = signals.get(container).copied().unwrap_or(Signal::TERM);
-            (!processes::is_data_loader_worker(process)).then_some(signal)
-        });
+        let all = self.list();
+        let mut signals = BTreeMap::new();
+        for (pid, (role, container)) in self.started.iter().filter(|(_, (role, _))| wanted(*role)) {
+            let signal = self.stop_signals.get(container).copied().unwrap_or(Signal::TERM);
+            let members = recipients::of_command(&all, *pid, &self.ranks);
+            signals.extend(members.iter().map(|member| (member.pid.as_raw_pid(), signal)));
+
+            // A shell exits on the signal at once.
+            let command = members.iter().find(|member| member.pid.as_raw_pid() == *pid);
+            if *role == ChildKind::Main && command.is_some_and(inspection::is_shell) {
+                let programs = Recipients::of(&all, *pid, &self.ranks, signal).programs;
+                self.saving.insert(*pid, Saving { programs, is_command_signalled: true });
+            }
+        }
+        let signal_of = |process: &Process| signals.get(&process.pid.as_raw_pid()).copied();
+        self.terminations.send(&all, &self.ranks, signal_of);
     }
 
     /// Sends SIGTERM to the orphans of started processes. Exec sessions are killed, so that they do
@@ -141,7 +229,7 @@ impl Children {
         let shim = getpid().as_raw_pid();
         let started = &self.started;
         let parents = [Some(shim), self.namespace_init.map(Pid::as_raw_pid)];
-        self.terminations.send(|process| {
+        self.terminations.send(&processes::descendants(shim), &self.ranks, |process| {
             let is_orphan = parents.contains(&Some(process.parent));
             (is_orphan && !started.contains_key(&process.group)).then_some(Signal::TERM)
         });
@@ -155,11 +243,13 @@ impl Children {
 
     /// Returns when [`poll`](Self::poll) must be called next.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.terminations.deadline().into_iter().chain(self.next_check).min()
+        let scan = self.scans.as_ref().map(ScanSchedule::deadline);
+        let outlived = self.outlived.first().map(|_| Instant::now() + OUTLIVING_POLL_INTERVAL);
+        [self.terminations.deadline(), self.next_check, scan, outlived].into_iter().flatten().min()
     }
 
     pub(super) fn poll(&mut self) {
-        self.terminations.poll();
+        self.terminations.poll(&self.ranks);
     }
 
     /// Sends a signal to the process groups of a container. `signal` chooses it by pid.
@@ -167,6 +257,29 @@ impl Children {
         for (pid, _) in self.started.iter().filter(|(_, (_, index))| *index == container) {
             if let (Some(group), Some(signal)) = (Pid::from_raw(*pid), signal(*pid)) {
                 processes::signal_program(group, signal);
+            }
+        }
+    }
+
+    /// Sends the signal that announces a stop to the programs of the main container that handle it.
+    /// If a command has none, its whole process group gets it. `is_wanted` selects commands by pid.
+    pub(super) fn request_save(&mut self, signal: Signal, is_wanted: impl Fn(i32) -> bool) {
+        let all = self.list();
+        for pid in self.commands().into_iter().filter(|pid| is_wanted(*pid)) {
+            let Some(command) = Pid::from_raw(pid) else { continue };
+            let Recipients { programs, shells } = Recipients::of(&all, pid, &self.ranks, signal);
+            if programs.is_empty() {
+                processes::signal_program(command, signal);
+                continue;
+            }
+
+            for process in programs.iter().chain(&shells) {
+                let _ = kill_process(process.pid, signal);
+            }
+            // The exit of a program that is the command itself ends its helpers, as always.
+            if programs.iter().all(|program| program.pid != command) {
+                let is_command_signalled = shells.iter().any(|shell| shell.pid == command);
+                self.saving.insert(pid, Saving { programs, is_command_signalled });
             }
         }
     }

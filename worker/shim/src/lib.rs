@@ -32,6 +32,8 @@ mod probe;
 mod program;
 mod progress;
 pub mod protocol;
+mod ranks;
+mod recipients;
 pub mod record;
 mod remote_shell;
 mod shim;

@@ -2,6 +2,8 @@
 
 pub mod cgroup;
 pub mod clock;
+pub(crate) mod exit_watch;
+pub(crate) mod inspection;
 pub mod processes;
 pub mod random;
 pub mod socket;

@@ -74,6 +74,14 @@ impl Output {
         Ok(())
     }
 
+    /// Forgets the exception of the main container, and looks for no other.
+    pub(super) fn ignore_exceptions(&mut self) {
+        self.exception = None;
+        for source in &mut self.sources {
+            source.tail = None;
+        }
+    }
+
     /// Returns the descriptors for the main loop to poll.
     pub(super) fn pipes(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.sources.iter().map(|source| source.pipe.as_fd())

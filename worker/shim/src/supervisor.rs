@@ -16,8 +16,9 @@
 //!
 //! The replica's exit status is that of the main container: of its first process that fails, or
 //! success when all of them have succeeded. Later exits of sidecars, or a later SIGKILL, do not
-//! change it.
+//! change it. If a rank behind a launcher was killed, the replica counts as killed.
 
+mod blame;
 mod checkpoint;
 mod containers;
 mod early_signal;
@@ -220,6 +221,7 @@ impl Supervisor {
             self.start_execs();
             self.check_lease()?;
             self.check_isolation();
+            self.watch_ranks();
             self.send_early_signal();
             self.check_deadlines();
         }
@@ -236,6 +238,7 @@ impl Supervisor {
             .chain(self.training.descriptors())
             .chain([self.signals.descriptor(), self.lease.descriptor(), self.events.descriptor()])
             .chain(self.store.as_ref().map(Store::descriptor))
+            .chain(self.children.ranks().descriptor())
             .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
             .chain(self.execs.descriptors())
             .collect();
@@ -397,6 +400,7 @@ impl Supervisor {
                 // Reap first, so that processes that exited before the order are not counted as
                 // stopped by it.
                 self.reap();
+                self.blame_killed_rank();
                 self.save_and_stop(grace);
             }
             Order::Training(order) => {

@@ -3,7 +3,9 @@
 //! Each process gets it once, because a program may save a checkpoint on it. A process is
 //! responsible for the children that it starts afterwards, until it exits. `tee` in `python
 //! train.py | tee log` gets it last, because a program whose output pipe is broken would not save
-//! either.
+//! either. So does a launcher; see [`deferred`].
+
+mod deferred;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,9 +13,14 @@ use std::time::{Duration, Instant};
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::machine::processes::{self, Process};
+use crate::ranks::Ranks;
+use deferred::Deferred;
 
 /// How long a pipe reader may take to exit after its last writer has.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often deferred signals are checked, in case an exit does not wake the shim.
+const DEFERRED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Terminations {
@@ -23,15 +30,32 @@ pub(super) struct Terminations {
     /// at the last check.
     readers: BTreeMap<i32, bool>,
     next_check: Option<Instant>,
+    /// The signals that count as sent, but still wait.
+    deferred: Vec<Deferred>,
 }
 
 impl Terminations {
     /// Sends the signal that `wanted` returns to each process of the replica that has not been
-    /// signalled yet.
-    pub(super) fn send(&mut self, wanted: impl Fn(&Process) -> Option<Signal>) {
-        let descendants = processes::descendants(getpid().as_raw_pid());
-        let readers = processes::readers(&descendants);
-        for process in &descendants {
+    /// signalled yet. `all` lists those processes, parents first.
+    pub(super) fn send(
+        &mut self,
+        all: &[Process],
+        ranks: &Ranks,
+        wanted: impl Fn(&Process) -> Option<Signal>,
+    ) {
+        for process in all.iter().rev() {
+            let pid = process.pid.as_raw_pid();
+            if !self.signalled.contains(&pid)
+                && let Some(signal) = wanted(process)
+                && let Some(deferred) = Deferred::plan(*process, signal, all, ranks, &self.deferred)
+            {
+                self.signalled.insert(pid);
+                self.deferred.push(deferred);
+            }
+        }
+
+        let readers = processes::readers(all);
+        for process in all {
             let pid = process.pid.as_raw_pid();
             let Some(signal) = wanted(process) else { continue };
             if self.signalled.contains(&pid) || self.readers.contains_key(&pid) {
@@ -54,11 +78,15 @@ impl Terminations {
 
     /// Returns when [`poll`](Self::poll) must be called next.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.next_check
+        let deferred = self.deferred.first().map(|_| Instant::now() + DEFERRED_POLL_INTERVAL);
+        self.next_check.into_iter().chain(deferred).min()
     }
 
-    /// Sends SIGTERM to readers that did not exit at the end of their input.
-    pub(super) fn poll(&mut self) {
+    /// Sends the deferred signals that are due, and SIGTERM to readers that did not exit at the end
+    /// of their input.
+    pub(super) fn poll(&mut self, ranks: &Ranks) {
+        self.deferred.retain_mut(|deferred| !deferred.poll(ranks));
+
         let now = Instant::now();
         if self.next_check.is_none_or(|at| now < at) {
             return;

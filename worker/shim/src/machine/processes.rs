@@ -28,6 +28,8 @@ struct Stat {
     cpu_ticks: u64,
     /// The resident set size in pages.
     resident: u64,
+    /// The wait status, once the process has exited.
+    exit_status: Option<i32>,
 }
 
 fn stat(pid: i32) -> Option<Stat> {
@@ -45,6 +47,7 @@ fn stat(pid: i32) -> Option<Stat> {
         started: number(19)?,
         cpu_ticks: (11..15).filter_map(number).sum(),
         resident: number(21)?,
+        exit_status: fields.get(49).and_then(|field| field.parse().ok()),
     })
 }
 
@@ -66,16 +69,74 @@ pub struct Process {
     /// The pid of its parent.
     pub parent: i32,
     pub group: i32,
+    /// The start time in clock ticks since boot.
+    pub started: u64,
+}
+
+impl Process {
+    /// Returns `None` if the process does not exist or is a zombie.
+    fn read(pid: i32) -> Option<Self> {
+        let Stat { parent, group, started, .. } = stat(pid).filter(|stat| stat.state != 'Z')?;
+        Some(Self { pid: Pid::from_raw(pid)?, parent, group, started })
+    }
+
+    pub fn is_alive(&self) -> bool {
+        start_ticks(self.pid.as_raw_pid()) == Some(self.started)
+    }
+
+    /// Returns its children among `all`.
+    pub fn children<'a>(&self, all: &'a [Self]) -> impl Iterator<Item = &'a Self> + use<'a> {
+        let pid = self.pid.as_raw_pid();
+        all.iter().filter(move |process| process.parent == pid)
+    }
+
+    /// Whether it descends from `ancestor` through processes among `all`.
+    pub fn is_below(&self, ancestor: &Self, all: &[Self]) -> bool {
+        ancestor.children(all).any(|child| child.pid == self.pid || self.is_below(child, all))
+    }
+}
+
+/// Returns the wait status of a process that has exited, until its parent collects it.
+pub fn zombie_status(process: &Process) -> Option<i32> {
+    let stat = stat(process.pid.as_raw_pid())?;
+    let is_zombie = matches!(stat.state, 'Z' | 'X') && stat.started == process.started;
+    if is_zombie { stat.exit_status } else { None }
+}
+
+/// Returns the folders of a process's threads.
+pub fn threads(pid: i32) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+/// Like [`descendants`], without reading every process of the machine. It may miss a process while
+/// one of its siblings exits.
+pub fn sample_descendants(ancestor: i32) -> Vec<Process> {
+    // Kernels without CONFIG_PROC_CHILDREN lack these files.
+    if fs::metadata("/proc/thread-self/children").is_err() {
+        return descendants(ancestor);
+    }
+
+    let mut found = Vec::new();
+    let mut pending = vec![ancestor];
+    while let Some(parent) = pending.pop() {
+        for thread in threads(parent) {
+            let children = fs::read_to_string(thread.join("children")).unwrap_or_default();
+            let pids = children.split_ascii_whitespace().filter_map(|pid| pid.parse().ok());
+            for child in pids.filter_map(Process::read) {
+                found.push(child);
+                pending.push(child.pid.as_raw_pid());
+            }
+        }
+    }
+    found
 }
 
 /// All descendants of a process that are not zombies, parents first.
 pub fn descendants(ancestor: i32) -> Vec<Process> {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
-    for pid in pids().filter_map(Pid::from_raw) {
-        if let Some(stat) = stat(pid.as_raw_pid()).filter(|stat| stat.state != 'Z') {
-            let process = Process { pid, parent: stat.parent, group: stat.group };
-            children.entry(stat.parent).or_default().push(process);
-        }
+    for process in pids().filter_map(Process::read) {
+        children.entry(process.parent).or_default().push(process);
     }
     let mut found = Vec::new();
     let mut pending = vec![ancestor];

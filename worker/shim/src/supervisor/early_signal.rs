@@ -50,10 +50,8 @@ impl Supervisor {
     }
 
     fn signal_main(&mut self, signal: Signal) {
-        let pod = &self.launch.spec.role.pod;
         // The signal would kill the monitor of an engine container.
-        self.children.signal(pod.init_containers.len() + pod.main, |pid| {
-            (!self.monitors.contains_key(&pid)).then_some(signal)
-        });
+        let is_program = |pid| !self.monitors.contains_key(&pid);
+        self.children.request_save(signal, is_program);
     }
 }

@@ -37,7 +37,8 @@ impl Supervisor {
                 let pod = &self.launch.spec.role.pod;
                 if pod.is_service() && !ended.status.is_success() {
                     let grace = pod.termination_grace;
-                    self.exit_status = Some(self.classify_exit(ended));
+                    self.exit_status =
+                        Some(self.classify_exit(ended.container, ended.status.clone()));
                     self.control.serving(false);
                     self.terminate(|role| role == ChildKind::Main, grace);
                 }
@@ -69,7 +70,7 @@ impl Supervisor {
         if ended.status.is_success() {
             return self.next_init();
         }
-        let status = self.classify_exit(ended);
+        let status = self.classify_exit(ended.container, ended.status.clone());
         let name = &self.container(ended.container).spec.name;
         let text = format!("init container {name} has failed: {status}; its output is in the log");
         self.control.notice(text);
@@ -83,7 +84,8 @@ impl Supervisor {
         let failed = !ended.status.is_success();
         let any_running = self.children.any(ChildKind::Main);
         if self.exit_status.is_none() && (failed || !any_running) {
-            self.exit_status = Some(self.classify_exit(ended));
+            let status = self.blame_rank(ended.status.clone());
+            self.exit_status = Some(self.classify_exit(ended.container, status));
         }
         if !matches!(self.phase, Phase::Running | Phase::Stopping) {
             return;
@@ -127,12 +129,11 @@ impl Supervisor {
 
     /// Returns the exit status of a process, using its control group to distinguish an OOM kill
     /// from other SIGKILLs.
-    fn classify_exit(&mut self, ended: &ExitedChild) -> ExitStatus {
-        let status = ended.status.clone();
+    pub(super) fn classify_exit(&mut self, container: usize, status: ExitStatus) -> ExitStatus {
         if status.is_success() || self.killed {
             return status;
         }
-        let kills = self.launch.groups.oom_kills(ended.container);
+        let kills = self.launch.groups.oom_kills(container);
         if kills == 0 {
             return status;
         }
@@ -143,7 +144,7 @@ impl Supervisor {
                 let origin = self.launch.spec.role.pod.options().origin();
                 self.control.notice(format!(
                     "{kills} processes{} were killed by the kernel because memory ran out",
-                    origin.container_phrase("of", &self.container(ended.container).spec.name)
+                    origin.container_phrase("of", &self.container(container).spec.name)
                 ));
                 other
             }
