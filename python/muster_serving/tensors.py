@@ -47,9 +47,33 @@ def _to_text(name: str, items: Any) -> Array:
     return array
 
 
+def _to_numbers(name: str, items: Any, dtype: np.dtype[Any]) -> Array:
+    try:
+        return to_array(name, items, dtype)
+    except RequestError:
+        if dtype.kind == "f" or not _has_null(items):
+            raise
+    raise RequestError(
+        f"input {name} has a null, which the datatype {datatype(dtype)} cannot hold; "
+        "send an input with missing values as FP64"
+    )
+
+
+def _has_null(items: Any) -> bool:
+    """Searches nested lists without recursion, because the request chooses their depth."""
+    pending = list(items) if isinstance(items, list) else []
+    while pending:
+        item = pending.pop()
+        if item is None:
+            return True
+        if isinstance(item, list):
+            pending.extend(item)
+    return False
+
+
 def from_items(name: str, type_name: Any, shape: Any, items: Any) -> Array:
     dtype, count = _layout(name, type_name, shape)
-    array = _to_text(name, items) if dtype.kind == "O" else to_array(name, items, dtype)
+    array = _to_text(name, items) if dtype.kind == "O" else _to_numbers(name, items, dtype)
     if array.size != count:
         raise RequestError(f"input {name} has {array.size} values, but its shape is {shape}")
     return array.reshape(shape)

@@ -317,6 +317,18 @@ def test_a_rows_result_does_not_depend_on_nulls_in_other_rows(pickled, plans, ha
             assert_predicts(server, request(features.iloc[rows]), expected[rows])
 
 
+@pytest.mark.parametrize("datatype", ["INT64", "UINT8", "BOOL"])
+@pytest.mark.parametrize("data", [[1, None], [[1], [None]]])
+def test_a_null_among_integers_is_refused_with_the_datatype_to_use(datatype, data):
+    def read(datatype):
+        tensor = {"name": "store", "shape": [2, 1], "datatype": datatype, "data": data}
+        return v2.read(json.dumps({"inputs": [tensor]}).encode(), None).inputs["store"]
+
+    with pytest.raises(RequestError, match=f"input store has a null.* {datatype} .* as FP64"):
+        read(datatype)
+    np.testing.assert_array_equal(read("FP64"), [[1], [np.nan]])
+
+
 def test_a_model_of_text_still_refuses_null():
     values = v2_columns(pd.DataFrame({"plan": ["free", None]}))
     with pytest.raises(RequestError, match="must be text"):
