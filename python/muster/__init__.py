@@ -48,6 +48,7 @@ __all__ = [
 ]
 
 _MAX_KEEP = 100
+_MAX_NAME_CHARS = 200
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _session: Session | None = None
 _is_restartable = False
@@ -56,6 +57,7 @@ _is_restartable = False
 def init(
     folder: str | os.PathLike[str] = "checkpoints",
     *,
+    name: str | None = None,
     upload: str | os.PathLike[str] | None = None,
     every: float | None = None,
     keep: int = 3,
@@ -69,6 +71,8 @@ def init(
     Args:
         folder: Where this job creates its checkpoint folder. Without `upload`, all nodes should
             share it.
+        name: Identifies this training among those that one job runs in turn. By default, its
+            command and variables do.
         upload: A shared folder or `s3://bucket/prefix` to which checkpoints are uploaded in the
             background. Defaults to the variable MUSTER_CHECKPOINT_UPLOAD.
         every: Seconds after a checkpoint at which `should_save` asks for the next one. A job
@@ -85,6 +89,8 @@ def init(
     global _session
     if _session is not None:
         raise Error("muster.init() was called before; call it once in each process")
+    if name is not None and not (isinstance(name, str) and 0 < len(name) <= _MAX_NAME_CHARS):
+        raise ValueError(f"name is {name!r}; it has to be 1 to {_MAX_NAME_CHARS} characters")
     if not 1 <= keep <= _MAX_KEEP:
         raise ValueError(f"keep is {keep}; it has to be from 1 to {_MAX_KEEP}")
     if max_bytes is not None and max_bytes <= 0:
@@ -100,8 +106,9 @@ def init(
     }
     _session = Session(Path(folder).absolute(), settings)
     try:
-        return _session.join()
+        return _session.join(name)
     except Exception:
+        _session.close()
         _session = None
         raise
 

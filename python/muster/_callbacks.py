@@ -32,7 +32,7 @@ def exit_if_stopping() -> None:
     If the training loop returned instead, the script would treat the model as finished.
     """
     if should_stop():
-        raise SystemExit(128 + signal.SIGTERM)
+        sys.exit(128 + signal.SIGTERM)
 
 
 def capture_random_state() -> RandomState:

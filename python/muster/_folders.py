@@ -33,6 +33,11 @@ class CheckpointId:
     revision: int = 0
     """How many checkpoints this generation had begun at the same step before."""
 
+    @staticmethod
+    def of_folder(name: str) -> CheckpointId | None:
+        match = _FOLDER_NAME.fullmatch(name)
+        return match and CheckpointId(int(match[2]), int(match[1]), int(match[3] or 0))
+
     def __str__(self) -> str:
         suffix = f"-r{self.revision}" if self.revision else ""
         return f"step-{self.step:08}-g{self.generation}{suffix}"
@@ -115,7 +120,7 @@ class Folders:
 
     def _entries(self) -> list[tuple[CheckpointId, Path]]:
         return sorted(
-            (CheckpointId(int(match[2]), step=int(match[1]), revision=int(match[3] or 0)), entry)
+            (found, entry)
             for entry in self.root.iterdir()
-            if (match := _FOLDER_NAME.fullmatch(entry.name))
+            if (found := CheckpointId.of_folder(entry.name))
         )

@@ -12,11 +12,13 @@ from pathlib import Path
 
 from . import _background
 from ._connection import Connection, Error, Interrupted, Message
+from ._description import mark_pin, write_description
 from ._diagnosis import describe
 from ._folders import MANIFESTS, CheckpointId, Folders
 from ._new_checkpoint import NewCheckpoint
 from ._ranks import Ranks
 from ._shards import Shards, ShardWriter, discard, is_disk_full
+from ._space import disk_full_advice, space_warning
 
 # A smaller shard is hashed so quickly that its block can wait for the commit.
 _MIN_BACKGROUND_BYTES = 32 << 20
@@ -36,6 +38,8 @@ class Saver:
         self.should_stop = False
         self.is_stopping = False
         """Whether the gang is saving in order to stop."""
+        self.description: Message | None = None
+        """What every checkpoint says about its training."""
         self._folders, self._ranks, self._settings = folders, ranks, settings
         self._generation = 0
         self._connection: Connection | None = None
@@ -80,6 +84,8 @@ class Saver:
             yield new
             new._is_open = False
             is_shared_folder = not self._has_copier()
+            if self.description and self._is_first_on_disk():
+                write_description(folder, self.description)
             writer = ShardWriter(new, self._ranks, self._base_of(step), is_shared_folder)
             if not new._futures:
                 writer.check()
@@ -154,6 +160,8 @@ class Saver:
             # Without this space, no later checkpoint could be committed either.
             discard(new)
             self._delete_uncommitted(keep=0)
+            advice = disk_full_advice(self._folders.root, len(self._kept))
+            self._ranks.warn(advice, in_every_process=True)
         self._retain_uncommitted(new._folder)
         connection.call({"failed": describe(error)})
 
@@ -166,6 +174,10 @@ class Saver:
             self._sync_folders(before=new._id)
             if not self._has_committed and not self._has_copier():
                 self._warn_unless_shared(new._id)
+            if not self._has_committed and self._is_first_on_disk():
+                folder = self._folders.locate(new._id)
+                if warning := space_warning(folder, len(self._kept), self._settings):
+                    self._ranks.warn(warning)
             self._has_committed = True
         elif reply["reply"] == "aborted":
             self._retain_uncommitted(new._folder)
@@ -219,7 +231,12 @@ class Saver:
             return
         call = {"pin": {"name": name, "checkpoint": checkpoint and asdict(checkpoint)}}
         reply = self._connection.call(call)["reply"] if self._background else "unavailable"
-        if reply == "undecided":
+        if reply == "pinned":
+            # A pin stays where it was until its new checkpoint is committed.
+            is_final = checkpoint is None or checkpoint in self._kept
+            previous = [self._folders.locate(kept) for kept in self._kept if is_final]
+            mark_pin(name, checkpoint and self._folders.locate(checkpoint), previous)
+        elif reply == "undecided":
             self._ranks.warn(f"the pin {name} has not changed yet: the coordinator does not answer")
         elif reply == "unavailable" and not self._has_warned_of_pins:
             self._has_warned_of_pins = True
@@ -258,6 +275,10 @@ class Saver:
 
     def _has_copier(self) -> bool:
         return bool(self._settings["upload"] or self._settings.get("replicate"))
+
+    def _is_first_on_disk(self) -> bool:
+        """With a copier, every node may have a disk of its own."""
+        return (self._ranks.local_rank if self._has_copier() else self._ranks.rank) == 0
 
     def _warn_unless_shared(self, checkpoint: CheckpointId) -> None:
         if not (self._folders.publish(checkpoint) / MANIFESTS / "0.json").exists():

@@ -12,13 +12,16 @@ from pathlib import Path
 from . import _process_groups
 from ._connection import Connection, Error, Interrupted, Message
 from ._copier import Copier, needs_replication
+from ._description import describe_training
 from ._diagnosis import report, report_exceptions, serve_stacks
+from ._earlier_run import inherited_checkpoint, world_size_warning
 from ._early_signal import survive_early_signal
 from ._folders import CheckpointId, Folders
 from ._mounts import is_deleted_with_pod, is_deleted_with_replica
 from ._ranks import Ranks
 from ._record import Record
 from ._saver import Saver
+from ._selection import Selection
 from ._shards import Checkpoint, sync, verify
 
 _PROTOCOL_VERSION = 1
@@ -37,21 +40,25 @@ class Session:
         self.saver = Saver(self._folders, self._ranks, settings)
         self._generation = int(os.environ.get("MUSTER_GENERATION", "0"))
         self._connection: Connection | None = None
+        self._selection: Selection | None = None
         self._last_step = 0
         self._has_warned_of_steps = False
         self._upload: str | None = None
         self._copier: Copier | None = None
         self._groups_destroyed = threading.Event()
 
-    def join(self) -> Checkpoint | None:
+    def join(self, name: str | None) -> Checkpoint | None:
         settings, path = self._settings, os.environ.get("MUSTER_SOCKET")
         if path is None:
             if "MUSTER_JOB_UID" in os.environ:
                 self._warn("checkpoints are neither committed nor resumed: upgrade the agent")
             return None
         self._ranks = ranks = Ranks.from_environment()
-        job = f"{os.environ['MUSTER_JOB']}-{os.environ['MUSTER_JOB_UID'][:8]}"
-        self._folders = Folders(self._folders.root / job)
+        survive_early_signal()
+        self._selection = selection = Selection(path, ranks, name, self._folders.root)
+        selection.request(settings["timeout"])
+        job = selection.folder_name
+        self._folders = Folders(selection.root(has_upload=bool(settings["upload"])))
         self._connection = connection = Connection(path)
         timeout = settings["timeout"] / 1000
         is_in_pod = _RECORD_SOCKET in os.environ
@@ -60,7 +67,6 @@ class Session:
         self._upload = settings["upload"] and f"{settings['upload']}/{job}"
         replicate = not self._upload and needs_replication(self._folders.root)
         settings = {**settings, "replicate": replicate}
-        survive_early_signal()
         if self._upload or replicate:
             self._start_copier(connection, timeout)
         if replicate and os.environ["MUSTER_GANG_SIZE"] == "1":
@@ -96,15 +102,41 @@ class Session:
             )
         while reply["reply"] == "verify":
             reply = connection.call(self._verify(reply))
-        latest = CheckpointId(**reply["checkpoint"]) if reply["checkpoint"] else None
         self.saver.connect(connection, Connection(path), self._generation)
+        return self._resume(reply, selection)
+
+    def _resume(self, reply: Message, selection: Selection) -> Checkpoint | None:
+        latest = CheckpointId(**reply["checkpoint"]) if reply["checkpoint"] else None
+        self.saver.description = describe_training(selection, self._ranks.size)
         self.saver.resume_from(latest, [CheckpointId(**fields) for fields in reply["kept"]])
-        if latest:
-            self._last_step = latest.step
-            # The shim set these before verification, which may have chosen an older checkpoint.
-            os.environ["MUSTER_RESUME_DIR"] = str(self._folders.publish(latest))
-            os.environ["MUSTER_RESUME_STEP"] = str(latest.step)
-        return Checkpoint(latest.step, self._folders.publish(latest)) if latest else None
+        resume = (
+            Checkpoint(latest.step, self._folders.publish(latest))
+            if latest
+            else inherited_checkpoint(self.saver.description, self._ranks)
+        )
+
+        # The shim set these before verification, which may have chosen an older checkpoint.
+        if resume:
+            self._last_step = resume.step
+            os.environ["MUSTER_RESUME_DIR"] = str(resume.folder)
+            os.environ["MUSTER_RESUME_STEP"] = str(resume.step)
+            return resume
+        os.environ.pop("MUSTER_RESUME_DIR", None)
+        os.environ.pop("MUSTER_RESUME_STEP", None)
+
+        if selection.others and self._ranks.rank == 0:
+            others = ", ".join(f"`{command}`" for command in selection.others)
+            self._warn(
+                f"`{selection.identity['command']}` is another training than {others}, and starts "
+                f"from the beginning in {self._folders.root}; programs that share their "
+                "checkpoints need the same `name` in muster.init()"
+            )
+        return None
+
+    def close(self) -> None:
+        """Frees the rank, so that this process can join again."""
+        if self._selection:
+            self._selection.close()
 
     def step(self, number: int, values: dict[str, str]) -> None:
         if not self._connection:
@@ -153,6 +185,7 @@ class Session:
         _process_groups.destroy(self._groups_destroyed)
         reply = self._connection.call({"paused": {}})
         self._connection.close()
+        self.close()
         if reply["reply"] != "adopt":
             raise SystemExit(1)
         os.environ.update(reply["environment"])
@@ -220,10 +253,7 @@ class Session:
     def _verify(self, order: Message) -> Message:
         folder = self._folders.publish(CheckpointId(**order["checkpoint"]))
         if order["shards"] != self._ranks.size and self._ranks.rank == 0:
-            self._warn(
-                f"{folder.name} was written with a world size of {order['shards']}, and it is now "
-                f"{self._ranks.size}; the script has to divide any state that it saved per rank"
-            )
+            self._warn(world_size_warning(folder, order["shards"], self._ranks))
         indices = range(self._ranks.rank, order["shards"], self._ranks.size)
         try:
             return {"done": asdict(verify(folder, indices))}

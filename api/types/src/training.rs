@@ -12,6 +12,7 @@ use crate::copies::{CopiesOrder, CopiesReport};
 use crate::curve::Curves;
 use crate::ids::{Fence, SaveId, TrainingStep};
 use crate::pins::{Pin, PinId, PinRequest};
+use crate::sequence::{CurrentTraining, TrainingClaim};
 use crate::stack::Stack;
 use crate::survival::{Recovery, Survival};
 use crate::time::Millis;
@@ -105,6 +106,12 @@ pub struct TrainingReport {
     pub survival: Survival,
     /// The generation that this report describes, if the replica was started in an earlier one.
     pub adopted: Option<Fence>,
+    /// The training that this report describes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<TrainingClaim>,
+    /// The training that the replica's processes wait to begin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<TrainingClaim>,
 }
 
 /// The earliest step at which a replica can save. Its processes wait there until the gang's step is
@@ -186,6 +193,9 @@ pub struct TrainingOrder {
     /// with its stop order, and SIGTERM this much later. The order's grace period includes this
     /// time.
     pub signal_lead: Option<Millis>,
+    /// `None` if the coordinator keeps only one training for each job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub current: Option<CurrentTraining>,
 }
 
 /// Whether a gang may resume.

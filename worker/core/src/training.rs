@@ -10,6 +10,7 @@ mod copier;
 mod messages;
 mod pins;
 mod replies;
+mod sequence;
 mod survival;
 #[cfg(test)]
 mod tests;
@@ -25,7 +26,8 @@ use muster_model::{
 
 use background::Background;
 pub use copier::{CopierOrder, CopierReport};
-pub use messages::{Call, Hello, Reply};
+pub use messages::{Call, Hello, JobCommand, Reply, Select};
+use sequence::Sequence;
 
 const PROTOCOL_VERSION: u32 = 1;
 /// How often rank 0 reports its step. The rate is limited because reports are written to the
@@ -68,6 +70,7 @@ pub struct Trainers {
     copier: Option<CopierReport>,
     /// The deadline for pausing, once a pause is ordered.
     pause_by: Option<Millis>,
+    sequence: Sequence,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -156,7 +159,7 @@ impl Trainers {
 
     /// Returns the report for the coordinator, or `None` before the first process has connected.
     pub fn report(&self) -> Option<&TrainingReport> {
-        (!self.processes.is_empty()).then_some(&self.report)
+        (!self.processes.is_empty() || self.report.next.is_some()).then_some(&self.report)
     }
 
     /// Applies the coordinator's order.
@@ -180,7 +183,7 @@ impl Trainers {
     /// # Errors
     /// Returns the reply for a process that is rejected.
     pub fn hello(&mut self, hello: Hello, now: Millis) -> Result<(), Reply> {
-        let Hello { version, rank, local_size, settings } = hello;
+        let Hello { version, rank, local_size, mut settings } = hello;
         let refuse = |why| Err(Reply::Error { why });
         if version != PROTOCOL_VERSION {
             return refuse(format!(
@@ -216,6 +219,7 @@ impl Trainers {
             self.processes.retain(|_, process| process.state != State::Gone);
         }
 
+        self.claim_training(&mut settings);
         let begun = self.begun_before_restart;
         self.local_size = local_size;
         if settings.pause_within.is_some() && self.report.survival == Survival::No {
@@ -493,7 +497,8 @@ impl Trainers {
             });
             [self.waits_until(process), background, self.stalls_at(process)].into_iter().flatten()
         });
-        waits.chain(self.hangs_at()).chain(self.pause_deadline()).filter(|at| *at > now).min()
+        let others = [self.hangs_at(), self.pause_deadline(), self.selection_deadline()];
+        waits.chain(others.into_iter().flatten()).filter(|at| *at > now).min()
     }
 }
 

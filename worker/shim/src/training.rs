@@ -7,6 +7,7 @@
 mod connection;
 mod copier;
 mod module;
+mod selection;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,15 +16,16 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use muster_agent_core::training::{Call, CopierOrder, Reply, Trainers, sanitize_text};
+use muster_agent_core::training::{Call, CopierOrder, JobCommand, Reply, Trainers, sanitize_text};
 use muster_model::{Generation, LaunchSpec, Millis, ProcessRank, Rank, Stack, Variable};
 
-use connection::{Connection, Frames, Opening, Peer};
+pub(crate) use connection::Connection;
+use connection::{Farewell, Frames, Opening, Peer};
 pub use module::ModuleCopy;
-pub(crate) use module::{announce, bind};
+pub(crate) use module::{announce, bind, install_standby_code};
 
-/// Three for each process.
-const MAX_CONNECTIONS: usize = 1536;
+/// Four for each process.
+const MAX_CONNECTIONS: usize = 2048;
 /// A process that takes longer to send its stack is stopped, or holds Python's interpreter lock.
 const STACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client that requested the stacks may take to read them.
@@ -45,6 +47,7 @@ pub struct Training {
     /// Whether the processes rendezvous at the gang's store. A launcher's own rendezvous cannot
     /// move to another generation.
     can_adopt: bool,
+    job_command: Option<JobCommand>,
     /// The values that the first process has given with its steps, until they are taken.
     pub step_values: Vec<BTreeMap<String, String>>,
 }
@@ -70,6 +73,7 @@ impl Training {
             started: Instant::now(),
             now: Millis(0),
             can_adopt: false,
+            job_command: None,
         }
     }
 
@@ -79,6 +83,7 @@ impl Training {
             can_adopt: spec.role.env.iter().any(|variable| {
                 variable.name == "MASTER_PORT" && variable.value.mentions(Variable::StorePort)
             }),
+            job_command: selection::job_command(spec),
             ..Self::new(spec.id.rank, spec.fence.generation)
         }
     }
@@ -121,6 +126,7 @@ impl Training {
             match connection.peer {
                 _ if connection.is_open => self.connections.push(connection),
                 Peer::Process(rank) => self.trainers.disconnect(rank, self.now),
+                Peer::Member(local_rank) => self.trainers.leave(local_rank),
                 _ => {}
             }
         }
@@ -139,6 +145,7 @@ impl Training {
             self.watchers().for_each(|connection| connection.send(&Reply::Pause));
         }
         self.serve_copier();
+        self.answer_selections();
         self.collect_stacks();
     }
 
@@ -178,6 +185,7 @@ impl Training {
                     }
                     connection.send(&reply);
                 }
+                Some(Opening::Select(select)) => self.register_member(connection, select),
                 Some(Opening::Watch(rank)) => connection.peer = Peer::Watcher(rank),
                 Some(Opening::Stacks {}) => connection.peer = Peer::StackClient,
                 Some(Opening::Copier {}) => self.register_copier(connection),
@@ -218,6 +226,11 @@ impl Training {
             Peer::Copier => {
                 if let Some(report) = connection.parse(line) {
                     self.trainers.apply_copier_report(report);
+                }
+            }
+            Peer::Member(local_rank) => {
+                if let Some(Farewell::Finished {}) = connection.parse(line) {
+                    self.trainers.finish(local_rank);
                 }
             }
             Peer::StackClient | Peer::Flusher => {}

@@ -6,7 +6,8 @@ use muster_kinds::rfc3339;
 use muster_model::{AccessRole, Checkpoint, CheckpointId, JobId, Millis, Timestamp};
 use muster_proto::v1 as wire;
 use muster_state::{
-    Body, Ending, Goodput, PinCheckpoint, RemoveCheckpoints, SaveOutcome, Span, State, Training,
+    Body, Ending, Goodput, OtherTraining, PinCheckpoint, RemoveCheckpoints, SaveOutcome, Span,
+    State,
 };
 use serde_json::{Value, json};
 use tonic::Status;
@@ -104,8 +105,9 @@ fn training_reply(state: &State, job: JobId) -> wire::TrainingReply {
         "upload": training.settings.upload,
         "checkpoints": training.kept
             .iter()
-            .map(|kept| checkpoint_json(kept, &training))
+            .map(|kept| checkpoint_json(kept, training.upload_error(kept.id)))
             .collect::<Value>(),
+        "otherTrainings": training.others().iter().map(other_training_json).collect::<Value>(),
         "latest": training.latest().map(|latest| latest.id.to_string()),
         "lastAborted": aborted,
         "requested": training.requested,
@@ -122,7 +124,15 @@ fn training_reply(state: &State, job: JobId) -> wire::TrainingReply {
     wire::TrainingReply { json: report.to_string().into_bytes() }
 }
 
-fn checkpoint_json(checkpoint: &Checkpoint, training: &Training) -> Value {
+fn other_training_json(other: &OtherTraining) -> Value {
+    json!({
+        "command": other.command(),
+        "folder": other.settings.folder,
+        "checkpoints": other.kept.iter().map(|kept| checkpoint_json(kept, None)).collect::<Value>(),
+    })
+}
+
+fn checkpoint_json(checkpoint: &Checkpoint, upload_error: Option<&str>) -> Value {
     json!({
         "name": checkpoint.id.to_string(),
         "step": checkpoint.id.step,
@@ -134,7 +144,7 @@ fn checkpoint_json(checkpoint: &Checkpoint, training: &Training) -> Value {
         "damage": checkpoint.damage,
         "pins": checkpoint.pins,
         "durability": checkpoint.durability,
-        "uploadError": training.upload_error(checkpoint.id),
+        "uploadError": upload_error,
     })
 }
 

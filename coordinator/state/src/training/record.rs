@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::copies::Copies;
 use super::joining::Joining;
 use super::ranks::Ranks;
+use super::sequence::{NextRound, Sequence};
 
 /// A job's checkpoints, and the barriers and requests that are in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -47,6 +48,11 @@ pub struct Training {
     /// The nodes that have the checkpoints, if no storage has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) holders: Option<super::holders::Holders>,
+    /// Which of the job's trainings the other fields describe, and the checkpoints of the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) sequence: Option<Sequence>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) next_round: Option<NextRound>,
 }
 
 /// The outcome of a checkpoint request.
@@ -149,6 +155,7 @@ impl Training {
             copies: self.copies_order(),
             recovery: None,
             signal_lead: None,
+            current: None,
         }
     }
 

@@ -10,6 +10,11 @@ use super::{Edit, Training, timeline};
 impl Training {
     /// Returns the variables that tell a starting replica about the latest checkpoint.
     pub(crate) fn resume_variables(&self) -> Vec<EnvTemplate> {
+        // Which of several trainings starts first is not known yet.
+        if self.has_several() {
+            return Vec::new();
+        }
+
         let Some(latest) = self.latest() else { return Vec::new() };
         let variable = |name: &str, value: String| EnvTemplate {
             name: name.into(),
@@ -27,6 +32,7 @@ impl Edit<'_, '_> {
     pub(super) fn begin_restore(&mut self) {
         let training = &mut self.training;
         training.copies = Copies::default();
+        training.next_round = None;
         // Verify damaged checkpoints again, because a missing file system may have returned.
         training.kept.iter_mut().for_each(|checkpoint| checkpoint.damage = None);
         training.verification = (!training.kept.is_empty()).then(Verification::default);
@@ -51,6 +57,8 @@ impl Edit<'_, '_> {
             self.mark_damaged("its manifests are not those that were acknowledged".into());
         } else if is_complete || seeded_bug("resume_unverified") {
             self.training.verification = None;
+            // A lower `keep` must make room before the next checkpoint is written.
+            self.training.apply_retention();
             timeline::on_resumed(self.draft, self.job, &latest);
             let message = format!("The gang resumes from checkpoint {}.", latest.id);
             self.draft.event(self.job, Severity::Normal, "CheckpointRestored".into(), message);

@@ -2,8 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use muster_model::{CheckpointId, ProcessRank, Shards, TrainingSettings, TrainingStep};
+use muster_model::sequence::TrainingIdentity;
+use muster_model::{CheckpointId, Millis, ProcessRank, Shards, TrainingSettings, TrainingStep};
 use serde::{Deserialize, Serialize};
+
+/// Asks which of the job's trainings a process belongs to. It precedes the [`Hello`], whose folder
+/// depends on the answer.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Select {
+    /// Its rank among all processes of the gang.
+    pub rank: ProcessRank,
+    /// Its rank within its replica.
+    pub local_rank: u32,
+    /// How many processes train in its replica.
+    pub local_size: u32,
+    /// How long it waits for the other processes.
+    pub timeout: Millis,
+    /// Whether a launcher has started it again after a failure.
+    #[serde(default)]
+    pub is_retry: bool,
+    /// Whether it needs the folder of rank 0, because its own may differ.
+    #[serde(default)]
+    pub needs_folder: bool,
+    pub identity: TrainingIdentity,
+}
+
+/// What the job's manifest says to run. A checkpoint records it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct JobCommand {
+    pub command: Vec<String>,
+    /// `None` for a value that comes from elsewhere, such as a Secret.
+    pub variables: BTreeMap<String, Option<String>>,
+}
 
 /// The first call of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -51,6 +81,19 @@ pub enum Call {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
 pub enum Reply {
+    /// You belong to this training of the job.
+    Selected {
+        number: u32,
+        /// The folder of its checkpoints, or else the one that rank 0 has chosen, if known.
+        folder: Option<String>,
+        has_checkpoints: bool,
+        /// The commands of some other trainings that have checkpoints.
+        others: Vec<String>,
+        job: Option<JobCommand>,
+    },
+    /// You cannot begin a training. Unlike [`Reply::Error`], which an older shim sends for any
+    /// [`Select`], this must not be ignored.
+    Refused { why: String },
     /// Verify your shards.
     Verify {
         checkpoint: CheckpointId,

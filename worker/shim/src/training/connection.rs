@@ -3,7 +3,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
-use muster_agent_core::training::{Hello, Reply, sanitize_text};
+use muster_agent_core::training::{Hello, Reply, Select, sanitize_text};
 use muster_model::ProcessRank;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -14,12 +14,20 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Opening {
+    Select(Select),
     Hello(Hello),
     Background(ProcessRank),
     Watch(ProcessRank),
     Stacks {},
     Copier {},
     Flush {},
+}
+
+/// The last line of a [`Peer::Member`] that exits without an error.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Farewell {
+    Finished {},
 }
 
 /// The reply of a [`Peer::Watcher`].
@@ -32,6 +40,8 @@ pub(super) struct Frames {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Peer {
     Unknown,
+    /// The process with this local rank, which has asked which training it belongs to.
+    Member(u32),
     /// A training process.
     Process(ProcessRank),
     /// The thread of a training process that finishes its checkpoints.
@@ -47,22 +57,22 @@ pub(super) enum Peer {
 }
 
 #[derive(Debug)]
-pub(super) struct Connection {
-    pub(super) stream: UnixStream,
+pub(crate) struct Connection {
+    pub(crate) stream: UnixStream,
     pub(super) peer: Peer,
-    pub(super) is_open: bool,
+    pub(crate) is_open: bool,
     received: Vec<u8>,
 }
 
 impl Connection {
-    pub(super) fn new(stream: UnixStream) -> Self {
+    pub(crate) fn new(stream: UnixStream) -> Self {
         let is_open = stream.set_nonblocking(true).is_ok();
         Self { stream, peer: Peer::Unknown, is_open, received: Vec::new() }
     }
 
     /// Returns the complete lines. Reads only once, so that a program that never stops sending
     /// cannot block the shim.
-    pub(super) fn lines(&mut self) -> Vec<Vec<u8>> {
+    pub(crate) fn lines(&mut self) -> Vec<Vec<u8>> {
         let mut chunk = [0; 8192];
         match self.stream.read(&mut chunk) {
             Ok(length @ 1..) => self.received.extend_from_slice(&chunk[..length]),

@@ -23,24 +23,29 @@ macro_rules! sources {
 }
 
 const MODULE_PACKAGE: &str = "muster";
-const MODULE_SOURCES: [(&str, &str); 19] = sources![
+const MODULE_SOURCES: [(&str, &str); 24] = sources![
     "muster":
     "__init__.py",
     "_background.py",
     "_callbacks.py",
     "_connection.py",
     "_copier.py",
+    "_description.py",
     "_diagnosis.py",
+    "_earlier_run.py",
     "_early_signal.py",
     "_folders.py",
+    "_identity.py",
     "_mounts.py",
     "_new_checkpoint.py",
     "_process_groups.py",
     "_ranks.py",
     "_record.py",
     "_saver.py",
+    "_selection.py",
     "_session.py",
     "_shards.py",
+    "_space.py",
     "keras.py",
     "lightning.py",
     "transformers.py"
@@ -51,6 +56,23 @@ const NOTEBOOK_PACKAGE: &str = "muster_notebook";
 const NOTEBOOK_SOURCES: [(&str, &str); 5] = sources![
     "muster_notebook": "__init__.py", "__main__.py", "_home.py", "_kernels.py", "_server.py"
 ];
+
+/// The code of standby interpreters, which only a standby gets.
+const STANDBY_PACKAGE: &str = "_muster_standby";
+const STANDBY_SOURCES: [(&str, &str); 10] = sources![
+    "muster_standby":
+    "__init__.py",
+    "client.py",
+    "connections.py",
+    "dependencies.py",
+    "interpreter.py",
+    "late_variables.py",
+    "planner.py",
+    "process.py",
+    "program.py",
+    "startup.py"
+];
+const STARTUP_SOURCES: [(&str, &str); 1] = sources!["muster_standby": "sitecustomize.py"];
 
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
@@ -123,6 +145,13 @@ pub(super) fn install(directory: &Path, command: &[String]) -> io::Result<UnixLi
     set_mode(&folder.join(TRAINING_SOCKET), 0o666)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
+}
+
+/// Makes every Python of a replica run the code of standby interpreters when it starts.
+pub(crate) fn install_standby_code(directory: &Path) -> io::Result<()> {
+    let folder = directory.join(TRAINING_DIR);
+    write_package(&folder.join(STANDBY_PACKAGE), &STANDBY_SOURCES)?;
+    write_package(&folder, &STARTUP_SOURCES)
 }
 
 /// Returns the bind mount of the directory for a container with an image.

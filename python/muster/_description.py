@@ -1,0 +1,79 @@
+"""The file in which a checkpoint says who wrote it, so that it can be used without its job."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from ._connection import Message
+from ._folders import MANIFESTS
+from ._identity import digest, redact
+from ._selection import Selection
+
+DESCRIPTION = f"{MANIFESTS}/description.json"
+_PINS = f"{MANIFESTS}/pins"
+# Short, so that the digest of a variable says little about its value.
+_VALUE_DIGITS = 8
+
+
+def describe_training(selection: Selection, shards: int) -> Message:
+    identity = selection.identity
+    description: Message = {
+        "job": os.environ["MUSTER_JOB"],
+        "kind": os.environ.get("MUSTER_JOB_KIND", ""),
+        "namespace": os.environ.get("MUSTER_NAMESPACE", ""),
+        "uid": os.environ["MUSTER_JOB_UID"],
+        "shards": shards,
+        "training": {
+            "number": selection.number,
+            "name": identity["name"],
+            "command": identity["command"],
+            "commandDigest": identity["command_digest"],
+            "variablesDigest": identity["variables_digest"],
+        },
+    }
+    if job := selection.job:
+        description["run"] = {
+            "command": redact(job["command"]),
+            # A manifest has `$$` for `$`.
+            "commandDigest": digest(word.replace("$$", "$") for word in job["command"]),
+            "variables": {
+                name: None if value is None else digest([value])[:_VALUE_DIGITS]
+                for name, value in job["variables"].items()
+            },
+        }
+    return description
+
+
+def write_description(folder: Path, description: Message) -> None:
+    """Several replicas may write the same file."""
+    (folder / MANIFESTS).mkdir(parents=True, exist_ok=True)
+    with open(folder / f"{DESCRIPTION}.{os.urandom(8).hex()}", "w") as file:
+        json.dump({**description, "written": time.time()}, file, indent=2)
+        file.flush()
+        os.fsync(file.fileno())
+    os.replace(file.name, folder / DESCRIPTION)
+
+
+def read_description(folder: Path) -> Message | None:
+    """Returns `None` for a checkpoint that was uploaded, or written before version 0.4."""
+    try:
+        description: Message = json.loads((folder / DESCRIPTION).read_bytes())
+    except FileNotFoundError:
+        return None
+    return description
+
+
+def mark_pin(name: str, folder: Path | None, previous: list[Path]) -> None:
+    """Notes a pin beside the files. Of several marked checkpoints, the newest has the pin."""
+    # The coordinator's record is what protects the checkpoint.
+    with suppress(OSError):
+        if folder:
+            (folder / _PINS).mkdir(parents=True, exist_ok=True)
+            (folder / _PINS / f"{name}.pin").touch()
+        for other in previous:
+            if other != folder:
+                (other / _PINS / f"{name}.pin").unlink(missing_ok=True)

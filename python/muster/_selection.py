@@ -1,0 +1,103 @@
+"""Finds out which of the job's trainings this process belongs to, and where its folder is."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+from ._connection import Connection, Error, Message
+from ._folders import Folders
+from ._identity import identify, is_in_new_directory, local_path
+from ._ranks import Ranks
+
+# As long as the shim waits beyond `timeout` for the ranks to verify a checkpoint.
+_EXTRA_WAIT_MILLISECONDS = 60_000
+_exit = sys.exit
+_has_failed = False
+
+
+class Selection:
+    """The shim's answer. Its connection stays open, so that the shim sees how the process ends."""
+
+    def __init__(self, socket: str, ranks: Ranks, name: str | None, folder: Path) -> None:
+        self.identity = identify(name, folder)
+        self.number = 1
+        self.job: Message | None = None
+        """The command and the variables in the job's manifest."""
+        self.others: list[str] = []
+        """The commands of some other trainings of the job that have checkpoints."""
+        self._ranks, self._requested = ranks, folder
+        self._recorded: str | None = None
+        self._has_checkpoints = False
+        self._is_retry = os.environ.get("TORCHELASTIC_RESTART_COUNT", "0") != "0"
+        self._connection = Connection(socket)
+
+    def request(self, timeout: int) -> None:
+        call = {
+            "rank": self._ranks.rank,
+            "local_rank": self._ranks.local_rank,
+            "local_size": self._ranks.local_size,
+            "timeout": timeout + _EXTRA_WAIT_MILLISECONDS,
+            "is_retry": self._is_retry,
+            "needs_folder": is_in_new_directory(self._requested),
+            "identity": self.identity,
+        }
+        self._connection.send({"select": call})
+        reply = self._connection.receive()
+        if reply["reply"] == "refused":
+            raise Error(reply["why"])
+        # Any other reply is from a job without checkpoints, or from a shim older than 0.4.
+        if reply["reply"] == "selected":
+            self.number, self.job, self.others = reply["number"], reply["job"], reply["others"]
+            self._recorded, self._has_checkpoints = reply["folder"], reply["has_checkpoints"]
+            sys.exit = _exit_and_record_failure
+            atexit.register(self._report_end)
+
+    def close(self) -> None:
+        atexit.unregister(self._report_end)
+        self._connection.close()
+
+    @property
+    def folder_name(self) -> str:
+        job = f"{os.environ['MUSTER_JOB']}-{os.environ['MUSTER_JOB_UID'][:8]}"
+        return job if self.number == 1 else f"{job}-{self.number}"
+
+    def root(self, *, has_upload: bool) -> Path:
+        """Returns the training's folder: the one with its checkpoints, or else that of rank 0."""
+        own = self._requested / self.folder_name
+        if self._recorded is None or Folders(own).has_checkpoints():
+            return own
+
+        recorded = local_path(self._recorded) / self.folder_name
+        is_in_copy = not os.path.isabs(self._recorded)
+        has_moved = is_in_new_directory(self._requested)
+        if not self._has_checkpoints:
+            is_usable = (has_moved or self._is_retry) and (is_in_copy or recorded.parent.is_dir())
+            return recorded if is_usable else own
+
+        is_visible = Folders(recorded).has_checkpoints()
+        # With an upload, each node may have a folder of its own, into which it fetches the files.
+        is_usable = has_moved and is_visible if has_upload else has_moved or is_visible
+        if not (is_in_copy or is_usable) or recorded.resolve() == own.resolve():
+            return own
+        self._ranks.warn(
+            f"this training continues in {recorded}, where its checkpoints are; to use "
+            f"{self._requested} instead, move that folder there while the job is stopped"
+        )
+        return recorded
+
+    def _report_end(self) -> None:
+        if not _has_failed and not hasattr(sys, "last_value"):
+            with suppress(OSError):
+                self._connection.send({"finished": {}})
+
+
+def _exit_and_record_failure(status: str | int | None = None, /) -> NoReturn:
+    """Replaces `sys.exit`, because an exit handler cannot see the exit code."""
+    global _has_failed
+    _has_failed = bool(status)
+    _exit(status)

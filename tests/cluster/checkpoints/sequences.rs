@@ -1,0 +1,117 @@
+//! Jobs with several trainings, and trainings that change their directory.
+
+use super::contains;
+use super::project::{Project, progress};
+
+const ONE_KILL_IN_THE_SECOND: [&str; 7] = [
+    "a starts after 0 from []",
+    "a ends with 6 of 6 steps",
+    "b starts after 0 from []",
+    "a starts after 6 from [a]",
+    "a ends with 6 of 6 steps",
+    "b starts after 4 from [b]",
+    "b ends with 6 of 6 steps",
+];
+
+#[test]
+fn two_trainings_of_a_script_keep_their_own_checkpoints_across_a_restart() {
+    let project = Project::new();
+    project.write("kill-b", "5");
+    project.write("run.sh", "set -e; python3 train.py a 6; python3 train.py b 6");
+    let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
+    assert_eq!(progress(&outcome), ONE_KILL_IN_THE_SECOND, "{outcome:#?}");
+    contains(&outcome.stdout, "`train.py b 6` is another training than `train.py a 6`");
+
+    let listing = project.instance.muster(&["checkpoints", "ls", "run"]).ok().stderr;
+    contains(&listing, "the job's training `train.py a 6` has the steps 2, 4, 6");
+    project.instance.muster(&["checkpoints", "verify", "run"]).ok();
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn trainings_are_told_apart_by_folder_or_variable_with_several_processes_and_replicas() {
+    let project = Project::new();
+    project.write("kill-b", "5");
+    project.write("folders.sh", "set -e; python3 train.py a 6 one; python3 train.py b 6 two");
+    project.write("variables.sh", "set -e; for s in a b; do SUFFIX=$s python3 train.py '' 6; done");
+    for (options, script) in [("--nodes 2", "folders"), ("--nproc-per-node 2", "variables")] {
+        let outcome =
+            project.run(&format!("{options} --max-restarts 1"), &format!("sh {script}.sh"));
+        assert_eq!(progress(&outcome), ONE_KILL_IN_THE_SECOND, "{outcome:#?}");
+    }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_script_that_skips_a_finished_stage_does_not_get_its_checkpoint() {
+    let project = Project::new();
+    let script = "set -e\n[ -e done ] || { python3 train.py a 6; touch done; kill -9 $$; }\n\
+                  python3 train.py b 6";
+    project.write("run.sh", script);
+    let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
+    assert_eq!(progress(&outcome)[2..], ["b starts after 0 from []", "b ends with 6 of 6 steps"]);
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_repeated_command_continues_only_after_a_failure_or_with_a_name() {
+    let project = Project::new();
+    project.write("fail-a", "3");
+    let script = "python3 train.py a 4; rm fail-a; python3 train.py a 4; python3 train.py a 4\n\
+                  NAME=n python3 train.py n 2; python3 train.py c 2; NAME=n python3 train.py n 4";
+    project.write("run.sh", script);
+    let outcome = project.run("", "sh run.sh").ok();
+
+    let mut starts = progress(&outcome);
+    starts.retain(|line| line.contains("starts"));
+    let expected = [
+        "a starts after 0 from []",
+        "a starts after 2 from [a]",
+        "a starts after 0 from []",
+        "n starts after 0 from []",
+        "c starts after 0 from []",
+        "n starts after 2 from [n]",
+    ];
+    assert_eq!(starts, expected, "{outcome:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn both_trainings_of_a_script_are_resumed_with_and_without_their_job() {
+    let project = Project::new();
+    project.write("run.sh", "set -e; python3 train.py a 6; python3 train.py b 6 elsewhere");
+    project.write("fail-b", "1");
+    assert_eq!(project.run("", "sh run.sh").code, 1);
+
+    // Only the first training has a checkpoint.
+    project.write("fail-b", "5");
+    let second = project.run("--resume", "sh run.sh");
+    assert_eq!(progress(&second)[0], "a starts after 6 from [a]", "{second:#?}");
+
+    project.remove("fail-b");
+    project.delete("run");
+    let third = project.run("--resume", "sh run.sh").ok();
+    assert_eq!(progress(&third), ONE_KILL_IN_THE_SECOND[3..], "{third:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn arguments_that_change_with_every_start_do_not_restart_the_only_training() {
+    let project = Project::new();
+    project.write("kill-a", "5");
+    project.write("run.sh", "python3 train.py a 6 out-$MUSTER_GENERATION");
+    let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
+    assert_eq!(progress(&outcome)[1], "a starts after 4 from [a]", "{outcome:#?}");
+}
+
+#[test]
+fn ranks_that_change_to_new_directories_resume_from_where_they_committed() {
+    let project = Project::new();
+    project.write("change-directory", "1");
+    project.write("kill-a", "5");
+    let outcome = project.train("--nodes 2", "a 6").ok();
+    let expected =
+        ["a starts after 0 from []", "a starts after 4 from [a]", "a ends with 6 of 6 steps"];
+    assert_eq!(progress(&outcome), expected, "{outcome:#?}");
+    project.instance.muster(&["checkpoints", "verify", "train"]).ok();
+}
