@@ -7,11 +7,15 @@ mod endings;
 mod faults;
 mod folders;
 mod frameworks;
+mod histories;
 mod module;
 mod pins;
 mod preemption;
+mod project;
 mod restarts;
 mod resuming;
+mod saved_runs;
+mod sequences;
 mod storage;
 
 use std::fs;

@@ -77,7 +77,13 @@ fn a_run_makes_room_for_the_next_one_and_keeps_its_output() {
     project.instance.wait_for_logs("fit", "second", 1);
     project.instance.muster(&["suspend", "fit"]).ok();
     project.write("go", "");
-    project.run(&words).ok();
+
+    // A job that was suspended on purpose is replaced only by a run that names it.
+    project.instance.wait_for_phase("fit-2", "Succeeded");
+    let beside = project.run(&words).ok();
+    assert!(beside.stderr.contains("fit is suspended and stays"), "{beside:#?}");
+    project.instance.wait_for_phase("fit", "Suspended");
+    project.run(&[&["--name", "fit"], &words[..]].concat()).ok();
     let earlier = project.instance.muster(&["logs", "fit", "--previous"]).ok();
     assert_eq!(earlier.stdout, "[worker-0] second\n");
 }

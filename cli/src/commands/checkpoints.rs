@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod files;
+pub(super) mod saved;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -114,6 +115,9 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
             print_value(&status, format)?;
         }
         Format::Name => training.checkpoints.iter().for_each(|checkpoint| line(&checkpoint.name)),
+        _ if training.checkpoints.is_empty() && !training.other_trainings.is_empty() => {
+            print_message("the job's current training has no checkpoints")
+        }
         _ if training.checkpoints.is_empty() => {
             print_message("no checkpoints; a program saves them with muster.checkpoint()")
         }
@@ -135,6 +139,16 @@ async fn list(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> 
             print_message(format!(
                 "the checkpoint of step {} was aborted: {}",
                 aborted.step, aborted.reason
+            ));
+        }
+        for other in &training.other_trainings {
+            let steps: Vec<String> =
+                other.checkpoints.iter().map(|checkpoint| checkpoint.step.to_string()).collect();
+            print_message(format!(
+                "the job's training `{}` has the steps {} in {}",
+                other.command,
+                steps.join(", "),
+                other.folder.display()
             ));
         }
         for folder in uncommitted {

@@ -9,10 +9,13 @@ mod existing;
 mod experiment;
 mod known_names;
 mod node_files;
+mod notes;
 mod pty;
 mod refusals;
 mod rerun;
 mod resume;
+mod resume_target;
+mod saved_run;
 mod script;
 mod search;
 
@@ -99,7 +102,7 @@ pub(super) async fn run(global: &Global, args: &Run) -> Result<ExitCode, Failure
             attachments::create_or_delete_job(&attachments, &client, &job).await?;
             return Ok(vec![job]);
         };
-        let jobs = resume::program(&client, global, training, run.as_deref().or(name)).await?;
+        let jobs = resume::program(&client, global, training, run.as_deref(), name).await?;
         for job in &jobs {
             attachments::create(&attachments, &client, job).await?;
         }
@@ -192,6 +195,13 @@ async fn submit_and_follow(
     }
 
     let ended = follow(reconnect, &jobs, args, interrupts.clone()).await?;
+    if matches!(source, Source::Program) {
+        for (job, ended) in jobs.iter().zip(&ended) {
+            let is_interrupted = matches!(ended, Ended::Interrupted);
+            notes::record(client, &reconnect.global, job, is_interrupted).await;
+        }
+    }
+
     let mut aborted = vec![None; jobs.len()];
     let inspect = async {
         for (job, aborted) in jobs.iter().zip(&mut aborted) {

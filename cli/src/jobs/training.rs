@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use muster_client::{Client, api};
-use muster_model::ErrorCode;
 use muster_model::copies::Durability;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::args::Global;
 use crate::exit::Failure;
+pub(crate) use crate::json::decode;
+use crate::json::invalid;
 use crate::output::{TextTable, elapsed, line, print_rows};
 use crate::target::Target;
 
@@ -22,6 +22,8 @@ pub(crate) struct TrainingStatus {
     pub(crate) folder: PathBuf,
     pub(crate) upload: Option<String>,
     pub(crate) checkpoints: Vec<Checkpoint>,
+    #[serde(default)]
+    pub(crate) other_trainings: Vec<OtherTraining>,
     pub(crate) latest: Option<String>,
     pub(crate) requested: u64,
     pub(crate) answered: Option<CheckpointReply>,
@@ -47,6 +49,14 @@ pub(crate) struct Checkpoint {
     pub(crate) upload_error: Option<String>,
     #[serde(default)]
     pub(crate) pins: Vec<String>,
+}
+
+/// A training that the job has run before its current one.
+#[derive(Debug, Deserialize)]
+pub(crate) struct OtherTraining {
+    pub(crate) command: String,
+    pub(crate) folder: PathBuf,
+    pub(crate) checkpoints: Vec<Checkpoint>,
 }
 
 /// A checkpoint that was aborted, and that no committed one has followed.
@@ -83,17 +93,6 @@ pub(crate) fn request(global: &Global, target: Target) -> api::TrainingRequest {
     }
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(json).map_err(invalid)
-}
-
-fn invalid(error: serde_json::Error) -> Failure {
-    Failure::refused(
-        ErrorCode::UNEXPECTED_MESSAGE,
-        format!("the coordinator sent invalid JSON: {error}"),
-    )
-}
-
 /// Fetches the training status of an object, if it is a job whose program reports its steps.
 pub(crate) async fn of(client: &Client, object: &api::Object) -> Result<Option<Value>, Failure> {
     let Some(job) = object.r#ref.clone() else {
@@ -118,17 +117,26 @@ pub(crate) async fn last_aborted(client: &Client, job: &api::Ref) -> Option<Abor
     decode::<TrainingStatus>(&reply.json).ok()?.last_aborted
 }
 
+/// Returns `None` if the job is gone, or the coordinator keeps no checkpoints.
+pub(crate) async fn status(
+    client: &Client,
+    job: &api::Ref,
+) -> Result<Option<TrainingStatus>, Failure> {
+    let api::Ref { kind, namespace, name, .. } = job.clone();
+    match client.training(api::TrainingRequest { kind, namespace, name }).await {
+        Err(error) if error.is_unimplemented() || error.is_not_found() => Ok(None),
+        reply => Ok(Some(decode(&reply?.json)?)),
+    }
+}
+
 /// Returns the checkpoint from which a job would resume. Damaged ones count, because they are
 /// verified again.
 pub(crate) async fn latest_checkpoint(
     client: &Client,
     job: &api::Ref,
 ) -> Result<Option<Checkpoint>, Failure> {
-    let api::Ref { kind, namespace, name, .. } = job.clone();
-    match client.training(api::TrainingRequest { kind, namespace, name }).await {
-        Err(error) if error.is_unimplemented() || error.is_not_found() => Ok(None),
-        reply => Ok(decode::<TrainingStatus>(&reply?.json)?.checkpoints.pop()),
-    }
+    let Some(mut training) = status(client, job).await? else { return Ok(None) };
+    Ok(training.checkpoints.pop().or_else(|| training.other_trainings.pop()?.checkpoints.pop()))
 }
 
 pub(crate) fn show(training: Value) -> Result<(), Failure> {

@@ -113,6 +113,10 @@ for step in range(resume.step + 1 if resume else 1, int(sys.argv[1]) + 1):
     project.run_with(&[], &["2"]).ok();
 
     // The second run has replaced the first one, and is not resumed in its place.
+    let folders = fs::read_dir(project.folder.join("checkpoints")).unwrap();
+    let mut folders = folders.map(|entry| entry.unwrap().path());
+    let first = folders.find(|folder| folder.join("step-00000001-g1").exists());
+    fs::remove_dir_all(first.unwrap()).unwrap();
     let refused = project.run_with(&["--resume"], &["1"]);
     assert_eq!(refused.code, 2, "{refused:#?}");
     contains(&refused.stderr, "the run with these arguments was replaced");

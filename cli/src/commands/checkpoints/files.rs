@@ -13,9 +13,9 @@ use crate::jobs::training::Checkpoint;
 
 /// An entry of a manifest.
 #[derive(Debug, Deserialize)]
-struct File {
-    name: PathBuf,
-    size: u64,
+pub(super) struct File {
+    pub(super) name: PathBuf,
+    pub(super) size: u64,
     sha256: String,
 }
 

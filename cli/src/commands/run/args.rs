@@ -34,6 +34,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "DIR", conflicts_with = "detach")]
     pub(crate) fetch: Option<PathBuf>,
     /// Continue an earlier run from its latest checkpoint, with the present files and options.
+    /// RUN is a name or a checkpoint folder, and RUN:PIN or RUN:STEP selects a checkpoint.
     /// [default: the run of this program with the same arguments; the jobs of the manifests]
     #[arg(long, value_name = "RUN", conflicts_with_all = ["pty", "dry_run"])]
     pub(crate) resume: Option<Option<String>>,

@@ -2,14 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use muster_folders::Digest;
 use muster_launch::git::{COMMIT_VARIABLE, DIRTY_VARIABLE};
 use muster_launch::shell::shell_line;
 use serde_json::Value;
 
+use crate::commands::checkpoints::saved::DescribedRun;
+use crate::output::print_message;
 use crate::runs::record::unescape;
 
+/// Lists the checkpoints of another job from which a job's trainings start, as a JSON array.
+pub(super) const RESUME_FROM_VARIABLE: &str = "MUSTER_RESUME_FROM";
+/// A correction of the script changes the commit, and not the configuration.
+const IGNORED_VARIABLES: [&str; 3] = [COMMIT_VARIABLE, DIRTY_VARIABLE, RESUME_FROM_VARIABLE];
+
 /// The commands and the variables of a job's containers.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Configuration {
     /// A set, so that the number and the roles of the replicas do not matter.
     commands: BTreeSet<Vec<String>>,
@@ -24,6 +32,30 @@ impl Configuration {
         configuration
     }
 
+    /// Reads the description of a checkpoint. It has only digests, so the words and values that
+    /// match them are taken from `wanted`.
+    pub(super) fn of_description(run: &DescribedRun, wanted: &Self) -> Self {
+        let has_digest =
+            |text: &str, digest: &str| Digest::of(text.as_bytes()).digits().starts_with(digest);
+        let is_command = |words: &&Vec<String>| has_digest(&words.join("\0"), &run.command_digest);
+        let command = wanted.commands.iter().find(is_command).cloned();
+        let command =
+            command.unwrap_or_else(|| run.command.iter().map(|word| unescape(word)).collect());
+
+        let mut variables = BTreeSet::new();
+        for (name, digest) in &run.variables {
+            let is_same = |(other, value): &&(String, String)| {
+                other == name && digest.as_ref().is_none_or(|digest| has_digest(value, digest))
+            };
+            if !IGNORED_VARIABLES.contains(&name.as_str()) {
+                let unknown = || (name.clone(), format!("\0{}", digest.as_deref().unwrap_or("")));
+                variables
+                    .insert(wanted.variables.iter().find(is_same).cloned().unwrap_or_else(unknown));
+            }
+        }
+        Self { commands: BTreeSet::from([command]), variables }
+    }
+
     fn collect(&mut self, value: &Value) {
         let mut command = Vec::new();
         for word in items(&value["command"]).iter().chain(items(&value["args"])) {
@@ -35,8 +67,7 @@ impl Configuration {
 
         for variable in items(&value["env"]) {
             let Some(name) = variable["name"].as_str() else { continue };
-            // A correction of the script changes the commit, and not the configuration.
-            if name != COMMIT_VARIABLE && name != DIRTY_VARIABLE {
+            if !IGNORED_VARIABLES.contains(&name) {
                 let source = match &variable["valueFrom"] {
                     Value::Null => variable["value"].as_str().unwrap_or_default().to_owned(),
                     reference => reference.to_string(),
@@ -55,8 +86,54 @@ impl Configuration {
         self.commands == other.commands
     }
 
+    pub(super) fn is_known(&self) -> bool {
+        !self.commands.is_empty()
+    }
+
+    /// Warns if a run, which `name` describes, continues with another configuration.
+    pub(super) fn warn_of_differences(&self, name: &str, new: &Self) {
+        if !self.is_known() && new.is_known() {
+            print_message(format!("warning: {name} has not recorded its command"));
+            return;
+        }
+        if let Some(variables) = self.differing_variables(new) {
+            print_message(format!("warning: {name} ran with other values of {variables}"));
+        }
+        if !self.has_same_arguments(new) {
+            print_message(format!(
+                "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its \
+                 checkpoint ({})",
+                self.command_line(),
+                new.command_line(),
+                self.changed_words(new)
+            ));
+        }
+    }
+
+    /// Describes the part of the command between the common start and the common end.
+    fn changed_words(&self, new: &Self) -> String {
+        let before: Vec<String> = self.commands.iter().flatten().cloned().collect();
+        let after: Vec<String> = new.commands.iter().flatten().cloned().collect();
+        let start = before.iter().zip(&after).take_while(|(one, other)| one == other).count();
+        let ends = before[start..].iter().rev().zip(after[start..].iter().rev());
+        let end = ends.take_while(|(one, other)| one == other).count();
+
+        let removed = shell_line(&before[start..before.len() - end]);
+        let added = shell_line(&after[start..after.len() - end]);
+        if removed.is_empty() {
+            format!("`{added}` is new")
+        } else if added.is_empty() {
+            format!("`{removed}` is left out")
+        } else {
+            format!("`{removed}` is now `{added}`")
+        }
+    }
+
     /// Returns the command, quoted for a shell.
     pub(super) fn command_line(&self) -> String {
+        if !self.is_known() {
+            return "an unknown command".into();
+        }
         let lines: Vec<String> = self.commands.iter().map(|words| shell_line(words)).collect();
         lines.join("; ")
     }
@@ -160,6 +237,14 @@ mod tests {
         let wanted = configuration("A=1 B=other C=1 MUSTER_GIT_COMMIT=2 train");
         assert_eq!(earlier.differing_variables(&wanted).as_deref(), Some("B, C"));
         assert_eq!(earlier.differing_variables(&earlier), None);
+    }
+
+    #[test]
+    fn a_change_of_the_arguments_is_narrowed_to_its_words() {
+        let change = |old, new| configuration(old).changed_words(&configuration(new));
+        assert_eq!(change("train --lr 1 big", "train --lr 2 big"), "`1` is now `2`");
+        assert_eq!(change("train a", "train a a"), "`a` is new");
+        assert_eq!(change("train --fast big", "train big"), "`--fast` is left out");
     }
 
     #[test]

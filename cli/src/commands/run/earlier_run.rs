@@ -1,6 +1,7 @@
 //! A job that a new run may continue.
 
 use std::cmp::Reverse;
+use std::path::PathBuf;
 
 use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_launch::manifest::TrainingSpec;
@@ -8,18 +9,19 @@ use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
-use super::configuration::Configuration;
+use super::configuration::{Configuration, RESUME_FROM_VARIABLE};
 use super::existing::fetch_existing;
 use super::node_files;
 use crate::args::Global;
 use crate::exit::Failure;
 use crate::jobs::training::{self, Checkpoint};
 use crate::jobs::{reopen, suspension};
+use crate::json::decode;
 use crate::output::print_message;
 use crate::target::Target;
 
 /// The kind of the job of `muster run -- PROGRAM`.
-const PROGRAM_KIND: &str = "PyTorchJob";
+pub(super) const PROGRAM_KIND: &str = "PyTorchJob";
 
 /// A job that a new run may continue.
 pub(super) struct EarlierRun {
@@ -31,13 +33,13 @@ pub(super) struct EarlierRun {
 }
 
 impl EarlierRun {
-    async fn fetch(client: &Client, job: api::Ref) -> Result<Option<Self>, Failure> {
+    pub(super) async fn fetch(client: &Client, job: api::Ref) -> Result<Option<Self>, Failure> {
         let Some(object) = fetch_existing(client, &job).await? else { return Ok(None) };
-        let manifest = training::decode(&object.json)?;
+        let manifest = decode(&object.json)?;
         Self::new(client, job, manifest, object.summary).await.map(Some)
     }
 
-    async fn new(
+    pub(super) async fn new(
         client: &Client,
         job: api::Ref,
         manifest: Value,
@@ -74,7 +76,7 @@ impl EarlierRun {
             }
             let job = program_job(global, job.name);
             let Some(object) = fetch_existing(client, &job).await? else { continue };
-            let manifest: Value = training::decode(&object.json)?;
+            let manifest: Value = decode(&object.json)?;
             let options = JobOptions::of(&manifest);
             if options.run == Some(&*training.run)
                 && options.submit_dir == Some(&*training.directory)
@@ -83,8 +85,13 @@ impl EarlierRun {
             }
         }
 
-        runs.sort_by_key(|run| Reverse(run.latest.as_ref().map(|latest| latest.committed.clone())));
+        Self::sort_by_checkpoint(&mut runs);
         Ok(runs)
+    }
+
+    /// Puts the run with the newest checkpoint first.
+    pub(super) fn sort_by_checkpoint(runs: &mut [Self]) {
+        runs.sort_by_key(|run| Reverse(run.latest.as_ref().map(|latest| latest.committed.clone())));
     }
 
     /// Whether the run has stopped before its end, and can continue from a checkpoint.
@@ -93,14 +100,40 @@ impl EarlierRun {
             && matches!(self.summary.phase(), Some(JobPhase::Failed | JobPhase::Suspended))
     }
 
+    /// The working directory.
+    pub(super) fn directory(&self) -> Option<&str> {
+        JobOptions::of(&self.manifest).submit_dir
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        !self.summary.is_finished() && !self.summary.is_suspended()
+    }
+
+    pub(super) fn has_checkpoint(&self) -> bool {
+        self.latest.is_some() || self.inherited().is_some()
+    }
+
+    /// Returns the variable that names the checkpoints of another job from which this one started,
+    /// if they are still there. Its trainings need them until they have saved their own.
+    pub(super) fn inherited(&self) -> Option<(String, String)> {
+        let path = "/spec/pytorchReplicaSpecs/Worker/template/spec/containers/0/env";
+        let mut variables = self.manifest.pointer(path)?.as_array()?.iter();
+        let variable = variables.find(|variable| variable["name"] == RESUME_FROM_VARIABLE)?;
+        let value = variable["value"].as_str()?;
+
+        let paths: Vec<PathBuf> = serde_json::from_str(value).ok()?;
+        let exist = paths.iter().all(|path| path.is_absolute() && path.is_dir());
+        exist.then(|| (RESUME_FROM_VARIABLE.to_owned(), value.to_owned()))
+    }
+
     /// Waits until the ranks have stopped, and checks that there is a checkpoint.
     pub(super) async fn prepare(client: &Client, job: api::Ref) -> Result<Self, Failure> {
         let name = job.name.clone();
-        let option = node_files::namespace_option(&job);
         let missing = || {
             let message = format!(
-                "there is no run {name} to resume; `muster get` lists the jobs, and a run without \
-                 --resume starts from the beginning"
+                "there is no run {name} to resume; `muster get` lists the jobs, `--resume PATH -- \
+                 PROGRAM` takes a checkpoint folder, and a run without --resume starts from the \
+                 beginning"
             );
             Failure::refused(ErrorCode::NOT_FOUND, message)
         };
@@ -108,16 +141,11 @@ impl EarlierRun {
 
         reopen::wait_until_stopped(client, &job).await?;
         let run = Self::fetch(client, job).await?.ok_or_else(missing)?;
-        if !run.summary.is_finished() && !run.summary.is_suspended() {
-            let message = format!(
-                "{name} is still running, and only one run can write to its checkpoints; follow it \
-                 with `muster logs {option}-f {name}`, or stop it with `muster suspend \
-                 {option}{name}`"
-            );
-            return Err(Failure::refused(ErrorCode::ALREADY_EXISTS, message));
+        if run.is_active() {
+            return Err(still_running(&run.job));
         }
 
-        if run.latest.is_none() {
+        if !run.has_checkpoint() {
             let message = format!(
                 "{name} has no checkpoint to resume from; a program saves them with \
                  muster.checkpoint(), and a run without --resume starts from the beginning"
@@ -142,17 +170,7 @@ impl EarlierRun {
         }
 
         let name = &self.job.name;
-        if let Some(variables) = self.configuration.differing_variables(new) {
-            print_message(format!("warning: {name} ran with other values of {variables}"));
-        }
-        if !self.configuration.has_same_arguments(new) {
-            print_message(format!(
-                "warning: the arguments differ: {name} ran `{}`, and `{}` continues from its \
-                 checkpoint and replaces the older ones",
-                self.configuration.command_line(),
-                new.command_line()
-            ));
-        }
+        self.configuration.warn_of_differences(name, new);
 
         let Some(Checkpoint { name: checkpoint, step, .. }) = &self.latest else { return };
         let pin = format!("resumed-{step}");
@@ -184,13 +202,24 @@ impl EarlierRun {
     }
 }
 
+/// Returns the refusal to use the checkpoints of an active job.
+pub(super) fn still_running(job: &api::Ref) -> Failure {
+    let name = &job.name;
+    let option = node_files::namespace_option(job);
+    let message = format!(
+        "{name} is still running, and only one run can write to its checkpoints; follow it with \
+         `muster logs {option}-f {name}`, or stop it with `muster suspend {option}{name}`"
+    );
+    Failure::refused(ErrorCode::ALREADY_EXISTS, message)
+}
+
 pub(super) fn program_job(global: &Global, name: String) -> api::Ref {
     let namespace = global.namespace.clone();
     api::Ref { kind: PROGRAM_KIND.into(), namespace, name, ..api::Ref::default() }
 }
 
 /// Whether a job's name is that of a program, or a numbered one such as `train-2`.
-fn is_name_of(program: &str, job: &str) -> bool {
+pub(super) fn is_name_of(program: &str, job: &str) -> bool {
     let Some(rest) = job.strip_prefix(program) else { return false };
     rest.is_empty() || rest.strip_prefix('-').is_some_and(|number| number.parse::<u32>().is_ok())
 }

@@ -4,6 +4,7 @@ use muster_client::{Client, JobPhase, JobPhases, api};
 use muster_model::ErrorCode;
 
 use super::node_files;
+use super::rerun::Start;
 use crate::args::Global;
 use crate::cluster::deletion::{self, DeleteOptions};
 use crate::exit::Failure;
@@ -74,11 +75,24 @@ pub(super) async fn replace(
     job: &api::Ref,
     phase: &str,
 ) -> Result<Existing, Failure> {
+    replace_before(client, job, phase, Start::Beginning).await
+}
+
+/// Deletes a job to make room for a run that has this start.
+pub(super) async fn replace_before(
+    client: &Client,
+    job: &api::Ref,
+    phase: &str,
+    start: Start<'_>,
+) -> Result<Existing, Failure> {
     print_message(format!("replacing {} from an earlier run ({phase})", job.name));
     if let Ok(Some(checkpoint)) = training::latest_checkpoint(client, job).await {
+        let hint = match start {
+            Start::Beginning => "; without --resume, this run starts from the beginning",
+            Start::Checkpoint { .. } => "",
+        };
         print_message(format!(
-            "the earlier run had a checkpoint of step {}, whose files are kept; without --resume, \
-             this run starts from the beginning",
+            "the earlier run had a checkpoint of step {}, whose files are kept{hint}",
             checkpoint.step
         ));
     }

@@ -1,6 +1,5 @@
 //! Names repeated runs of a program. A run that has ended is replaced by the next one of the same
-//! name. While a run is still active, or is one that `--resume` would continue, the next one
-//! gets a numbered name.
+//! name. While a run is still active or may be continued, the next one gets a numbered name.
 
 use std::fs::File;
 
@@ -10,24 +9,25 @@ use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
-use super::configuration::Configuration;
+use super::configuration::{Choice, Configuration, choose};
 use super::earlier_run::EarlierRun;
-use super::existing::{fetch_existing, job_with_name, replace};
+use super::existing::{fetch_existing, job_with_name, replace_before};
 use super::node_files;
+use super::notes::{self, Notes};
 use super::refusals::with_flags;
 use crate::args::Global;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
 use crate::connect::data_dir;
 use crate::exit::Failure;
 use crate::files::Manifest;
+use crate::json::decode;
 use crate::output::{Spinner, print_message};
 use crate::runs::history::RunHistory;
 
 /// The job that already has the name that a new run wants.
 enum NameHolder {
-    /// A run of the same program from the same directory, which has ended or was interrupted. Holds
-    /// its phase and its object.
-    Ended(String, Box<api::Object>),
+    /// A run of the same program from the same directory, which has ended or is suspended.
+    Ended(Box<EarlierRun>, Box<api::Object>),
     /// A run of the same program from the same directory, which is still active.
     Active,
     /// An unrelated job.
@@ -35,21 +35,37 @@ enum NameHolder {
     Gone,
 }
 
+/// What a new job starts from.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Start<'a> {
+    Beginning,
+    /// A checkpoint of another job, which stays if it still exists.
+    Checkpoint {
+        source: Option<&'a api::Ref>,
+    },
+}
+
 /// Creates the job. `explicit_name` is the value of `--name`.
 pub(super) async fn create(
     client: &Client,
     global: &Global,
-    mut training: TrainingSpec,
+    training: TrainingSpec,
     explicit_name: Option<&str>,
 ) -> Result<api::Ref, Failure> {
-    let namespace = &global.namespace;
     let _lock = lock_names(global).await?;
-    let resumable = match explicit_name {
-        Some(_) => Vec::new(),
-        None => resumable_runs(client, global, &training).await?,
-    };
-    mention_checkpoint(&resumable, &training);
+    create_as(client, global, training, explicit_name, Start::Beginning).await
+}
 
+/// Like [`create`], for a caller that holds the lock of [`lock_names`].
+pub(super) async fn create_as(
+    client: &Client,
+    global: &Global,
+    mut training: TrainingSpec,
+    explicit_name: Option<&str>,
+    start: Start<'_>,
+) -> Result<api::Ref, Failure> {
+    let namespace = &global.namespace;
+    let mut kept = Vec::new();
     let mut number = 1;
     let mut running = None;
     let mut other = None;
@@ -58,6 +74,9 @@ pub(super) async fn create(
         let options = ApplyOptions { create_only: true, ..ApplyOptions::default() };
         let reply = submit(client, &manifest, namespace, options).await?;
         let Some(refusal) = reply.refused.first() else {
+            if matches!(start, Start::Beginning) {
+                mention_checkpoint(kept, &training);
+            }
             if let Some(running) = running {
                 let name = &training.name;
                 print_message(format!("{running} is still running, so this run is {name}"));
@@ -77,14 +96,19 @@ pub(super) async fn create(
         };
         match holder(client, &job, &training).await? {
             NameHolder::Gone => continue,
-            NameHolder::Ended(..)
-                if resumable.iter().any(|run| run.job.name == job.name)
-                    || training.scheduling.depends_on(&job.name) => {}
-            NameHolder::Ended(phase, object) => {
+            NameHolder::Ended(..) if training.scheduling.depends_on(&job.name) => {}
+            NameHolder::Ended(run, _)
+                if explicit_name.is_none() && must_stay(global, &run, start)? =>
+            {
+                kept.push(*run);
+            }
+            NameHolder::Ended(run, object) => {
                 match node_files::save(client, global, &job).await {
                     Ok(()) => {
                         save_output(client, global, &job, &object).await?;
-                        replace(client, &job, &phase).await?;
+                        notes::record(client, global, &job, false).await;
+                        replace_before(client, &job, &run.summary.phase.to_lowercase(), start)
+                            .await?;
                         continue;
                     }
                     Err(failure) if explicit_name.is_some() => return Err(failure),
@@ -114,29 +138,43 @@ pub(super) async fn create(
     }
 }
 
-/// Returns the runs that must stay for `--resume`: of each configuration, the one with the newest
-/// checkpoint, if it is unfinished.
-async fn resumable_runs(
-    client: &Client,
-    global: &Global,
-    training: &TrainingSpec,
-) -> Result<Vec<EarlierRun>, Failure> {
-    let mut newest: Vec<EarlierRun> = Vec::new();
-    for run in EarlierRun::all_of_program(client, global, training).await? {
-        if newest.iter().all(|other| other.configuration != run.configuration) {
-            newest.push(run);
-        }
+/// Whether a run that has stopped may be needed again: it can continue from a checkpoint, somebody
+/// has suspended it on purpose, or the new run starts from its files.
+fn must_stay(global: &Global, run: &EarlierRun, start: Start<'_>) -> Result<bool, Failure> {
+    if let Start::Checkpoint { source: Some(source) } = start
+        && source.name == run.job.name
+    {
+        return Ok(true);
     }
-    newest.retain(EarlierRun::is_unfinished);
-    Ok(newest)
+    if run.is_unfinished() {
+        return Ok(true);
+    }
+
+    let name = &run.job.name;
+    let is_on_hold = run.summary.is_suspended()
+        && !Notes::of(global, &run.job)?.was_interrupted(&run.manifest, &run.summary);
+    if is_on_hold {
+        let option = node_files::namespace_option(&run.job);
+        print_message(format!(
+            "{name} is suspended and stays; `muster resume {option}{name}` continues it, and \
+             `muster delete {option}{name}` frees its name"
+        ));
+    }
+    Ok(is_on_hold)
 }
 
 /// Tells the user if a run with the same arguments could be continued instead.
-fn mention_checkpoint(resumable: &[EarlierRun], training: &TrainingSpec) {
+fn mention_checkpoint(mut kept: Vec<EarlierRun>, training: &TrainingSpec) {
     let wanted = Configuration::of(&training.manifest());
-    let identical = resumable.iter().find(|run| run.configuration == wanted);
-    let similar = resumable.iter().find(|run| run.configuration.has_same_arguments(&wanted));
-    let Some(run) = identical.or(similar) else { return };
+    kept.retain(|run| run.latest.is_some() && run.configuration.has_same_arguments(&wanted));
+    EarlierRun::sort_by_checkpoint(&mut kept);
+
+    let configurations: Vec<_> = kept.iter().map(|run| &run.configuration).collect();
+    let run = match choose(&wanted, &configurations) {
+        Choice::Run(position) => &kept[position],
+        Choice::Ambiguous(positions) => &kept[positions[0]],
+        Choice::NoRun => return,
+    };
     let Some(checkpoint) = &run.latest else { return };
 
     let name = &run.job.name;
@@ -195,15 +233,17 @@ async fn holder(
     training: &TrainingSpec,
 ) -> Result<NameHolder, Failure> {
     let Some(object) = fetch_existing(client, job).await? else { return Ok(NameHolder::Gone) };
-    let manifest: Value = serde_json::from_slice(&object.json).unwrap_or_default();
+    let manifest: Value = decode(&object.json)?;
     let options = JobOptions::of(&manifest);
     if options.run != Some(&*training.run) || options.submit_dir != Some(&*training.directory) {
         return Ok(NameHolder::Other);
     }
-    Ok(match &object.summary {
-        Some(summary) if summary.is_finished() || summary.is_suspended() => {
-            NameHolder::Ended(summary.phase.to_lowercase(), Box::new(object))
-        }
-        _ => NameHolder::Active,
-    })
+
+    let has_stopped = |summary: &api::JobSummary| summary.is_finished() || summary.is_suspended();
+    if !object.summary.as_ref().is_some_and(has_stopped) {
+        return Ok(NameHolder::Active);
+    }
+
+    let run = EarlierRun::new(client, job.clone(), manifest, object.summary.clone()).await?;
+    Ok(NameHolder::Ended(Box::new(run), Box::new(object)))
 }

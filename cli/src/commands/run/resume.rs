@@ -1,20 +1,21 @@
 //! `muster run --resume`: continues an earlier run from its checkpoints, with the present program
 //! and options.
 //!
-//! The earlier job is updated and runs again, so one job owns a checkpoint folder at any time.
+//! The earlier job is updated and runs again, or a new job starts from its files without changing
+//! them. Either way, only one job ever writes to a checkpoint folder.
 
 use muster_client::{Client, api};
 use muster_kinds::parse_documents;
 use muster_launch::manifest::TrainingSpec;
-use muster_model::ErrorCode;
 use muster_model::annotations::JobOptions;
 use serde_json::Value;
 
-use super::configuration::{Choice, Configuration, choose};
-use super::earlier_run::{EarlierRun, program_job};
+use super::configuration::Configuration;
+use super::earlier_run::EarlierRun;
 use super::existing::jobs_of;
 use super::refusals::with_flags;
 use super::rerun;
+use super::resume_target::{ResumeTarget, Search};
 use crate::args::Global;
 use crate::cluster::folder;
 use crate::cluster::submit::{ApplyOptions, refused, show_warnings, submit};
@@ -23,7 +24,6 @@ use crate::files::Manifest;
 use crate::jobs::reopen;
 use crate::jobs::training::{self, Checkpoint};
 use crate::output::print_message;
-use crate::runs::history::RunHistory;
 use crate::target::is_job;
 
 const UPDATE: ApplyOptions =
@@ -36,87 +36,31 @@ pub(super) enum Source {
     Manifests,
 }
 
-/// Finds the run that `--resume` without a name continues. Refuses if that would be a guess.
-async fn find(
-    client: &Client,
-    global: &Global,
-    training: &TrainingSpec,
-) -> Result<api::Ref, Failure> {
-    let runs = EarlierRun::all_of_program(client, global, training).await?;
-    let wanted = Configuration::of(&training.manifest());
-    let configurations: Vec<&Configuration> = runs.iter().map(|run| &run.configuration).collect();
-
-    match choose(&wanted, &configurations) {
-        Choice::NoRun => {
-            let message = format!(
-                "there is no run of {} from {} to resume; `muster get` lists the jobs, and \
-                 --resume RUN names one",
-                training.run, training.directory
-            );
-            Err(Failure::refused(ErrorCode::NOT_FOUND, message))
-        }
-        Choice::Ambiguous(positions) => {
-            let candidates = positions.into_iter().map(|position| &runs[position]);
-            Err(ask_for_name("several runs could be meant", candidates, &wanted))
-        }
-        Choice::Run(position) => {
-            let run = &runs[position];
-            if !run.configuration.has_same_arguments(&wanted) && was_replaced(global, training)? {
-                let reason = "the run with these arguments was replaced or deleted, and the \
-                              remaining ones have others";
-                return Err(ask_for_name(reason, &runs, &wanted));
-            }
-            Ok(run.job.clone())
-        }
-    }
-}
-
-/// Whether the history has a run of the same command from the same directory.
-fn was_replaced(global: &Global, training: &TrainingSpec) -> Result<bool, Failure> {
-    let history = RunHistory::all(global, &global.namespace)?;
-    Ok(history.iter().any(|stored| {
-        stored.run.command == training.command && stored.run.directory == training.directory
-    }))
-}
-
-/// Returns the refusal that lists the runs among which the user has to choose.
-fn ask_for_name<'a>(
-    reason: &str,
-    runs: impl IntoIterator<Item = &'a EarlierRun>,
-    wanted: &Configuration,
-) -> Failure {
-    let mut message = format!("--resume: {reason}:\n");
-    for run in runs {
-        let checkpoint = match &run.latest {
-            Some(latest) => format!("checkpoint of step {}", latest.step),
-            None => "no checkpoint".to_owned(),
-        };
-        let command = run.configuration.command_line();
-        message += &format!("  {} ({}, {checkpoint}): {command}", run.job.name, run.summary.phase);
-        if let Some(variables) = run.configuration.differing_variables(wanted) {
-            message += &format!(", with other values of {variables}");
-        }
-        message.push('\n');
-    }
-
-    message += "name the one to continue with --resume RUN, or leave out --resume to start from \
-                the beginning";
-    Failure::usage(message)
-}
-
-/// Continues the run `name`, or else the earlier run of this program with the same arguments.
+/// Continues the run or the folder that `word` names, or else the earlier run of this program with
+/// the same arguments. `explicit_name` is the value of `--name`.
 pub(super) async fn program(
     client: &Client,
     global: &Global,
-    mut training: TrainingSpec,
-    name: Option<&str>,
+    training: TrainingSpec,
+    word: Option<&str>,
+    explicit_name: Option<&str>,
 ) -> Result<Vec<api::Ref>, Failure> {
     let _lock = rerun::lock_names(global).await?;
-    let job = match name {
-        Some(name) => program_job(global, name.to_owned()),
-        None => find(client, global, &training).await?,
-    };
+    let target = Search::new(client, global, &training).find(word.or(explicit_name)).await?;
+    match target {
+        ResumeTarget::Job(run) => run_again(client, global, training, run.job).await,
+        ResumeTarget::Saved(run) => {
+            Ok(vec![run.continue_in_new_job(client, global, training, explicit_name).await?])
+        }
+    }
+}
 
+async fn run_again(
+    client: &Client,
+    global: &Global,
+    mut training: TrainingSpec,
+    job: api::Ref,
+) -> Result<Vec<api::Ref>, Failure> {
     let earlier = EarlierRun::prepare(client, job).await?;
     let options = JobOptions::of(&earlier.manifest);
     if let Some(directory) = options.submit_dir.filter(|path| *path != training.directory) {
@@ -131,6 +75,7 @@ pub(super) async fn program(
         training.folder = Some(folder::send(client, global, training.directory.as_ref()).await?);
     }
 
+    training.env.extend(earlier.inherited());
     training.name.clone_from(&earlier.job.name);
     if let Some(run) = options.run {
         run.clone_into(&mut training.run);

@@ -1,0 +1,199 @@
+//! Reads checkpoint folders without their jobs. See docs/training-protocol.md for their layout.
+//!
+//! A folder has its final name only once it is committed. Since version 0.4 it also has a
+//! description.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use muster_model::{CheckpointId, NAMESPACE_IDS};
+use nix::unistd::{Uid, User, geteuid};
+use serde::Deserialize;
+
+use super::files::File;
+
+const DESCRIPTION: &str = ".muster/description.json";
+/// The length of the part of a job's UID that is in the name of its folder.
+const UID_DIGITS: usize = 8;
+
+/// Why a checkpoint cannot be resumed from.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unusable {
+    #[error("cannot read {path}: {source}")]
+    Unreadable { path: PathBuf, source: io::Error },
+    #[error("{path} is incomplete: {reason}")]
+    Incomplete { path: PathBuf, reason: String },
+    #[error("{path} belongs to {owner}; to start from it, copy it and name the copy")]
+    Foreign { path: PathBuf, owner: String },
+}
+
+/// What a checkpoint says about the job that wrote it.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) job: String,
+    pub(crate) kind: String,
+    pub(crate) namespace: String,
+    pub(crate) uid: String,
+    shards: u32,
+    written: f64,
+    pub(crate) training: DescribedTraining,
+    /// Missing on Kubernetes, and for a very long command.
+    pub(crate) run: Option<DescribedRun>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct DescribedTraining {
+    pub(crate) number: u32,
+}
+
+/// The command and the variables of the job's manifest.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DescribedRun {
+    /// Without the values of options that look like credentials.
+    pub(crate) command: Vec<String>,
+    pub(crate) command_digest: String,
+    /// The digests of the values; `None` for one that came from elsewhere, such as a Secret.
+    pub(crate) variables: BTreeMap<String, Option<String>>,
+}
+
+/// A committed checkpoint on this machine.
+#[derive(Debug, Clone)]
+pub(crate) struct SavedCheckpoint {
+    pub(crate) path: PathBuf,
+    pub(crate) id: CheckpointId,
+    pub(crate) description: Option<Description>,
+    /// In seconds since the epoch.
+    pub(crate) written: f64,
+    owner: u32,
+}
+
+impl SavedCheckpoint {
+    /// Returns `None` if the path is not that of a committed checkpoint.
+    pub(crate) fn open(path: &Path) -> Result<Option<Self>, Unusable> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let Some(id) = CheckpointId::of_folder(&name) else { return Ok(None) };
+        let metadata = fs::metadata(path).map_err(unreadable(path))?;
+
+        let file = path.join(DESCRIPTION);
+        let description: Option<Description> = match fs::read(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            bytes => {
+                let parsed = serde_json::from_slice(&bytes.map_err(unreadable(&file))?);
+                Some(parsed.map_err(io::Error::other).map_err(unreadable(&file))?)
+            }
+        };
+
+        // The times of files change when they are copied.
+        let written = description.as_ref().map_or(metadata.mtime() as f64, |known| known.written);
+        Ok(Some(Self { path: path.to_owned(), id, description, written, owner: metadata.uid() }))
+    }
+
+    /// Returns the checkpoints in the folder of a training, the newest first.
+    pub(crate) fn all_in(folder: &Path) -> Result<Vec<Self>, Unusable> {
+        let mut checkpoints = Vec::new();
+        for path in subfolders(folder)? {
+            checkpoints.extend(Self::open(&path)?);
+        }
+        checkpoints.sort_by_key(|checkpoint| std::cmp::Reverse(checkpoint.id));
+        Ok(checkpoints)
+    }
+
+    /// The folder of its training.
+    pub(crate) fn folder(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    /// Returns the name of the job that wrote it, and the start of that job's UID.
+    pub(crate) fn job(&self) -> Option<(&str, &str)> {
+        if let Some(Description { job, uid, .. }) = &self.description {
+            return Some((job, uid.get(..UID_DIGITS)?));
+        }
+        let (job, uid) = self.folder().file_name()?.to_str()?.rsplit_once('-')?;
+        (uid.len() == UID_DIGITS).then_some((job, uid))
+    }
+
+    pub(crate) fn training_number(&self) -> u32 {
+        self.description.as_ref().map_or(1, |description| description.training.number)
+    }
+
+    /// Whether the program has pinned it under this name. Of several, the newest has the pin.
+    pub(crate) fn has_pin(&self, name: &str) -> bool {
+        self.path.join(format!(".muster/pins/{name}.pin")).exists()
+    }
+
+    /// Refuses the files of another user. Jobs may run as root, or as the account of a namespace.
+    pub(crate) fn check_owner(&self, namespace: &str) -> Result<(), Unusable> {
+        let other_namespace = self.description.as_ref().map(|description| &description.namespace);
+        let other_namespace = other_namespace.filter(|other| *other != namespace);
+        let is_account_of_jobs = self.owner == 0 || NAMESPACE_IDS.contains(&self.owner);
+
+        let owner = match other_namespace {
+            _ if self.owner == geteuid().as_raw() => return Ok(()),
+            None if is_account_of_jobs => return Ok(()),
+            Some(other) if is_account_of_jobs => format!("a job of the namespace {other}"),
+            _ => match User::from_uid(Uid::from_raw(self.owner)) {
+                Ok(Some(user)) => format!("the user {}", user.name),
+                _ => format!("the user with the uid {}", self.owner),
+            },
+        };
+        Err(Unusable::Foreign { path: self.path.clone(), owner })
+    }
+
+    /// Returns the relative paths of its files, and checks their sizes. The ranks check their
+    /// contents.
+    pub(crate) fn files(&self) -> Result<Vec<PathBuf>, Unusable> {
+        let incomplete = |reason| Unusable::Incomplete { path: self.path.clone(), reason };
+        let manifest_of = |shard: u32| PathBuf::from(format!(".muster/{shard}.json"));
+        let mut paths = Vec::new();
+        let shards = if let Some(description) = &self.description {
+            paths.push(DESCRIPTION.into());
+            description.shards
+        } else {
+            let names = fs::read_dir(self.path.join(".muster")).into_iter().flatten().flatten();
+            let number = |entry: fs::DirEntry| -> Option<u32> {
+                entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok()
+            };
+            names.filter_map(number).max().unwrap_or(0).saturating_add(1)
+        };
+
+        for shard in 0..shards {
+            let manifest = manifest_of(shard);
+            let listed = fs::read(self.path.join(&manifest))
+                .and_then(|bytes| Ok(serde_json::from_slice::<Vec<File>>(&bytes)?))
+                .map_err(|error| incomplete(format!("{}: {error}", manifest.display())))?;
+            paths.push(manifest);
+
+            for File { name, size, .. } in listed {
+                let is_inside = name.components().all(|part| matches!(part, Component::Normal(_)));
+                let found = fs::metadata(self.path.join(&name));
+                if !is_inside || !found.is_ok_and(|found| found.len() == size) {
+                    let name = name.display();
+                    return Err(incomplete(format!("{name} is missing, or has another size")));
+                }
+                paths.push(name);
+            }
+        }
+        Ok(paths)
+    }
+}
+
+/// Lists the folders in a folder, without links.
+pub(crate) fn subfolders(folder: &Path) -> Result<Vec<PathBuf>, Unusable> {
+    let mut folders = Vec::new();
+    for entry in fs::read_dir(folder).map_err(unreadable(folder))? {
+        let entry = entry.map_err(unreadable(folder))?;
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            folders.push(entry.path());
+        }
+    }
+    folders.sort();
+    Ok(folders)
+}
+
+fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> Unusable {
+    move |source| Unusable::Unreadable { path: path.to_owned(), source }
+}

@@ -1,0 +1,166 @@
+//! Runs that continue from a checkpoint folder, and the jobs that a new run leaves in place.
+
+use std::fs;
+use std::os::unix::fs::lchown;
+
+use muster_tests::{skip, until};
+
+use super::contains;
+use super::folders::Disk;
+use super::project::{Project, contents, progress};
+
+#[test]
+fn a_deleted_run_is_resumed_by_arguments_name_path_or_pin_and_its_files_stay() {
+    let project = Project::new();
+    project.write("fail-big", "7");
+    assert_eq!(project.train("", "big 8").code, 1);
+    let folder = project.folder_of("train");
+    let files = contents(&folder);
+    project.delete("train");
+    project.remove("fail-big");
+
+    let path = folder.display();
+    for (options, step) in [
+        ("--resume train --name first".to_owned(), 6),
+        ("--resume".to_owned(), 6),
+        (format!("--resume {path}"), 6),
+        (format!("--resume {path}/step-00000004-g1"), 4),
+        (format!("--resume {path}:best"), 2),
+    ] {
+        let resumed = project.train(&options, "big 8").ok();
+        let start = format!("big starts after {step} from [big]");
+        assert_eq!(progress(&resumed), [&start, "big ends with 8 of 8 steps"], "{resumed:#?}");
+        assert!(!resumed.stderr.contains("warning"), "{resumed:#?}");
+    }
+
+    let other = project.train(&format!("--resume {path}/latest"), "big 10").ok();
+    contains(&other.stderr, "(`8` is now `10`)");
+    assert_eq!(contents(&folder), files);
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_pinned_checkpoint_starts_a_new_job_beside_its_own() {
+    let project = Project::new();
+    project.train("", "a 6").ok();
+    project.instance.muster(&["checkpoints", "pin", "train", "4", "--name", "good"]).ok();
+    contains(&project.train("--resume train:bad", "a 8").stderr, "train has no pin or step bad");
+
+    // The new job needs that checkpoint again if it fails before its first own one.
+    project.write("fail-b", "5");
+    contains(&project.train("--resume train:good", "b 8").stderr, "this run is train-2");
+    project.remove("fail-b");
+    let resumed = project.train("--resume", "b 8").ok();
+    assert_eq!(progress(&resumed), ["b starts after 4 from [a]", "b ends with 4 of 8 steps"]);
+    project.instance.muster(&["checkpoints", "verify", "train"]).ok();
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_folder_of_an_earlier_version_is_resumed_by_its_path_only() {
+    let project = Project::new();
+    project.train("--nproc-per-node 2", "a 4").ok();
+    let folder = project.folder_of("train");
+    project.delete("train");
+    for path in contents(&folder).into_keys().filter(|path| path.ends_with("description.json")) {
+        fs::remove_file(path).unwrap();
+    }
+
+    let refused = project.train("--resume", "a 6");
+    assert_eq!(refused.code, 2, "{refused:#?}");
+    contains(&refused.stderr, &format!("{} (checkpoint of step 4): an unknown", folder.display()));
+
+    let resumed = project.train(&format!("--resume {}", folder.display()), "a 6").ok();
+    contains(&resumed.stderr, "has not recorded its command");
+    contains(&resumed.stdout, "world size of 2");
+    assert_eq!(progress(&resumed)[0], "a starts after 4 from [a]");
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn unusable_paths_are_refused_and_nothing_is_deleted() {
+    let project = Project::new();
+    project.write("stall-a", "5");
+    project.train("-d", "a 6").ok();
+    project.instance.wait_for_logs("train", "starts after", 1);
+    let folder = until("it has saved", || {
+        Some(project.folder_of("train")).filter(|folder| folder.join("step-00000004-g1").exists())
+    });
+    let refusal = |path: &str| {
+        let refused = project.train(&format!("--resume {path}"), "a 8");
+        assert!(matches!(refused.code, 2 | 3), "{refused:#?}");
+        refused.stderr
+    };
+    let path = folder.to_string_lossy();
+    contains(&refusal(&path), "train is still running");
+
+    project.remove("stall-a");
+    project.instance.wait_for_phase("train", "Succeeded");
+    let latest = folder.join("step-00000006-g1");
+    fs::write(latest.join("weights-0"), "torn").unwrap();
+    let files = contents(&folder);
+    fs::create_dir(project.folder.join("empty")).unwrap();
+    contains(&refusal("./missing"), "cannot read ./missing");
+    contains(&refusal("./train.py"), "train.py: Not a directory");
+    contains(&refusal("./empty"), "holds no committed checkpoint");
+    contains(&refusal("s3://bucket/runs"), "download the folder");
+    contains(&refusal(&format!("{path}:7")), "has no pin or step 7");
+    contains(&refusal(&format!("{path}/latest")), "weights-0 is missing, or has another size");
+
+    if lchown(&latest, Some(61_234), None).is_err() {
+        return skip!(Machine, "only root can give a folder to another user");
+    }
+    contains(&refusal(&path), "belongs to the user with the uid 61234");
+    assert_eq!(contents(&folder), files);
+    assert_ne!(project.instance.muster(&["describe", "train-2"]).code, 0);
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_failed_run_with_checkpoints_stays_however_many_runs_follow() {
+    let project = Project::new();
+    project.write("fail-a", "5");
+    assert_eq!(project.train("", "a 8").code, 1);
+    project.remove("fail-a");
+    for _ in 0..2 {
+        let short = project.train("", "a 8").ok();
+        contains(&short.stderr, "train has a checkpoint of step 4");
+        contains(&short.stderr, "this run is train-2");
+    }
+    assert_eq!(
+        progress(&project.train("--resume train", "a 8").ok())[0],
+        "a starts after 4 from [a]"
+    );
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_disk_that_is_too_small_for_keep_is_announced_and_a_lower_keep_makes_room() {
+    const SCRIPT: &str = "
+import sys, muster
+resume = muster.init(sys.argv[1], keep=int(open('keep').read()))
+for step in range(resume.step + 1 if resume else 1, 7):
+    with muster.checkpoint(step) as checkpoint:
+        checkpoint.path('weights').write_bytes(bytes(300_000))
+    print('saved', step, file=sys.stderr)
+";
+    let Some(disk) = Disk::new() else { return };
+    let project = Project::new();
+    project.write("train.py", SCRIPT);
+    project.write("keep", "3");
+    let arguments = disk.path().to_string_lossy();
+
+    let failed = project.train("", &arguments);
+    assert_eq!(failed.code, 1, "{failed:#?}");
+    let (before, after) = failed.stdout.split_once("saved 1").expect("the first one fits");
+    contains(before, "has room for 3 of the 4 checkpoints of 0.3 MB that keep=3 needs");
+    contains(before, "pass keep=2");
+    contains(after, "`muster checkpoints rm train STEP`");
+    let verified = project.instance.muster(&["checkpoints", "verify", "train"]).ok();
+    assert_eq!(verified.stdout.lines().count(), 3);
+
+    project.write("keep", "2");
+    let resumed = project.train("--resume", &arguments).ok();
+    contains(&resumed.stdout, "saved 6");
+    assert!(!resumed.stdout.contains("has room"), "{resumed:#?}");
+}
