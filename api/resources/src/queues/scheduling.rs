@@ -11,7 +11,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use muster_model::annotations::{AFTER, PREEMPTIBLE, canonical};
+use muster_model::annotations::{AFTER, KEEP_SUSPENDED, PREEMPTIBLE, canonical, of_manifest};
 use muster_model::{Dependency, GangSpec, Millis, RoleSpec, SchedulingPolicy, TopologyRequest};
 use serde_json::Value;
 
@@ -207,32 +207,40 @@ impl Resource {
     /// Handles `suspend: true` in a job that is submitted to one of Kueue's queues. There it means
     /// that the queue starts the job, so it is cleared for a new job, and keeps its value in the
     /// `stored` one. `has_default_queue` is whether the namespace has a queue for jobs that name
-    /// none.
+    /// none. Returns a warning if the field was cleared.
     pub fn leave_start_to_queue(
         self,
         job: &mut Value,
         stored: Option<&Value>,
         has_default_queue: bool,
-    ) {
-        let Some(path) = self.job().and_then(|kind| kind.suspend_path()) else { return };
-        let has_queue = has_default_queue
-            || JsonCursor::root(job)
-                .field("metadata")
-                .field("labels")
-                .field(QUEUE_LABEL)
-                .nonempty()
-                .is_some();
+    ) -> Option<String> {
+        let path = self.job()?.suspend_path()?;
+        let labels = JsonCursor::root(job).field("metadata").field("labels");
+        let cause = if labels.field(QUEUE_LABEL).nonempty().is_some() {
+            format!("the job has the label {QUEUE_LABEL}")
+        } else if has_default_queue {
+            "the namespace has a default queue".to_owned()
+        } else {
+            return None;
+        };
+
         let manager = job.pointer(&path.replace("/suspend", "/managedBy"));
-        if !has_queue
-            || manager.is_some_and(|manager| *manager == crate::jobs::run_policy::MULTI_KUEUE)
-        {
-            return;
-        }
+        let is_external =
+            manager.is_some_and(|manager| *manager == crate::jobs::run_policy::MULTI_KUEUE);
+        let is_kept = of_manifest(job).get(KEEP_SUSPENDED).is_some_and(|value| value == "true");
         let is_suspended =
             stored.and_then(|stored| stored.pointer(path)).is_some_and(|flag| *flag == true);
-        if let Some(flag) = job.pointer_mut(path).filter(|flag| **flag == true) {
-            *flag = is_suspended.into();
+        if is_external || is_kept || is_suspended {
+            return None;
         }
+
+        let flag = job.pointer_mut(path).filter(|flag| **flag == true)?;
+        *flag = false.into();
+        Some(format!(
+            "{}: was cleared, as Kueue does, because {cause}; the job starts when there is room. \
+             To keep it suspended, add the annotation {KEEP_SUSPENDED}: \"true\"",
+            path[1..].replace('/', ".")
+        ))
     }
 }
 

@@ -90,7 +90,7 @@ impl Planner<'_> {
 
         self.set_origin(resource, &mut new, None);
         let has_default_queue = has_default_queue(self.state, write.namespace_and_name().0);
-        resource.leave_start_to_queue(&mut new, None, has_default_queue);
+        let cleared = resource.leave_start_to_queue(&mut new, None, has_default_queue);
         let managers = Managers::new(resource, &self.options.manager);
         managers.record_new(&mut new, matches!(write.change, Change::Apply { .. }));
 
@@ -98,6 +98,7 @@ impl Planner<'_> {
         let admission = resource.admit(&new, context)?;
         self.check_owners(admission.manifest())?;
         let mut warnings = self.warnings(admission.warnings())?;
+        warnings.extend(cleared);
         if let Admission::Job(job) = &admission {
             warnings.extend(self.gpu_warning(job, resource));
         }
@@ -130,9 +131,11 @@ impl Planner<'_> {
             Change::Apply { config, .. } => config["metadata"]["uid"].is_null(),
             _ => self.options.manager == CLIENT_SIDE_APPLY,
         };
+        let mut cleared = None;
         if is_applied_again && let Some(job) = &old.job {
             let has_default_queue = has_default_queue(self.state, job.key.namespace.as_str());
-            resource.leave_start_to_queue(&mut new, Some(&old.manifest), has_default_queue);
+            cleared =
+                resource.leave_start_to_queue(&mut new, Some(&old.manifest), has_default_queue);
         }
 
         if let Change::Apply { force, .. } = change {
@@ -159,7 +162,7 @@ impl Planner<'_> {
                 Some(admission) => (admission, Outcome::Configured),
                 None if managed == old.managed => {
                     let outcome = Outcome::Unchanged;
-                    let warnings = Vec::new();
+                    let warnings = Vec::from_iter(cleared);
                     let written =
                         written(resource, &old.manifest, old.uid.clone(), outcome, warnings);
                     return Ok(Planned { written, command: None });
@@ -186,7 +189,8 @@ impl Planner<'_> {
         // deleted, and clients that wait for the deletion must be able to tell them apart.
         let is_builtin = old.version.is_none() && resource.source() == Source::Stored;
         let uid = if is_builtin { new_uid() } else { old.uid.clone() };
-        let warnings = self.warnings(admission.warnings())?;
+        let mut warnings = self.warnings(admission.warnings())?;
+        warnings.extend(cleared);
         let user = self.options.user.clone();
         planned(Accepted { resource, admission, managed, uid, warnings, user }, outcome, Some(old))
     }
