@@ -17,13 +17,17 @@ use crate::output::{TextTable, print_message, print_rows, print_value};
 /// `muster retention`
 #[derive(Debug, Args)]
 pub(crate) struct Retention {
-    /// How long to keep everything after it has ended, such as 30d, or `forever`. The options
-    /// override it.
+    /// How long to keep everything but --outputs after it has ended, such as 30d, or `forever`. The
+    /// options override it.
     #[arg(value_name = "PERIOD", value_parser = period)]
     pub(crate) all: Option<Period>,
     /// The period for jobs, with their logs and events.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) jobs: Option<Period>,
+    /// The period for those jobs whose nodes have the only copy of files that they wrote, such as
+    /// models and checkpoints. Without it, these jobs are kept.
+    #[arg(long, value_name = "PERIOD", value_parser = period)]
+    pub(crate) outputs: Option<Period>,
     /// The period for experiments, with their trials.
     #[arg(long, value_name = "PERIOD", value_parser = period)]
     pub(crate) experiments: Option<Period>,
@@ -47,18 +51,21 @@ struct Setting<'a> {
 
 pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, Failure> {
     let client = connect(global)?;
+    let setting = |field, description, period| Setting { field, description, period };
+    let all = args.all.as_ref();
+    // Only a period of their own destroys outputs.
+    let outputs = args.outputs.as_ref().or(all.filter(|all| matches!(all, Period::Forever)));
     let settings = [
-        ("jobs", "jobs, with their logs", &args.jobs),
-        ("experiments", "experiments, with their trials", &args.experiments),
-        ("runs", "pipeline runs, with their steps and artifacts", &args.runs),
-        ("cachedResults", "cached results of steps", &args.cached_results),
+        setting("jobs", "jobs, with their logs", args.jobs.as_ref().or(all)),
+        setting("outputs", "jobs with files that only their nodes have", outputs),
+        setting("experiments", "experiments, with their trials", args.experiments.as_ref().or(all)),
+        setting(
+            "runs",
+            "pipeline runs, with their steps and artifacts",
+            args.runs.as_ref().or(all),
+        ),
+        setting("cachedResults", "cached results of steps", args.cached_results.as_ref().or(all)),
     ];
-
-    let settings = settings.map(|(field, description, period)| Setting {
-        field,
-        description,
-        period: period.as_ref().or(args.all.as_ref()),
-    });
 
     let mut policy = current_policy(&client).await?;
     if settings.iter().any(|setting| setting.period.is_some()) {
@@ -92,6 +99,11 @@ pub(super) async fn run(global: &Global, args: &Retention) -> Result<ExitCode, F
     if settings.iter().all(|setting| spec[setting.field].is_null()) {
         print_message(
             "nothing expires; `muster retention 30d` deletes what ended more than 30 days ago",
+        );
+    } else if !spec["jobs"].is_null() && spec["outputs"].is_null() {
+        print_message(
+            "jobs that wrote files into the copies of their folders are kept, because nothing else \
+             has those files; --outputs sets a period for them",
         );
     }
 

@@ -54,7 +54,7 @@ pub use profiles::{OWNER_BINDING, Profiles, TEAM_GPUS, member_binding};
 pub use question::{Answer, Proposal, Question, Reply};
 pub use quotas::quota_of;
 pub use recurring::Recurring;
-pub use retention::ended_at;
+pub use retention::{JobsWithCopies, ended_at};
 pub use runs::{EarlierAttempt, RunProgress, Runs, run_progress, run_spec};
 pub use services::{db_manager, served_algorithms, stopping_services, suggestion_services};
 pub use serving::{InferenceGraphs, InferenceServices, serving_runtimes};

@@ -75,6 +75,7 @@ pub struct Manager {
     is_retention_stale: bool,
     /// The earliest time of that concern's next pass.
     next_retention_pass: Timestamp,
+    jobs_with_copies: retention::JobsWithCopies,
 }
 
 /// Everything that the manager remembers about one object.
@@ -454,7 +455,7 @@ impl Manager {
     }
 
     fn apply_retention(&mut self, state: &State, now: Timestamp) -> Option<Body> {
-        let pass = retention::pass(state, now);
+        let pass = retention::pass(state, &mut self.jobs_with_copies, now);
         self.next_retention_pass = now.plus(retention::PASS_INTERVAL);
         if let Some(expiry) = pass.next_expiry {
             self.wakes.schedule(Concern::Retention, expiry.max(self.next_retention_pass));

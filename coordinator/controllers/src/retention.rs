@@ -1,6 +1,6 @@
 //! Finds what ended long ago: jobs to archive, and whatever the RetentionPolicy no longer keeps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::pipelines::{RESULTS, RUNS};
@@ -33,13 +33,69 @@ pub(crate) fn may_have_work(state: &State) -> bool {
             || tables.objects.get(&Retention::key()).is_some())
 }
 
-pub(crate) fn pass(state: &State, now: Timestamp) -> Pass {
-    let policy = state.tables().objects.get(&Retention::key()).and_then(Object::spec);
-    let policy =
-        policy.map(|spec: serde_json::Value| Retention::of_spec(&spec)).unwrap_or_default();
+/// Remembers which expired jobs have run in copies of their folders. They may stay for long, and
+/// reading an archived one is expensive.
+#[derive(Debug, Default)]
+pub struct JobsWithCopies(BTreeSet<JobId>);
+
+impl JobsWithCopies {
+    /// Returns the jobs that have expired, unless their nodes have files that they wrote. Only the
+    /// nodes can tell.
+    pub fn expired(&mut self, state: &State, now: Timestamp) -> Vec<JobId> {
+        self.forget_deleted(state);
+        let mut jobs = Vec::new();
+        let policy = Retention { jobs: policy(state).jobs, ..Retention::default() };
+        for (target, expiry) in expiries(state, policy) {
+            if let Owned::Job(job) = target
+                && expiry <= now
+                && !is_exempt(state, &target)
+                && self.contains(state, job)
+            {
+                jobs.push(job);
+            }
+        }
+        jobs
+    }
+
+    fn contains(&mut self, state: &State, id: JobId) -> bool {
+        if self.0.contains(&id) {
+            return true;
+        }
+        // An archived job stays unpacked for as long as the copy of the state exists.
+        let state = state.clone();
+        let mut roles = state.job(id).into_iter().flat_map(|job| &job.gang.roles);
+        let has_copies = roles.any(|role| role.pod.options().folder().is_some());
+        if has_copies {
+            self.0.insert(id);
+        }
+        has_copies
+    }
+
+    fn forget_deleted(&mut self, state: &State) {
+        self.0.retain(|id| state.is_archived(*id) || state.tables().jobs.get(id).is_some());
+    }
+}
+
+fn policy(state: &State) -> Retention {
+    let spec = state.tables().objects.get(&Retention::key()).and_then(Object::spec);
+    spec.map(|spec: serde_json::Value| Retention::of_spec(&spec)).unwrap_or_default()
+}
+
+pub(crate) fn pass(state: &State, with_copies: &mut JobsWithCopies, now: Timestamp) -> Pass {
+    with_copies.forget_deleted(state);
+    let policy = policy(state);
     let mut targets = Vec::new();
     let mut next_expiry = None;
-    for (target, expiry) in expiries(state, policy) {
+    for (target, mut expiry) in expiries(state, policy) {
+        if let Owned::Job(job) = target
+            && expiry <= now
+            && !is_exempt(state, &target)
+            && with_copies.contains(state, job)
+        {
+            let Some((jobs, outputs)) = policy.jobs.zip(policy.outputs) else { continue };
+            expiry = expiry.plus(Millis(outputs.0.saturating_sub(jobs.0)));
+        }
+
         if expiry > now {
             next_expiry = Some(expiry.min(next_expiry.unwrap_or(expiry)));
         } else if !is_exempt(state, &target) {

@@ -21,6 +21,7 @@ mod lighthouses;
 mod metrics;
 mod notebooks;
 mod peers;
+mod retention;
 mod routes;
 mod sessions;
 mod token;

@@ -19,6 +19,7 @@ static SPEC: Object = Object {
     name: "RetentionPolicySpec",
     fields: &[
         used("jobs", Text),
+        used("outputs", Text),
         used("experiments", Text),
         used("runs", Text),
         used("cachedResults", Text),
@@ -30,6 +31,9 @@ static SPEC: Object = Object {
 pub struct Retention {
     /// Jobs without an owner, with their logs and events.
     pub jobs: Option<Millis>,
+    /// Those of the `jobs` whose nodes have the only copy of files that they wrote. They are kept
+    /// for the longer of the two periods.
+    pub outputs: Option<Millis>,
     /// Experiments, with their trials.
     pub experiments: Option<Millis>,
     /// Pipeline runs, with their steps and artifacts.
@@ -50,6 +54,7 @@ impl Retention {
         let period = |field: &str| spec[field].as_str().and_then(duration);
         Self {
             jobs: period("jobs"),
+            outputs: period("outputs"),
             experiments: period("experiments"),
             runs: period("runs"),
             cached_results: period("cachedResults"),
@@ -102,6 +107,23 @@ impl Definition for RetentionPolicy {
                 let advice = format!("use {}; omit it to keep them for ever", ValueType::Duration);
                 findings.invalid(field.path(), text, advice);
             }
+        }
+
+        let spec = policy.field("spec");
+        let outputs = spec.field("outputs");
+        if outputs.is_set() && !spec.field("jobs").is_set() {
+            findings.note(outputs.path(), "has no effect while jobs are kept for ever");
+        } else if outputs.is_set() {
+            let warning = "destroys the only copy of the models and checkpoints that jobs wrote \
+                into the copies of their folders on the nodes";
+            findings.note(outputs.path(), warning);
+        }
+
+        let experiments = spec.field("experiments");
+        if experiments.is_set() {
+            let warning = "also destroys the only copy of the files that trials wrote into their \
+                folders on the nodes";
+            findings.note(experiments.path(), warning);
         }
     }
 }

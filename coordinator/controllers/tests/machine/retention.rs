@@ -1,8 +1,9 @@
 //! Archiving, and deletion by the RetentionPolicy.
 
-use muster_controllers::{Answer, Runs};
+use muster_controllers::{Answer, JobsWithCopies, Runs};
 use muster_kinds::pipelines::{RESULTS, RUNS};
 use muster_kinds::retention::Retention;
+use muster_model::annotations::FOLDER;
 use muster_model::{JobName, Millis, Uid};
 use muster_state::{Apply, Body, CreateJob, Job};
 use serde_json::json;
@@ -95,4 +96,26 @@ fn the_oldest_jobs_are_archived_and_still_belong_to_their_run() {
     member.delete(&key(RUNS, "default", "a"));
     member.settle();
     assert_eq!((member.state.tables().archive.len(), member.state.job_count()), (98, 1_150));
+}
+
+#[test]
+fn a_job_that_ran_in_a_copy_of_its_folder_expires_only_by_the_period_for_outputs() {
+    let (mut member, mut node, mut template) = with_finished_run();
+    let annotations = &mut template.gang.roles[0].pod.annotations;
+    annotations.insert(FOLDER.into(), format!("sha256:{}", "0".repeat(64)));
+    submit(&mut member, &template, "sent", None);
+    node.finish(&mut member, echo);
+    let job = member.state.job_by_uid(&Uid("sent".into())).unwrap();
+
+    member.apply(&Retention::key(), &json!({"jobs": "30d"}));
+    wait_days(&mut member, 100);
+    let now = member.state.meta().now;
+    let in_a_month = now.plus(Millis(31 * DAY));
+    assert_eq!(JobsWithCopies::default().expired(&member.state, in_a_month), [job]);
+
+    member.apply(&Retention::key(), &json!({"jobs": "30d", "outputs": "110d"}));
+    wait_days(&mut member, 9);
+    assert!(member.state.job(job).is_some());
+    wait_days(&mut member, 2);
+    assert!(member.state.job(job).is_none());
 }

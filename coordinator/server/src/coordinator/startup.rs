@@ -31,7 +31,7 @@ use crate::peers::{self, DiskStatus, InboundStreams, Joined, PeerContext, PeerSe
 use crate::routes::HttpApis;
 use crate::sessions::SessionContext;
 use crate::trust::{Error as TrustError, Trust};
-use crate::{caches, controllers, folders, notebooks};
+use crate::{caches, controllers, folders, notebooks, retention};
 
 const RAFT_TASK: TaskKind =
     TaskKind { name: "raft", on_stop: OnStop::Wait, on_end: OnEnd::StopDaemon };
@@ -41,6 +41,8 @@ const CONTROLLERS_TASK: TaskKind =
     TaskKind { name: "controllers", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const ARTIFACTS_TASK: TaskKind =
     TaskKind { name: "artifacts", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const RETENTION_TASK: TaskKind =
+    TaskKind { name: "retention", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const UTILIZATION_TASK: TaskKind =
     TaskKind { name: "utilization", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const NOTEBOOKS_TASK: TaskKind =
@@ -313,6 +315,9 @@ impl Coordinator {
 
         let sweep = sweep_claims(driver.clone(), Arc::clone(&calls), cluster.clone());
         tasks.spawn(ARTIFACTS_TASK, run_with_driver(sweep));
+
+        let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(&calls));
+        tasks.spawn(RETENTION_TASK, run_with_driver(expire));
 
         caches::save_settings(&self.config);
         let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));
