@@ -17,7 +17,7 @@ _MAX_COMMAND_CHARS = 400
 # Launchers and shells set these, to values that differ between ranks or restarts.
 _VOLATILE_VARIABLE = re.compile(
     r"(MUSTER|TORCHELASTIC|TORCH_NCCL|MASTER|GROUP|ROLE|OMPI|PMIX?)_\w+"
-    r"|(LOCAL_)?(RANK|WORLD_SIZE)|_|PWD|OLDPWD|SHLVL"
+    r"|(LOCAL_)?(RANK|WORLD_SIZE)|_|PWD|OLDPWD|SHLVL|HOSTNAME"
 )
 _RANK_OPTION = re.compile(r"--local[-_]rank=\d+")
 _SECRET_NAME = r"[\w.+-]*(?:token|secret|password|api[-_]?key)"
@@ -92,20 +92,16 @@ def redact(words: list[str]) -> list[str]:
     ]
 
 
-def _variables_of_script() -> set[str]:
-    """Returns the variables that this process got, and the replica's command did not."""
-    own = inherited = set[str]()
-    with suppress(OSError, ValueError, IndexError):
-        own = inherited = _initial_variables(os.getpid())
-        marker = f"MUSTER_SOCKET={os.environ['MUSTER_SOCKET']}"
-        pid = os.getppid()
-        while marker in (variables := _initial_variables(pid)):
-            inherited = variables
-            pid = int(Path(f"/proc/{pid}/stat").read_bytes().rsplit(b")", 1)[1].split()[1])
-    return {
-        entry for entry in own - inherited if not _VOLATILE_VARIABLE.fullmatch(entry.split("=")[0])
-    }
-
-
-def _initial_variables(pid: int) -> set[str]:
-    return set(os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0"))
+def _variables_of_script() -> list[str]:
+    """Returns the variables that this process started with, and the replica's command did not."""
+    # Unlike `os.environ`, this file lacks what libraries have set since.
+    with suppress(OSError, KeyError):
+        initial = set(os.environ["MUSTER_INITIAL_VARIABLES"].split(","))
+        entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
+        named = ((entry.partition("=")[0], entry) for entry in entries if entry)
+        return [
+            entry
+            for name, entry in named
+            if name not in initial and not _VOLATILE_VARIABLE.fullmatch(name)
+        ]
+    return []

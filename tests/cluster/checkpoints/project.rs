@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use muster_tests::{Instance, Outcome, script_path};
 
@@ -31,10 +32,14 @@ impl Project {
 
     /// Runs `muster run OPTIONS -- COMMAND`. The words of both are separated by spaces.
     pub(super) fn run(&self, options: &str, command: &str) -> Outcome {
+        Outcome::of(self.command(options, command).output().expect("muster runs"))
+    }
+
+    pub(super) fn command(&self, options: &str, command: &str) -> Command {
         let line = format!("run {options} --image busybox -- {command}");
         let mut command = self.instance.command(&line.split_whitespace().collect::<Vec<_>>());
         command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX").current_dir(&self.folder);
-        Outcome::of(command.output().expect("muster runs"))
+        command
     }
 
     pub(super) fn train(&self, options: &str, arguments: &str) -> Outcome {

@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::os::unix::fs::lchown;
+use std::process::Stdio;
 
 use muster_tests::{skip, until};
+use rustix::process::Signal;
 
-use super::contains;
 use super::folders::Disk;
 use super::project::{Project, contents, progress};
+use super::{contains, outcome, send_signal};
 
 #[test]
 fn a_deleted_run_is_resumed_by_arguments_name_path_or_pin_and_its_files_stay() {
@@ -163,4 +165,26 @@ for step in range(resume.step + 1 if resume else 1, 7):
     let resumed = project.train("--resume", &arguments).ok();
     contains(&resumed.stdout, "saved 6");
     assert!(!resumed.stdout.contains("has room"), "{resumed:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_run_without_checkpoints_is_replaced_after_ctrl_c_but_not_after_a_later_suspension() {
+    let project = Project::new();
+    let instance = &project.instance;
+    project.write("wait.sh", "echo waits in $MUSTER_GENERATION $1; exec sleep $1");
+    let interrupt_a_run = |seconds: &str| {
+        let mut command = project.command("", &format!("sh wait.sh {seconds}"));
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        instance.wait_for_logs("wait", &format!("waits in 1 {seconds}"), 1);
+        send_signal(&child.id().to_string(), Signal::INT);
+        outcome(child).stderr
+    };
+    interrupt_a_run("600");
+    contains(&interrupt_a_run("700"), "replacing wait from an earlier run (suspended)");
+
+    instance.muster(&["resume", "wait"]).ok();
+    instance.wait_for_logs("wait", "waits in 2", 1);
+    instance.muster(&["suspend", "wait"]).ok();
+    contains(&project.run("", "sh wait.sh 0").ok().stderr, "this run is wait-2");
 }

@@ -1,7 +1,9 @@
 //! Jobs with several trainings, and trainings that change their directory.
 
-use super::contains;
+use std::fs;
+
 use super::project::{Project, progress};
+use super::{contains, names};
 
 const ONE_KILL_IN_THE_SECOND: [&str; 7] = [
     "a starts after 0 from []",
@@ -114,4 +116,28 @@ fn ranks_that_change_to_new_directories_resume_from_where_they_committed() {
         ["a starts after 0 from []", "a starts after 4 from [a]", "a ends with 6 of 6 steps"];
     assert_eq!(progress(&outcome), expected, "{outcome:#?}");
     project.instance.muster(&["checkpoints", "verify", "train"]).ok();
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn each_training_has_its_own_uploads_and_is_fetched_from_them() {
+    let project = Project::new();
+    let storage = project.folder.join("storage");
+    fs::create_dir(&storage).unwrap();
+    project.write("fail-b", "5");
+    let script = "set -e; export MUSTER_CHECKPOINT_UPLOAD=storage\n\
+                  python3 train.py a 6; python3 train.py b 6";
+    project.write("run.sh", script);
+    assert_eq!(project.run("--nodes 2", "sh run.sh").code, 1);
+
+    project.remove("fail-b");
+    fs::remove_dir_all(project.folder.join("checkpoints")).unwrap();
+    let resumed = project.run("--nodes 2 --resume", "sh run.sh").ok();
+    let lines = progress(&resumed);
+    assert_eq!(lines[0], "a starts after 6 from [a]", "{resumed:#?}");
+    assert!(lines[2].ends_with("from [b]"), "{resumed:#?}");
+
+    let first = storage.join(&names(&storage)[0]);
+    let from_upload = project.train(&format!("--resume {}", first.display()), "a 8").ok();
+    assert_eq!(progress(&from_upload)[0], "a starts after 6 from [a]", "{from_upload:#?}");
 }

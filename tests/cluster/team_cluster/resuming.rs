@@ -73,6 +73,8 @@ fn install_hydra(cluster: &TeamCluster) {
 
     let packages = Path::new(environment.trim()).join("lib/python*/site-packages");
     cluster.shell(&format!("cp -r {0}/hydra {0}/omegaconf {0}/antlr4 .", packages.display())).ok();
+    // It would keep Hydra's generated parser from being sent.
+    cluster.shell("find hydra -name .gitignore -delete").ok();
 }
 
 /// Compares a run that loses a rank with torchrun's run of the same program, without the module.

@@ -86,13 +86,18 @@ pub(super) async fn replace_before(
     start: Start<'_>,
 ) -> Result<Existing, Failure> {
     print_message(format!("replacing {} from an earlier run ({phase})", job.name));
-    if let Ok(Some(checkpoint)) = training::latest_checkpoint(client, job).await {
+    if let Ok(Some(status)) = training::status(client, job).await
+        && let Some(checkpoint) = status.checkpoints.last()
+    {
+        let is_visible = status.folder.is_dir();
+        let place =
+            if is_visible { format!(" in {}", status.folder.display()) } else { String::new() };
         let hint = match start {
             Start::Beginning => "; without --resume, this run starts from the beginning",
             Start::Checkpoint { .. } => "",
         };
         print_message(format!(
-            "the earlier run had a checkpoint of step {}, whose files are kept{hint}",
+            "the earlier run had a checkpoint of step {}, whose files are kept{place}{hint}",
             checkpoint.step
         ));
     }

@@ -106,7 +106,7 @@ pub(super) async fn create_as(
                 match node_files::save(client, global, &job).await {
                     Ok(()) => {
                         save_output(client, global, &job, &object).await?;
-                        notes::record(client, global, &job, false).await;
+                        notes::update(client, global, &job, false).await?;
                         replace_before(client, &job, &run.summary.phase.to_lowercase(), start)
                             .await?;
                         continue;

@@ -1,5 +1,6 @@
 //! Replicas of several processes, and a coordinator that is away. The simulator has whole gangs.
 
+use muster_model::sequence::{CurrentTraining, TrainingIdentity};
 use muster_model::{Gathering, SaveId, SaveRequest, TrainingSettings};
 
 use super::*;
@@ -193,4 +194,60 @@ fn a_process_without_a_background_connection_waits_for_a_deferred_checkpoint() {
     assert_eq!((replies(&mut trainers, NOW), acknowledged(&trainers)), (vec![], None));
     trainers.background_call(ProcessRank(0), Call::Done(ONE_SHARD), NOW);
     assert_eq!(acknowledged(&trainers), Some(Ok(ONE_SHARD.plus(ONE_SHARD))));
+}
+
+fn select(trainers: &mut Trainers, local_rank: u32, command: &str) -> Vec<Reply> {
+    let select = Select {
+        rank: ProcessRank(local_rank),
+        local_rank,
+        local_size: 2,
+        timeout: Millis(1000),
+        is_retry: false,
+        needs_folder: false,
+        identity: TrainingIdentity { command_digest: command.into(), ..Default::default() },
+    };
+    if let Err(reply) = trainers.select(select, NOW) {
+        return vec![reply];
+    }
+    trainers.selection_replies(NOW).into_iter().map(|(_, reply)| reply).collect()
+}
+
+/// Returns a replica whose two processes have run the command `first`, and have gone.
+fn after_first_training(current: Option<CurrentTraining>) -> Trainers {
+    let mut trainers = Trainers::new(Rank(0), Generation(1));
+    trainers.apply_order(TrainingOrder { current, ..TrainingOrder::default() });
+    for rank in 0..2 {
+        assert!(matches!(select(&mut trainers, rank, "first")[..], [Reply::Selected { .. }]));
+        join(&mut trainers, rank);
+    }
+    assert!(matches!(select(&mut trainers, 0, "concurrent")[..], [Reply::Refused { .. }]));
+    for rank in 0..2 {
+        trainers.disconnect(ProcessRank(rank), NOW);
+        trainers.leave(rank);
+    }
+    trainers
+}
+
+#[test]
+fn a_coordinator_with_one_training_for_each_job_allows_a_restart_and_no_second_training() {
+    let mut trainers = after_first_training(None);
+    assert!(matches!(select(&mut trainers, 0, "second")[..], [Reply::Refused { .. }]));
+    assert!(matches!(select(&mut trainers, 0, "first")[..], [Reply::Selected { .. }]));
+}
+
+#[test]
+fn a_second_training_waits_for_all_processes_and_for_the_coordinator() {
+    let first = CurrentTraining { number: 1, is_presumed: true, ..CurrentTraining::default() };
+    let mut trainers = after_first_training(Some(first));
+    assert_eq!(select(&mut trainers, 0, "second"), []);
+    assert_eq!(trainers.report.next, None);
+    assert_eq!(trainers.deadline(NOW), Some(Millis(1000)));
+    assert_eq!(select(&mut trainers, 1, "second"), []);
+    assert_eq!(trainers.report.next.as_ref().map(|claim| claim.round), Some(1));
+
+    let second =
+        CurrentTraining { number: 2, generation: Generation(1), round: 1, ..Default::default() };
+    trainers.apply_order(TrainingOrder { current: Some(second), ..TrainingOrder::default() });
+    let replies = trainers.selection_replies(NOW);
+    assert!(matches!(replies[..], [(0, Reply::Selected { number: 2, .. }), (1, _)]));
 }

@@ -1,6 +1,7 @@
 //! The Python module `muster`, which every replica can import. It lies next to the socket, so it
 //! always matches this shim.
 
+use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
@@ -15,6 +16,9 @@ use crate::record::{ContainerPlan, TRAINING_DIR, TRAINING_SOCKET};
 
 /// The mount point in containers with images, whose users may not enter the replica's directory.
 const MOUNT_DIR: &str = "/.muster/training";
+const INITIAL_VARIABLES: &str = "MUSTER_INITIAL_VARIABLES";
+/// Well below the kernel's limit for one variable.
+const MAX_NAMES_BYTES: usize = 16 << 10;
 
 macro_rules! sources {
     ($package:literal: $($name:literal),*) => {
@@ -180,6 +184,15 @@ pub(crate) fn announce(
         // Setting it would override the image's value, which only the engine knows.
         None if plan.engine.is_some() => {}
         None => environment.push(("PYTHONPATH".into(), folder)),
+    }
+
+    // The module tells trainings apart by the variables that a script has added to these.
+    let names = environment.iter().map(|(name, _)| name.as_str());
+    let names: BTreeSet<&str> = names.filter(|name| !name.starts_with("MUSTER_")).collect();
+    let names = Vec::from_iter(names).join(",");
+    environment.retain(|(name, _)| name != INITIAL_VARIABLES);
+    if names.len() <= MAX_NAMES_BYTES {
+        environment.push((INITIAL_VARIABLES.into(), names));
     }
 }
 

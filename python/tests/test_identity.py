@@ -1,0 +1,41 @@
+"""What a checkpoint records about the command that wrote it."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from muster._identity import identify, local_path, portable_path, redact
+
+
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [
+        (["--hub_token", "abc", "--lr", "1"], ["--hub_token", "***", "--lr", "1"]),
+        (["--api-key=abc", "wandb.password=abc"], ["--api-key=***", "wandb.password=***"]),
+        (["-c", "python a.py --token abc --lr 1"], ["-c", "python a.py --token *** --lr 1"]),
+        (["https://ada:abc@host/data"], ["https://ada:***@host/data"]),
+        (["--tokenizer", "gpt2", "--max_tokens=5"], ["--tokenizer", "gpt2", "--max_tokens=5"]),
+    ],
+)
+def test_credentials_are_hidden_and_other_arguments_stay(command, shown):
+    assert redact(command) == shown
+
+
+def test_the_rank_that_a_launcher_passes_is_no_part_of_the_identity(monkeypatch):
+    def digest(*arguments):
+        monkeypatch.setattr(sys, "argv", ["train.py", *arguments])
+        return identify(None, Path("/checkpoints"))["command_digest"]
+
+    assert digest("--local-rank=0", "big") == digest("--local-rank=1", "big")
+    assert digest("big") != digest("small")
+
+
+def test_a_folder_in_one_nodes_copy_is_found_in_the_copy_of_another(monkeypatch):
+    monkeypatch.setenv("MUSTER_FOLDER_COPY", "/one/job/project")
+    folders = ["/one/job/project/out", "/one/job/out", "/shared/out"]
+    portable = [portable_path(Path(folder)) for folder in folders]
+
+    monkeypatch.setenv("MUSTER_FOLDER_COPY", "/two/job/project")
+    found = [str(local_path(path)) for path in portable]
+    assert found == ["/two/job/project/out", "/two/job/out", "/shared/out"]
