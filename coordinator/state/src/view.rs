@@ -1,10 +1,12 @@
 //! Builds the scheduler's view of nodes and jobs.
 
+mod required_nodes;
+
 use std::collections::BTreeSet;
 
 use muster_model::{
-    AfterStop, Demand, GangPhase, JobId, JobView, NodeId, NodeView, ObjectKey, PlacedReplica, Rank,
-    ReplicaId, RoleIndex, RoleSpec, RoleView, Saving, Timestamp, Wait,
+    AfterStop, Demand, GangPhase, JobId, JobView, NodeId, NodeRules, NodeView, ObjectKey,
+    PlacedReplica, Rank, ReplicaId, RoleIndex, RoleSpec, RoleView, Saving, Timestamp, Wait,
 };
 
 use crate::contents::{KeyCache, missing_refs};
@@ -13,6 +15,7 @@ use crate::lifecycle;
 use crate::policy::Policy;
 use crate::record::{Gang, Job, Replica};
 use crate::state::State;
+use crate::training::LocalCheckpoints;
 
 /// Something other than a job's own records on which its view depends.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,6 +96,14 @@ impl State {
             && self.replicas_of(id).all(|(_, replica)| is_reachable(replica.node))
     }
 
+    fn placement_rules(&self, job: &Job, role: &RoleSpec) -> NodeRules {
+        let mut rules = role.pod.node_rules();
+        if self.requires_isolation(&job.key.namespace) {
+            rules.selector.insert(muster_model::ISOLATION_LABEL.into(), "true".into());
+        }
+        rules
+    }
+
     fn saving(&self, id: JobId) -> Saving {
         let Some(training) = self.tables().trainings.get(&id) else { return Saving::Unknown };
         let span = self.tables().timelines.get(&id).and_then(|timeline| timeline.spans.last());
@@ -121,7 +132,11 @@ impl JobViews<'_> {
         let draft = Draft::new(state, &policy, Timestamp::default());
         let (demand, placed) = self.demand_and_placed(&draft, job, gang);
         let spec = &job.gang;
-        let min_size = min_size(&draft, job, gang);
+        let required = LocalCheckpoints::of(&draft, id).and_then(|found| found.required_nodes());
+        let min_size = match &required {
+            Some(nodes) => nodes.len() as u32,
+            None => min_size(&draft, job, gang),
+        };
 
         let fixed_replicas: u32 = spec.roles.iter().rev().skip(1).map(|role| role.replicas).sum();
         let role_view = |(index, role): (usize, &RoleSpec)| RoleView {
@@ -133,10 +148,15 @@ impl JobViews<'_> {
             },
             request: role.pod.request(),
             gpu_share: role.gpu_share(),
-            rules: state.placement_rules(id, role),
+            rules: state.placement_rules(job, role),
             spread: role.pod.options().spread(),
             topology: spec.scheduling.role_topology.get(&role.name).cloned(),
         };
+
+        let mut roles = spec.roles.iter().enumerate().map(role_view).collect();
+        if let Some(nodes) = &required {
+            roles = required_nodes::split_roles(state, roles, nodes);
+        }
 
         Some(JobView {
             id,
@@ -145,10 +165,11 @@ impl JobViews<'_> {
             user: job.user(),
             submitted: job.created,
             policy: spec.scheduling.clone(),
-            roles: spec.roles.iter().enumerate().map(role_view).collect(),
-            optional: match spec.elastic {
-                Some(_) => (*spec.sizes().end()).max(placed.len() as u32).saturating_sub(min_size),
-                None => 0,
+            roles,
+            optional: if spec.elastic.is_some() && required.is_none() {
+                (*spec.sizes().end()).max(placed.len() as u32).saturating_sub(min_size)
+            } else {
+                0
             },
             demand,
             placed,
@@ -224,8 +245,8 @@ impl JobViews<'_> {
     }
 }
 
-/// Returns the smallest size with which a gang can start or continue. An elastic gang may need more
-/// than its minimum to keep its checkpoints.
+/// Returns the smallest size with which a gang can start or continue. A running elastic gang may
+/// need more than its minimum to keep its checkpoints.
 fn min_size(draft: &Draft<'_>, job: &Job, gang: &Gang) -> u32 {
     let state = draft.base;
     let spec = &job.gang;
@@ -238,9 +259,7 @@ fn min_size(draft: &Draft<'_>, job: &Job, gang: &Gang) -> u32 {
             GangPhase::Waiting => state.replicas_of(job.id).count() as u32,
             _ => gang.tally.iter().map(|role| role.succeeded).sum(),
         })
-    } else if gang.phase == GangPhase::Waiting {
-        state.required_holders(job.id).clamp(*sizes.start(), *sizes.end())
-    } else if gang.is_under_repair() {
+    } else if gang.phase == GangPhase::Waiting || gang.is_under_repair() {
         *sizes.start()
     } else {
         spec.size() - lifecycle::shrinkable_replicas(draft, job.id)

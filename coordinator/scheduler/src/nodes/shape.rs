@@ -155,7 +155,8 @@ impl Shape {
             && self.layouts().filter(|layout| layout.is_required).count() < 2
     }
 
-    /// The roles in descending order of their device and CPU requests.
+    /// The roles in descending order of their device and CPU requests. Those whose affinity names
+    /// nodes come first.
     pub(super) fn roles_by_size(&self) -> &[usize] {
         &self.0.roles_by_size
     }
@@ -329,7 +330,10 @@ impl Interner {
             let need = &needs[*index];
             let devices = role.request.iter().filter(|(name, _)| name.is_extended());
             let devices = devices.fold(0, |sum: u64, (_, count)| sum.saturating_add(count));
-            Reverse((devices, need.gpu_share, need.cpu))
+            // Otherwise a spread role could take the node that another one needs, and share it.
+            let names_nodes =
+                role.rules.affinity.iter().flatten().any(|term| !term.names.is_empty());
+            Reverse((names_nodes, devices, need.gpu_share, need.cpu))
         });
         let alike_replicas = (0..spec.roles.len()).map(|role| spec.alike_replicas(role)).collect();
         self.next_id += 1;

@@ -15,8 +15,9 @@ use muster_model::{
 
 use super::{array, placement, set_condition, set_job_phase, stop};
 use crate::draft::Draft;
+use crate::messages;
 use crate::record::{Gang, Node, TimerKind};
-use crate::{messages, training};
+use crate::training::LocalCheckpoints;
 
 /// Returns when a `NoExecute` taint evicts a gang, if ever. `places` pairs the rules of each role
 /// with the nodes that it uses.
@@ -120,9 +121,9 @@ pub(crate) fn evict(draft: &mut Draft<'_>, job: JobId, reason: String, grace: Op
 }
 
 /// Whether only some replicas have to move, and the nodes of the others have the checkpoints. The
-/// queue could give the gang other nodes, on which it could not resume.
+/// gang could resume only there, so it must not lose them to other jobs.
 fn must_keep_other_nodes(draft: &Draft<'_>, job: JobId) -> bool {
-    if !training::has_local_checkpoints(draft, job) {
+    if LocalCheckpoints::of(draft, job).is_none() {
         return false;
     }
     let ids = draft.replica_ids(job);

@@ -10,6 +10,7 @@ use crate::draft::Draft;
 use crate::level::Feature;
 use crate::messages;
 use crate::record::{Job, Replica, RoleTally, replica_id};
+use crate::training::LocalCheckpoints;
 
 /// Whether a replica may restart on its current node: it still has its slot, and the node exists,
 /// is reachable, and is neither cordoned nor tainted against it. As in Kubernetes, labels only
@@ -131,5 +132,9 @@ pub(super) fn requeue(draft: &mut Draft<'_>, job: JobId) {
     delete_replicas(draft, job);
     set_gang_phase(draft, job, GangPhase::Waiting);
     set_job_phase(draft, job, JobPhase::Queued);
+    let awaited = LocalCheckpoints::of(draft, job).map(|checkpoints| checkpoints.awaited());
+    if let Some(nodes) = awaited.filter(|nodes| !nodes.is_empty()) {
+        messages::awaits_holders(draft, job, &nodes);
+    }
     settle(draft, job);
 }

@@ -9,7 +9,7 @@ use muster_model::{GangPhase, JobId, Millis, NodeId, RoleSpec, Slot};
 use super::{placement, set_gang_phase};
 use crate::draft::Draft;
 use crate::record::{Gang, Survivor, TimerKind};
-use crate::training;
+use crate::training::{self, LocalCheckpoints};
 
 /// The time after which a gang that the scheduler has not repaired tries its own nodes again.
 const RETRY_INTERVAL: Millis = Millis(2000);
@@ -24,9 +24,20 @@ pub(super) fn begin(draft: &mut Draft<'_>, job: JobId) {
 }
 
 /// Returns one element for each rank that a stopped gang wants for its next generation: the slot
-/// that it keeps, if any. Returns `None` if a survivor has to leave, so that the gang must be
-/// queued again.
+/// that it keeps, if any. Returns `None` if the gang must be queued again, because a survivor has
+/// to leave or because it could not resume on the nodes that it keeps.
 pub(crate) fn kept_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slot>>> {
+    let slots = usable_slots(draft, job)?;
+    if let Some(checkpoints) = LocalCheckpoints::of(draft, job) {
+        let nodes = slots.iter().flatten().map(|slot| slot.node).collect();
+        if checkpoints.would_be_left_behind(&nodes) {
+            return None;
+        }
+    }
+    Some(slots)
+}
+
+fn usable_slots(draft: &Draft<'_>, job: JobId) -> Option<Vec<Option<Slot>>> {
     let spec = &draft.expect_job(job).gang;
     let gang = draft.expect_gang(job);
     let given_up = gang.preemption.as_ref().map_or(&[][..], |preemption| &preemption.ranks[..]);

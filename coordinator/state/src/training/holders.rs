@@ -1,12 +1,22 @@
 //! Sends a gang back to the nodes on whose own disks its checkpoints are.
+//!
+//! Only a replica can serve a node's files to the others. So a gang is placed on all of these
+//! nodes that it may use. If it could not resume there, it also waits for those that an operator
+//! has taken away, for example by a drain. It never waits for a node that is lost.
 
-use muster_model::{Generation, JobId, NameRule, NodeId, NodeRules, NodeTerm, RoleSpec};
+use std::collections::BTreeSet;
+
+use muster_model::copies::Durability;
+use muster_model::{
+    Checkpoint, GangPhase, GangSpec, Generation, JobId, NodeId, NodeName, Rank, RoleSpec,
+    TrainingSettings,
+};
 use serde::{Deserialize, Serialize};
 
-use super::Edit;
-use crate::state::State;
+use super::{Edit, Training};
+use crate::draft::Draft;
 
-/// The placement that wrote the latest checkpoint.
+/// The latest placement that has written or fetched a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Holders {
     generation: Generation,
@@ -14,16 +24,32 @@ pub(super) struct Holders {
     nodes: Vec<NodeId>,
 }
 
+impl Training {
+    /// Returns the settings and checkpoints of the job's most recent training that has any.
+    pub(crate) fn last_with_checkpoints(&self) -> Option<(&TrainingSettings, &[Checkpoint])> {
+        if self.kept.is_empty() {
+            self.others().last().map(|other| (&other.settings, &other.kept[..]))
+        } else {
+            Some((&self.settings, &self.kept))
+        }
+    }
+}
+
 impl Edit<'_, '_> {
-    /// Records the gang's nodes when it has committed its first checkpoint of a generation.
+    /// Records the gang's nodes once it has resumed, or has committed its first checkpoint.
     pub(super) fn record_holders(&mut self) {
         let generation = self.draft.expect_gang(self.job).generation;
         let training = &mut self.training;
-        if !training.settings.replicate || training.kept.is_empty() {
+        if training.last_with_checkpoints().is_none_or(|(settings, _)| !settings.replicate) {
             training.holders = None;
-        } else if training.latest().is_some_and(|latest| latest.id.generation == generation)
-            && training.holders.as_ref().is_none_or(|holders| holders.generation != generation)
-        {
+            return;
+        }
+
+        let has_checkpoint = (training.verification.is_none() && !training.kept.is_empty())
+            || training.latest().is_some_and(|latest| latest.id.generation == generation);
+        let is_recorded =
+            training.holders.as_ref().is_some_and(|holders| holders.generation == generation);
+        if has_checkpoint && !is_recorded {
             let replicas = self.draft.replica_ids(self.job).into_iter();
             let nodes = replicas.filter_map(|id| Some(self.draft.replica(id)?.node)).collect();
             training.holders = Some(Holders { generation, nodes });
@@ -31,55 +57,147 @@ impl Edit<'_, '_> {
     }
 }
 
-impl State {
-    /// Returns the rules for placing a role. They admit only the nodes with the job's checkpoints,
-    /// as long as the whole gang can run there. The gang then waits for these nodes, because it
-    /// could not resume on others.
-    pub(crate) fn placement_rules(&self, job: JobId, role: &RoleSpec) -> NodeRules {
-        let mut rules = role.pod.node_rules();
-        if self.job(job).is_some_and(|job| self.requires_isolation(&job.key.namespace)) {
-            rules.selector.insert(muster_model::ISOLATION_LABEL.into(), "true".into());
+/// Whether a gang can be placed on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Availability {
+    Usable,
+    /// The node is cordoned or tainted, or no longer suits the job. An operator can change that.
+    Withheld,
+    /// The node was removed, or is unreachable without having been cordoned.
+    Lost,
+}
+
+/// Where the shards of the best checkpoint are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Redundancy {
+    /// Each shard is only on the node that wrote it.
+    None,
+    /// The gang's next node has a copy of each shard.
+    NextNode,
+    /// The gang has resumed and saved nothing since, so each node has all shards.
+    EveryNode,
+}
+
+/// The nodes that have a job's checkpoints.
+pub(crate) struct LocalCheckpoints<'d> {
+    draft: &'d Draft<'d>,
+    job: JobId,
+    /// The node of each rank.
+    nodes: &'d [NodeId],
+    redundancy: Redundancy,
+}
+
+impl<'d> LocalCheckpoints<'d> {
+    /// Returns `None` unless the job has checkpoints that are only on its nodes' own disks.
+    pub(crate) fn of(draft: &'d Draft<'d>, job: JobId) -> Option<Self> {
+        let training = draft.training(job)?;
+        let holders = training.holders.as_ref()?;
+        let (_, kept) = training.last_with_checkpoints()?;
+        let mut intact = kept.iter().filter(|checkpoint| checkpoint.damage.is_none());
+        let redundancy = if kept.last()?.id.generation != holders.generation {
+            Redundancy::EveryNode
+        } else if intact.any(|checkpoint| checkpoint.durability >= Durability::Copied) {
+            Redundancy::NextNode
+        } else {
+            Redundancy::None
+        };
+        Some(Self { draft, job, nodes: &holders.nodes, redundancy })
+    }
+
+    /// Whether a gang that keeps only these nodes would leave behind shards that it needs and can
+    /// still get.
+    pub(crate) fn would_be_left_behind(&self, kept: &BTreeSet<NodeId>) -> bool {
+        let mut others = self.holders(Availability::Usable);
+        others.extend(self.holders(Availability::Withheld));
+        !self.can_resume_on(kept) && !others.is_subset(kept)
+    }
+
+    /// Returns the names of the nodes that the gang needs, and may not use at present.
+    pub(crate) fn awaited(&self) -> Vec<NodeName> {
+        let nodes = self.awaited_nodes().into_iter();
+        nodes.filter_map(|id| Some(self.draft.node(id)?.name.clone())).collect()
+    }
+
+    /// Returns one element for each rank with which a waiting gang starts: the node that the rank
+    /// must get, if any. Returns `None` if the gang may be placed anywhere.
+    pub(crate) fn required_nodes(&self) -> Option<Vec<Option<NodeId>>> {
+        let mut required = self.holders(Availability::Usable);
+        required.extend(self.awaited_nodes());
+        if required.is_empty() || self.draft.expect_gang(self.job).phase != GangPhase::Waiting {
+            return None;
         }
-        match self.usable_holders(job) {
-            None => rules,
-            Some(names) => {
-                let term = |name| NodeTerm { labels: Vec::new(), names: vec![NameRule::Is(name)] };
-                NodeRules { affinity: Some(names.into_iter().map(term).collect()), ..rules }
+
+        // One replica on each node is enough.
+        let mut ranks: Vec<_> = self.nodes.iter().map(|node| required.take(node)).collect();
+
+        // The gang may have become smaller, and an elastic one grows after its start.
+        let spec = self.spec();
+        let sizes = spec.sizes();
+        let fixed_replicas: u32 = spec.roles.iter().rev().skip(1).map(|role| role.replicas).sum();
+        while ranks.len() > *sizes.start() as usize
+            && let Some(rank) = ranks.iter().rposition(Option::is_none)
+            && rank >= fixed_replicas as usize
+        {
+            ranks.remove(rank);
+        }
+        let size = (ranks.len() as u32).clamp(*sizes.start(), *sizes.end());
+        ranks.resize(size as usize, None);
+        Some(ranks)
+    }
+
+    fn awaited_nodes(&self) -> BTreeSet<NodeId> {
+        if self.can_resume_on(&self.holders(Availability::Usable)) {
+            return BTreeSet::new();
+        }
+        self.holders(Availability::Withheld)
+    }
+
+    /// Whether these nodes have all shards of some checkpoint.
+    fn can_resume_on(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let has_copy = |rank: usize| {
+            let mut following = self.nodes[rank..].iter().chain(&self.nodes[..rank]);
+            let next = following.find(|node| **node != self.nodes[rank]);
+            next.is_some_and(|next| nodes.contains(next))
+        };
+        let mut ranks = 0..self.nodes.len();
+        let has_own = |rank: usize| nodes.contains(&self.nodes[rank]);
+        match self.redundancy {
+            Redundancy::None => ranks.all(has_own),
+            Redundancy::NextNode => ranks.all(|rank| has_own(rank) || has_copy(rank)),
+            Redundancy::EveryNode => ranks.any(has_own),
+        }
+    }
+
+    fn holders(&self, wanted: Availability) -> BTreeSet<NodeId> {
+        let spec = self.spec();
+        let mut holders = BTreeSet::new();
+        for (rank, node) in (0..).map(Rank).zip(self.nodes) {
+            let role = match spec.place(rank) {
+                Some((role, _)) => spec.role(role),
+                None => spec.roles.last().expect("a gang has a role"),
+            };
+            if self.availability(*node, role) == wanted {
+                holders.insert(*node);
             }
         }
+        holders
     }
 
-    /// Returns how many replicas a waiting gang needs to find all its shards: only the next node
-    /// has a copy of each.
-    pub(crate) fn required_holders(&self, job: JobId) -> u32 {
-        let holders = self.tables().trainings.get(&job).and_then(|found| found.holders.as_ref());
-        let required = |(holders, names): (&Holders, Vec<String>)| {
-            holders.nodes.len().saturating_sub(1).min(names.len()) as u32
-        };
-        holders.zip(self.usable_holders(job)).map_or(0, required)
+    fn availability(&self, id: NodeId, role: &RoleSpec) -> Availability {
+        let Some(node) = self.draft.node(id) else { return Availability::Lost };
+        if !node.phase.is_ready() && node.cordoned.is_none() {
+            return Availability::Lost;
+        }
+
+        let rules = self.draft.expect_gang(self.job).node_rules(role).tolerating_spares();
+        if node.obstacle(&rules).is_none() && node.capacity.covers(&role.pod.request()) {
+            Availability::Usable
+        } else {
+            Availability::Withheld
+        }
     }
 
-    fn usable_holders(&self, job: JobId) -> Option<Vec<String>> {
-        // A placed gang keeps its nodes, and may add any others.
-        self.gang(job).filter(|gang| !gang.phase.is_placed())?;
-        let training = self.tables().trainings.get(&job).filter(|found| !found.kept.is_empty())?;
-        let nodes = &training.holders.as_ref()?.nodes;
-        let spec = &self.job(job)?.gang;
-        let usable_name = |id: &NodeId| {
-            let node = self.node(*id)?;
-            let replicas = nodes.iter().filter(|other| *other == id).count() as u64;
-            let suits = |role: &RoleSpec| {
-                let request = role.pod.request();
-                node.obstacle(&role.pod.node_rules()).is_none()
-                    && request.iter().all(|(name, amount)| {
-                        node.capacity.get(name) >= amount.saturating_mul(replicas)
-                    })
-            };
-            spec.roles.iter().all(suits).then(|| node.name.to_string())
-        };
-        let mut names: Vec<String> = nodes.iter().filter_map(usable_name).collect();
-        let is_enough = names.len() >= *spec.sizes().start() as usize;
-        names.dedup();
-        is_enough.then_some(names)
+    fn spec(&self) -> &GangSpec {
+        &self.draft.expect_job(self.job).gang
     }
 }

@@ -9,7 +9,7 @@ use muster_state::{Apply, Body, Goodput, ReplicaReport, ReportReplicas, Reported
 use crate::owners::announce;
 use crate::world::{Shape, World};
 
-fn running(version: &str, size: u32) -> (World, JobId) {
+pub(crate) fn running(version: &str, size: u32) -> (World, JobId) {
     let mut world = World::with_nodes(&[u64::from(size)]);
     announce(&mut world, version).expect("it may");
     let job = world.submit("ddp", &Shape::ddp(size - 1));
@@ -24,7 +24,12 @@ fn running(version: &str, size: u32) -> (World, JobId) {
     (world, job)
 }
 
-fn report_from(world: &mut World, job: JobId, ranks: impl Iterator<Item = u32>, change: &Reported) {
+pub(crate) fn report_from(
+    world: &mut World,
+    job: JobId,
+    ranks: impl Iterator<Item = u32>,
+    change: &Reported,
+) {
     let first = world.state.replicas_of(job).next().expect("it is placed").1.clone();
     let report = |rank| ReplicaReport {
         id: ReplicaId { job, rank: Rank(rank) },
@@ -157,73 +162,4 @@ fn death_by_the_early_signal_is_no_reason_for_a_restart() {
         world.end(ReplicaId { job, rank: Rank(0) }, ExitStatus::Signal(10));
         assert_eq!(world.phase(job), Some(phase));
     }
-}
-
-fn save_on_own_disks(world: &mut World, job: JobId) {
-    let generation = world.state.gang(job).expect("it is there").generation;
-    let checkpoint = CheckpointId::new(generation, TrainingStep(1));
-    let report = TrainingReport {
-        settings: TrainingSettings { replicate: true, ..TrainingSettings::default() },
-        saved: Some(Ack { checkpoint, shards: Ok(Shards { count: 1, bytes: 1, digest: 1 }) }),
-        ..TrainingReport::default()
-    };
-    let replicas: Vec<_> =
-        world.state.replicas_of(job).map(|(id, replica)| (id, replica.clone())).collect();
-    for (id, replica) in replicas {
-        world.report(replica.node, id, replica.fence, Reported::Training(Box::new(report.clone())));
-    }
-    assert_eq!(kept(world, job), [1]);
-}
-
-#[test]
-fn a_drained_gang_keeps_the_other_node_with_its_checkpoints_even_if_that_is_a_spare() {
-    for taints in [&[][..], &["muster.dev/spare:NoSchedule"]] {
-        let mut world = World::with_scheduler(&[1; 4], "0.3.0");
-        // An earlier job occupies the nodes that the scheduler prefers.
-        world.submit("earlier", &Shape::ddp(1));
-        world.settle();
-        let job = world.submit("ddp", &Shape::ddp(1));
-        world.settle();
-        world.delete("earlier").expect("it may");
-        world.settle();
-        let nodes = |world: &World| -> Vec<_> {
-            world.state.replicas_of(job).map(|(_, replica)| replica.node).collect()
-        };
-        let before = nodes(&world);
-        save_on_own_disks(&mut world, job);
-        if !taints.is_empty() {
-            world.taint(before[1], taints).expect("it is there");
-        }
-
-        world.cordon(before[0], true).expect("it is there");
-        world.evict(job, before[0], None).expect("it may");
-        world.settle();
-        let after = nodes(&world);
-        assert_eq!(world.gang_phase(job), GangPhase::Running);
-        assert!(after[0] != before[0] && after[1] == before[1], "{before:?} became {after:?}");
-    }
-}
-
-#[test]
-fn a_gang_returns_to_the_node_that_has_its_checkpoints() {
-    let mut world = World::with_nodes(&[1, 1]);
-    announce(&mut world, "0.3.0").expect("it may");
-    let node_of =
-        |world: &World, job| world.state.replicas_of(job).next().map(|(_, rank)| rank.node);
-    let job = world.submit("ddp", &Shape::ddp(0));
-    world.settle();
-    let holder = node_of(&world, job);
-    save_on_own_disks(&mut world, job);
-    world.suspend("ddp", true).expect("it may");
-    world.settle();
-    let other = world.submit("other", &Shape::ddp(0));
-    world.settle();
-    assert_eq!(node_of(&world, other), holder);
-
-    world.suspend("ddp", false).expect("it may");
-    world.settle();
-    assert_eq!(world.gang_phase(job), GangPhase::Waiting);
-    world.delete("other").expect("it may");
-    world.settle();
-    assert_eq!(node_of(&world, job), holder);
 }

@@ -10,6 +10,7 @@ use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
 use crate::record::{Gang, Replica, Survivor, replica_id};
+use crate::training::LocalCheckpoints;
 
 pub(super) fn bind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accepted, Reason> {
     let id = placement.job;
@@ -33,7 +34,9 @@ pub(super) fn bind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Accep
     if slots.len() != places as usize {
         return Err(stale(format!("{} places for {places} ranks", slots.len())));
     }
-    check_room(draft, &spec, slots, &placement.admission, Reusable::default())?;
+    let has_local_checkpoints = LocalCheckpoints::of(draft, id).is_some();
+    let reusable = Reusable { has_local_checkpoints, ..Reusable::default() };
+    check_room(draft, &spec, slots, &placement.admission, reusable)?;
     let contents = contents(draft, id)?;
 
     let fence = lifecycle::next_attempt(draft, id, spec);
@@ -70,7 +73,7 @@ pub(super) fn rebind(draft: &mut Draft<'_>, placement: &Placement) -> Result<Acc
     if size == spec.size() && (0..).zip(slots.iter().copied()).any(moves_survivor) {
         return Err(stale(format!("a surviving replica of job {id} cannot change its node")));
     }
-    let reusable = Reusable { repaired: Some(id), victims: None };
+    let reusable = Reusable { repaired: Some(id), ..Reusable::default() };
     check_room(draft, &spec.resized(size), slots, &placement.admission, reusable)?;
     let contents = contents(draft, id)?;
 

@@ -13,6 +13,7 @@ use crate::level::Feature;
 use crate::lifecycle;
 use crate::messages;
 use crate::record::Gang;
+use crate::training::LocalCheckpoints;
 
 pub(super) fn decide(
     draft: &mut Draft<'_>,
@@ -84,7 +85,10 @@ fn check_preemptor(
     if let Err(missing_refs) = lifecycle::next_contents(draft, job) {
         return Err(stale(Wait::MissingRefs { missing_refs }.to_string()));
     }
-    let reusable =
-        Reusable { repaired: gang.is_under_repair().then_some(job), victims: Some(victims) };
+    let reusable = Reusable {
+        repaired: gang.is_under_repair().then_some(job),
+        victims: Some(victims),
+        has_local_checkpoints: LocalCheckpoints::of(draft, job).is_some(),
+    };
     check_room(draft, &spec.resized(size), &nomination.slots, &nomination.admission, reusable)
 }

@@ -20,6 +20,8 @@ pub(in crate::decide) struct Reusable<'a> {
     pub(in crate::decide) repaired: Option<JobId>,
     /// For a nomination, the victims by job. Replicas that are already releasing count too.
     pub(in crate::decide) victims: Option<&'a BTreeMap<JobId, Victim>>,
+    /// Whether the gang returns to the nodes with its checkpoints, which may be hot spares.
+    pub(in crate::decide) has_local_checkpoints: bool,
 }
 
 impl Reusable<'_> {
@@ -64,7 +66,7 @@ pub(in crate::decide) fn check_room(
     let requests: Vec<_> = spec.roles.iter().map(|role| role.pod.request()).collect();
     let mut rules: Vec<_> =
         spec.roles.iter().map(|role| admitted_rules(role, Some(admission))).collect();
-    if reusable.repaired.is_some() {
+    if reusable.repaired.is_some() || reusable.has_local_checkpoints {
         rules = rules.into_iter().map(NodeRules::tolerating_spares).collect();
     }
 
