@@ -95,6 +95,12 @@ const SECTIONS: [Section; 4] = [
                 "The directory of the latest committed checkpoint, if the job has one",
             ),
             ("MUSTER_RESUME_STEP", "The step of that checkpoint"),
+            ("MUSTER_RESTART_ARGS", "At every start but the first: the job's `--restart-args`"),
+            (
+                "MUSTER_RESUME_FROM",
+                "The checkpoints of another job from which `muster run --resume` has started this \
+                 one, as a JSON array of paths",
+            ),
             ("MUSTER_ARRAY_INDEX", "With `muster run --array`: the replica's index"),
             (
                 "MUSTER_GPU_FRACTION",
@@ -128,6 +134,11 @@ const SECTIONS: [Section; 4] = [
     Section {
         heading: "Internal",
         variables: &[
+            (
+                "MUSTER_INITIAL_VARIABLES",
+                "The names of the replica's other variables, from which `muster.init` sees those \
+                 that a script has added",
+            ),
             ("MUSTER_AGENT_SOCKET", "The socket through which `muster rsh` reaches the agent"),
             (
                 "MUSTER_RECORD_SOCKET",

@@ -1,8 +1,13 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
+mod launchers;
+mod restarts;
+mod warm_restarts;
+mod resuming;
+
 use std::process::Command;
 
-use muster_tests::{Outcome, TeamCluster, until};
+use muster_tests::{Outcome, TeamCluster, muster_binary, until};
 use serde_json::{Value, json};
 
 const TRAINING: &str = include_str!("team_cluster/train.py");
@@ -130,10 +135,10 @@ fn a_pipeline_passes_an_artifact_between_its_steps() {
 }
 
 #[test]
-#[ignore = "verify: needs root"]
-fn a_service_of_the_member_becomes_ready() {
+#[ignore = "verify: needs root and curl"]
+fn a_service_answers_the_member_and_refuses_a_request_without_a_token() {
     let Some(cluster) = TeamCluster::up() else { return };
-    let server = "exec python -m http.server 8080";
+    let server = "cd /tmp; echo 42 > answer; exec python -m http.server 8080";
     let container =
         json!({"name": "kserve-container", "image": "python", "command": ["sh", "-c", server]});
     let service = json!({
@@ -143,15 +148,23 @@ fn a_service_of_the_member_becomes_ready() {
     apply(&cluster, &service);
     run(&cluster, "wait isvc/model --timeout 120s");
 
-    let pod = run(&cluster, "get pod model-predictor-00001-0 -o json").json();
-    assert_eq!(pod["status"]["phase"], "Running", "{pod:#}");
+    let authority = cluster.machines.data(TeamCluster::COORDINATOR).join("trust/ca.crt");
+    let authority = std::fs::read_to_string(cluster.path(TeamCluster::COORDINATOR, authority));
+    cluster.write("ca.crt", &authority.unwrap());
+    let service = run(&cluster, "get isvc model -o json").json();
+    let curl = format!("curl -sS --cacert ca.crt {}/answer", service["status"]["url"]);
+    let header = format!("echo \"Authorization: Bearer $(cat {})\"", TeamCluster::TOKEN_FILE);
+
+    assert_eq!(cluster.shell(&format!("{header} | {curl} -H @-")).ok().stdout, "42\n");
+    let anonymous = cluster.shell(&format!("{curl} -o /dev/null -w '%{{http_code}}'")).ok();
+    assert_eq!(anonymous.stdout, "401");
 }
 
 #[test]
-#[ignore = "verify: needs root"]
-fn a_notebook_of_the_member_becomes_ready_and_stops() {
+#[ignore = "verify: needs root and curl"]
+fn a_notebook_keeps_its_home_when_it_is_stopped_and_started() {
     let Some(cluster) = TeamCluster::up() else { return };
-    let server = "exec python -m http.server 8888";
+    let server = "echo started >> starts; exec python -m http.server 8888";
     let container = json!({"name": "lab", "image": "python", "command": ["sh", "-c", server]});
     let annotations = json!({"notebooks.kubeflow.org/http-rewrite-uri": "/"});
     let notebook = json!({
@@ -163,10 +176,25 @@ fn a_notebook_of_the_member_becomes_ready_and_stops() {
     run(&cluster, "wait notebook/lab --for=condition=Ready --timeout 120s");
 
     run(&cluster, "notebook stop lab");
-    until("the notebook has stopped", || {
-        let notebook = run(&cluster, "get notebook lab -o json").json();
-        (notebook["status"]["phase"] == "Stopped").then_some(())
-    });
+    assert_eq!(run(&cluster, "get notebook lab -o json").json()["status"]["phase"], "Stopped");
+    run(&cluster, "notebook start lab --detach");
+    run(&cluster, "wait notebook/lab --for=condition=Ready --timeout 120s");
+    let starts = run(&cluster, "exec pod/lab-0 -- cat /home/jovyan/starts");
+    assert_eq!(starts.stdout, "started\nstarted\n");
+
+    // Without --detach, the command is the proxy of its link until it is stopped.
+    run(&cluster, "notebook stop lab");
+    let script = format!(
+        r#"mkfifo link
+        timeout 120 {muster} notebook start lab --no-open > link &
+        read -r link < link
+        curl -fsSL -c cookies -o /dev/null -w '%{{url_effective}}' "$link" > page
+        curl -fsS -b cookies "$(cat page)starts"
+        kill $!
+        wait $!"#,
+        muster = muster_binary().display()
+    );
+    assert_eq!(cluster.shell(&script).ok().stdout, "started\n".repeat(3));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use thiserror::Error;
 use crate::jobs::kind::{Job, Kind};
 use crate::jobs::kubernetes::Platform;
 use crate::jobs::trainjob::Runtimes;
-use crate::jobs::update;
+use crate::jobs::{restart_arguments, update};
 use crate::metadata;
 use crate::object::{self, AdmittedObject};
 use crate::parse::cursor::JsonCursor;
@@ -283,6 +283,7 @@ pub(crate) fn admit_job(
 
     if let Some(gang) = &gang {
         check_launcher(kind, gang, &mut findings);
+        findings.on_muster_only(|findings| restart_arguments::check(gang, findings));
         group::warn_about_differences(&job.group, gang, &mut findings);
     }
 

@@ -12,6 +12,7 @@ pub(crate) mod paddle;
 pub(crate) mod plain;
 pub(crate) mod pytorch;
 pub(crate) mod replica;
+pub(crate) mod restart_arguments;
 pub(crate) mod roles;
 pub(crate) mod run_policy;
 pub(crate) mod schema;

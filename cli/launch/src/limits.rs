@@ -1,6 +1,6 @@
-//! `--time`, `--signal` and `--max-restarts`.
+//! `--time`, `--signal`, `--max-restarts` and `--restart-args`.
 
-use muster_model::{BareNumber, EarlySignal, parse_duration};
+use muster_model::{BareNumber, EarlySignal, RestartArguments, parse_duration};
 
 use crate::options::Program;
 
@@ -10,6 +10,9 @@ pub struct Limits {
     pub(crate) seconds: Option<u64>,
     pub(crate) signal: Option<EarlySignal>,
     pub(crate) restarts: Option<u32>,
+    pub(crate) restart_arguments: Option<String>,
+    /// Whether restarts repeat the imports.
+    pub(crate) restarts_cold: bool,
     /// How long the job is kept after it ends, if it must delete itself because the client has
     /// detached.
     pub(crate) ttl_seconds: Option<u64>,
@@ -30,7 +33,7 @@ impl Limits {
             }
             seconds
         });
-        let signal = flags.signal.as_deref().and_then(|text| match text.parse::<EarlySignal>() {
+        let signal = flags.signal.as_deref().and_then(|text| match signal(text) {
             Ok(signal) => Some(signal),
             Err(error) => {
                 problems.push(format!("--signal {text}: {error}"));
@@ -45,13 +48,37 @@ impl Limits {
                  longer time"
             ));
         }
-        Self { seconds, signal, restarts: flags.max_restarts, ttl_seconds: None }
+
+        let restart_arguments = flags.restart_args.clone();
+        if let Some(line) = &restart_arguments
+            && let Err(error) = line.parse::<RestartArguments>()
+        {
+            problems.push(format!("--restart-args {line}: {error}"));
+        }
+
+        Self { seconds, signal, restarts: flags.max_restarts, restarts_cold: flags.no_warm_start, restart_arguments, ttl_seconds: None }
     }
 
     /// Makes the job delete itself when it ends, for `--detach --rm`.
     pub(crate) fn with_self_deletion(self, deletes: bool) -> Self {
         Self { ttl_seconds: deletes.then_some(SELF_DELETE_TTL_SECONDS), ..self }
     }
+}
+
+/// Parses `SIGNAL[@TIME]`. The annotation gets the time in seconds, which is the only form that
+/// members and agents of version 0.3 read.
+fn signal(text: &str) -> Result<EarlySignal, String> {
+    let name = text.split('@').next().unwrap_or(text);
+    let mut signal = name.parse::<EarlySignal>().map_err(|error| error.to_string())?;
+    if let Some((_, lead)) = text.split_once('@') {
+        let lead = parse_duration(lead.trim(), BareNumber::Seconds);
+        let lead = lead.map_err(|error| error.to_string())?;
+        if lead.subsec_nanos() > 0 {
+            return Err("use a whole number of seconds".into());
+        }
+        signal.before = lead.into();
+    }
+    Ok(signal)
 }
 
 /// Parses a whole number of seconds, written as for Slurm or with units.
@@ -84,6 +111,16 @@ mod tests {
             ("99999999999999999999d", None),
         ] {
             assert_eq!(seconds(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_lead_time_of_a_signal_is_seconds_or_has_units() {
+        for text in ["USR1@90", "USR1@90s", "USR1@1m30s", "USR1@1.5m", "USR1@0:01:30"] {
+            assert_eq!(signal(text).unwrap().to_string(), "USR1@90", "{text}");
+        }
+        for text in ["USR1@", "USR1@soon", "USR1@500ms", "USR1@1:30"] {
+            assert!(signal(text).is_err(), "{text}");
         }
     }
 

@@ -2,7 +2,8 @@
 //! which the agent starts the processes, or an Indexed Job for an array.
 
 use muster_model::annotations::{
-    FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
+    FOLDER, GPU_FRACTION, LAUNCHER, ORIGIN, RESTART_ARGS, RUN, SIGNAL, SPREAD, SUBMIT_DIR,
+    TORCHRUN_ENV, WARM,
 };
 use muster_model::{JobOrigin, show_gpu_millis};
 use serde_json::{Map, Value, json};
@@ -34,6 +35,8 @@ pub struct TrainingSpec {
     pub command: Vec<String>,
     /// Whether the command starts the processes of a node itself, as torchrun does.
     pub is_launcher: bool,
+    /// See [`TORCHRUN_ENV`].
+    pub has_torchrun_env: bool,
     pub nodes: u32,
     /// The minimum number of nodes.
     pub min_nodes: u32,
@@ -98,6 +101,9 @@ impl TrainingSpec {
     fn pytorch_job(&self, mut metadata: Value) -> Value {
         if !self.is_launcher {
             metadata["annotations"][LAUNCHER] = "agent".into();
+        }
+        if !self.has_torchrun_env {
+            metadata["annotations"][TORCHRUN_ENV] = "false".into();
         }
 
         // A number would be multiplied into the world size, even for a launcher that starts no
@@ -186,6 +192,12 @@ impl TrainingSpec {
         }
         if let Some(signal) = &self.limits.signal {
             template["metadata"]["annotations"][SIGNAL] = signal.to_string().into();
+        }
+        if let Some(line) = &self.limits.restart_arguments {
+            template["metadata"]["annotations"][RESTART_ARGS] = escape(line).into();
+        }
+        if self.limits.restarts_cold {
+            template["metadata"]["annotations"][WARM] = "false".into();
         }
         if self.origin == JobOrigin::CommandLine {
             template["metadata"]["annotations"][ORIGIN] = JobOrigin::COMMAND_LINE.into();

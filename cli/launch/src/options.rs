@@ -35,9 +35,14 @@ pub struct Program {
     #[arg(long, short = 'N', visible_alias = "nnodes", value_name = "N")]
     pub nodes: Option<String>,
     /// Processes on each node: a number, gpu (one for each GPU), cpu (one for each core), or auto
-    /// (gpu if there are any, else cpu). [default: one for each GPU, else one]
+    /// (gpu if there are any, else cpu). [default: one for each GPU if the program is Python, else
+    /// one]
     #[arg(long, alias = "nproc_per_node", value_name = "K")]
     pub nproc_per_node: Option<String>,
+    /// Do not set torchrun's variables, such as RANK and WORLD_SIZE, and start one process. For a
+    /// program that would take them as a request for distributed training.
+    #[arg(long, conflicts_with_all = ["nodes", "nproc_per_node"])]
+    pub no_torchrun_env: bool,
     /// GPUs on each node, or a fraction of a shared one, such as 0.5. [default: that of the queue,
     /// else all; one for each process, if --nproc-per-node is a number; one with --array]
     #[arg(long, value_name = "N")]
@@ -93,14 +98,21 @@ pub struct Program {
     /// DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
     #[arg(long, short, value_name = "TIME")]
     pub time: Option<String>,
-    /// Send the program a signal this many seconds (60 by default) before --time is up or a
-    /// preemption stops it, so that it can save its state: USR1@120.
-    #[arg(long, value_name = "SIGNAL[@SECONDS]")]
+    /// Send the program a signal this long (60 seconds by default) before --time is up or a
+    /// preemption stops it, so that it can save its state: USR1@120 or USR1@2m.
+    #[arg(long, value_name = "SIGNAL[@TIME]")]
     pub signal: Option<String>,
     /// Restart the program up to this many times, after any failure. [default: never after an error
-    /// of its own; without a limit for ranks that were killed or lost with their node]
+    /// of its own; for ranks that were killed or lost with their node, while it makes progress]
     #[arg(long, alias = "max_restarts", value_name = "N")]
     pub max_restarts: Option<u32>,
+    /// Arguments to add at every start but the first, for a program that resumes from its own
+    /// files only when told to: '--init_from=resume'.
+    #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
+    pub restart_args: Option<String>,
+    /// Keep no standby for restarts, which would hold the program's imports in memory a second time.
+    #[arg(long)]
+    pub no_warm_start: bool,
     /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or
     /// 0-90:10. With %8 at the end, at most 8 run at a time.
     #[arg(

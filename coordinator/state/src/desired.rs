@@ -114,7 +114,12 @@ impl State {
 
     pub(crate) fn order_of_training(&self, training: Option<&Training>) -> TrainingOrder {
         let is_extended = self.meta().level.supports(Feature::ExtendedCheckpoints);
-        TrainingOrder { is_extended, ..training.map(Training::order).unwrap_or_default() }
+        let current = self
+            .meta()
+            .level
+            .supports(Feature::TrainingSequences)
+            .then(|| training.map_or_else(|| Training::default().current(), Training::current));
+        TrainingOrder { is_extended, current, ..training.map(Training::order).unwrap_or_default() }
     }
 
     /// Returns a node's orders except `Clear`, sorted by replica. This is complete, because an
@@ -289,6 +294,7 @@ impl State {
         let mut launch_role = role.clone();
         let training = self.tables().trainings.get(&id.job);
         launch_role.env.extend(training.into_iter().flat_map(Training::resume_variables));
+        self.adapt_to_restart(job, replica, &mut launch_role);
 
         if let Some(index) = role.pod.options().array_index(index_in_role) {
             launch_role.env.extend(["MUSTER_ARRAY_INDEX", "SLURM_ARRAY_TASK_ID"].map(|name| {

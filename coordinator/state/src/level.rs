@@ -154,6 +154,8 @@ pub enum Feature {
     ResourceEvents,
     /// The status of resources other than jobs.
     ResourceStatus,
+    /// When a gang has started before, and how often it was killed without progress.
+    RestartHistory,
     /// The gateway's routes, replica counts and addresses.
     Routes,
     /// `keepGoing` and `maxCacheAgeSeconds` of pipeline runs.
@@ -172,6 +174,8 @@ pub enum Feature {
     StepOutputs,
     /// The termination message of a replica.
     TerminationMessages,
+    /// Several trainings in one job, and the folder of each.
+    TrainingSequences,
     /// The cause of a failed start and the rank behind an event, as data beside their messages.
     TypedCauses,
     /// The owners of jobs and objects, and the usage ledger.
@@ -214,6 +218,7 @@ impl Feature {
             | Self::Accounts
             | Self::Usage
             | Self::Watchers => Level::V0_3,
+            Self::RestartHistory | Self::TrainingSequences => Level::V0_4,
         }
     }
 
@@ -260,6 +265,7 @@ impl fmt::Display for Feature {
             Self::Preflight => "preflight checks",
             Self::ResourceEvents => "events of resources",
             Self::ResourceStatus => "the status of resources",
+            Self::RestartHistory => "a history of its restarts",
             Self::Routes => "the gateway",
             Self::RunOptions => "keepGoing and maxCacheAgeSeconds of pipeline runs",
             Self::RunTime => "limits of the running time",
@@ -272,6 +278,7 @@ impl fmt::Display for Feature {
             Self::SharedGpus => "shared GPUs",
             Self::StepOutputs => "outputs of steps",
             Self::TerminationMessages => "termination messages",
+            Self::TrainingSequences => "several trainings in one job",
             Self::TypedCauses => "typed causes",
             Self::Usage => "usage accounting",
             Self::Watchers => "the fast replacement of silent machines",

@@ -31,6 +31,7 @@ pub mod invariants;
 mod level;
 mod lifecycle;
 mod messages;
+mod own_checkpoints;
 mod owners;
 mod policy;
 mod quorum;
@@ -70,9 +71,10 @@ pub use policy::{Policy, UsageLimits};
 pub use quorum::{GroupHost, Quorum};
 pub use quota::{Quota, Usage, limit_of};
 pub use record::{
-    Contents, FailedGeneration, Failure, Gang, Job, JobStatus, Member, MemberPhase, Meta, Node,
-    NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Preemption, Replica, RequestRecord,
-    Revocation, RoleTally, Survivor, Timer, TimerKey, TimerKind, Token, TokenPurpose,
+    Contents, EarlierStarts, FailedGeneration, Failure, Gang, Job, JobStatus, Member, MemberPhase,
+    Meta, Node, NodePhase, NodeTaint, Object, ObjectEvent, OpenRendezvous, Preemption, Replica,
+    RequestRecord, Revocation, RoleTally, Survivor, Timer, TimerKey, TimerKind, Token,
+    TokenPurpose,
 };
 pub use restore::RestorePoint;
 pub use routes::{AnnounceGateway, Scale, Scales};
@@ -81,7 +83,9 @@ pub use services::{ReadyReplica, ServiceHealth, ServiceReplica};
 pub use shared_gpus::SharedGpus;
 pub use state::{State, Tables};
 pub use table::{Index, Table, TableId};
-pub use training::{End, Ending, FirstFault, Goodput, SaveOutcome, Span, Timeline, Training};
+pub use training::{
+    End, Ending, FirstFault, Goodput, OtherTraining, SaveOutcome, Span, Timeline, Training,
+};
 pub use usage::{
     Allocation, EndReason, GpuUse, Grouping, Period, SummaryKey, UsageId, UsageQuery, UsageRecord,
     UsageSummary,

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::annotations::RESTART_ARGS;
 use muster_model::{
-    AfterStop, Cause, ConditionType, Exit, ExitStatus, JobId, JobOrigin, Millis, NodeId, NodeName,
-    PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy, Severity, Slot, Victim,
+    AfterStop, Cause, ConditionType, Exit, ExitStatus, JobId, JobKey, JobOrigin, Millis, NodeId,
+    NodeName, PreemptionCause, ReachedLimit, ReplicaId, RestartPolicy, Severity, Slot, Victim,
 };
 
 use crate::draft::Draft;
@@ -176,6 +177,19 @@ pub(crate) fn evicted(draft: &mut Draft<'_>, job: JobId, reason: &str, next: Aft
     message
 }
 
+/// Records that a gang waits for nodes that it may not use at present.
+pub(crate) fn awaits_holders(draft: &mut Draft<'_>, job: JobId, nodes: &[NodeName]) {
+    let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+    let JobKey { namespace, name, .. } = &draft.expect_job(job).key;
+    let message = format!(
+        "The gang waits until it may use {} again, because it cannot resume without the \
+         checkpoints there. To start from the beginning on other nodes instead, run `muster \
+         checkpoints rm -n {namespace} {name} --all`.",
+        nodes.join(", ")
+    );
+    draft.event(job, Severity::Warning, "WaitingForCheckpoints".into(), message);
+}
+
 /// Says why a job is preempted. The preemptor is named only within its own namespace.
 pub(crate) fn preemption_reason(draft: &Draft<'_>, victim: &Victim, preemptor: JobId) -> String {
     let key = &draft.expect_job(preemptor).key;
@@ -297,6 +311,15 @@ pub(crate) fn repeated_fault(draft: &Draft<'_>, job: JobId, failure: &Failure) -
     )
 }
 
+pub(crate) fn no_progress(draft: &Draft<'_>, job: JobId, failure: &Failure, runs: u32) -> String {
+    format!(
+        "{}; the gang has failed {runs} times in a row without progress that Muster can see. Set \
+         {} to allow more.",
+        describe_failure(draft, job, failure),
+        origin(draft, job).choose("backoffLimit", "--max-restarts")
+    )
+}
+
 pub(crate) fn restarting(
     draft: &mut Draft<'_>,
     job: JobId,
@@ -306,10 +329,17 @@ pub(crate) fn restarting(
     let next = draft.expect_gang(job).generation.next();
     let when = if delay.0 == 0 { "now".to_owned() } else { format!("in {delay}") };
     let who = if draft.expect_job(job).gang.is_service() { "it" } else { "the whole gang" };
-    let message = format!(
+    let mut message = format!(
         "{}; {who} starts again as generation {next} {when}.",
         describe_failure(draft, job, failure)
     );
+    if draft.base.may_start_over(draft.expect_job(job)) {
+        let setting = origin(draft, job).choose(RESTART_ARGS, "--restart-args");
+        message += &format!(
+            " Muster knows no checkpoint, so the program may start from the beginning; if it needs \
+             arguments to resume, set {setting}."
+        );
+    }
     condition_event(
         draft,
         job,

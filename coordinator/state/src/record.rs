@@ -109,6 +109,10 @@ pub struct JobStatus {
     /// The number of failures in `streak` that the program caused. For a replica of a service, the
     /// number of failed starts since it was last ready.
     pub program_streak: u32,
+    /// The number of consecutive generations that were killed soon after their start, without
+    /// progress.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kill_streak: u32,
     /// The last generations that have failed, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<FailedGeneration>,
@@ -143,6 +147,9 @@ pub struct Gang {
     pub since: Timestamp,
     /// When the current generation opened.
     pub opened: Option<Timestamp>,
+    /// When earlier generations opened, if any has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_starts: Option<EarlierStarts>,
     /// The addresses through which the ranks of the current generation find each other.
     pub rendezvous: Option<OpenRendezvous>,
     /// The replica counts by phase, for each role in order.
@@ -171,6 +178,13 @@ pub struct Gang {
     /// The preemption that has stopped the gang, until the gang starts again or is released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preemption: Option<Preemption>,
+}
+
+/// When the first and the latest of a gang's earlier generations opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierStarts {
+    pub first: Timestamp,
+    pub latest: Timestamp,
 }
 
 /// The preemption of a gang.

@@ -16,17 +16,22 @@ mod ranks;
 mod record;
 mod request;
 mod restore;
+mod sequence;
 mod timeline;
 
 use muster_model::copies::Durability;
 use muster_model::{
     Ack, AfterStop, CheckpointId, GangPhase, JobId, JobPhase, Rank, Reason, ReplicaId,
-    TrainingReport,
+    TrainingReport, TrainingSettings,
 };
 
+pub(crate) use holders::LocalCheckpoints;
 pub use record::{SaveOutcome, Training};
+pub use sequence::OtherTraining;
 pub use timeline::{End, Ending, FirstFault, Goodput, Span, Timeline};
-pub(crate) use timeline::{end_span, first_fault, has_advanced, repeats_fault};
+pub(crate) use timeline::{
+    end_span, first_fault, has_advanced, has_passed_earlier_steps, repeats_fault,
+};
 
 use crate::command::PinCheckpoint;
 use crate::draft::Draft;
@@ -76,10 +81,32 @@ pub(crate) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
         draft.set_training(id.job, Some(Training { settings, ..Training::default() }));
     }
 
+    if draft.supports(Feature::TrainingSequences)
+        && (report.claim.is_some() || report.next.is_some())
+    {
+        // The last checkpoint of a training is handled before the next training begins.
+        if edit(draft, id.job, |edit| edit.on_claimed(id.rank, report)) == Some(true) {
+            apply_progress(draft, id, report, &settings);
+        }
+        if let Some(next) = &report.next {
+            edit(draft, id.job, |edit| edit.on_next_claimed(id.rank, next));
+        }
+    } else {
+        apply_progress(draft, id, report, &settings);
+    }
+}
+
+/// Applies a report on the job's current training.
+fn apply_progress(
+    draft: &mut Draft<'_>,
+    id: ReplicaId,
+    report: &TrainingReport,
+    settings: &TrainingSettings,
+) {
     timeline::on_reported(draft, id, report);
     edit(draft, id.job, |edit| {
         if id.rank == Rank(0) {
-            edit.training.configure(&settings);
+            edit.training.configure(settings);
         }
 
         edit.on_joined(id.rank);
@@ -125,6 +152,7 @@ pub(crate) fn on_generation_preparing(draft: &mut Draft<'_>, job: JobId) {
 
 /// Called when a generation's processes start.
 pub(crate) fn on_generation_opened(draft: &mut Draft<'_>, job: JobId) {
+    edit(draft, job, |edit| edit.record_kind_of_start());
     edit(draft, job, |edit| match edit.draft.expect_status(job).phase {
         JobPhase::Restarting => edit.await_replicas(),
         // The program may have been replaced while the job was suspended.
@@ -156,11 +184,6 @@ pub(crate) fn max_shrinkage(draft: &Draft<'_>, job: JobId) -> u32 {
     } else {
         u32::MAX
     }
-}
-
-/// Whether the job's checkpoints are on the own disks of the nodes that wrote them.
-pub(crate) fn has_local_checkpoints(draft: &Draft<'_>, job: JobId) -> bool {
-    draft.training(job).is_some_and(|training| training.holders.is_some())
 }
 
 /// Requests the checkpoint that [`max_shrinkage`] waits for.

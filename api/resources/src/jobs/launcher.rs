@@ -98,6 +98,13 @@ pub fn is_launcher(command: &[String]) -> bool {
     inspect(command).launcher.is_some()
 }
 
+/// Returns the script of a command such as `sh -c SCRIPT`.
+pub(crate) fn inline_script(command: &[String]) -> Option<&str> {
+    let (program, arguments) = command.split_first()?;
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    if is_shell(base_name(program)) { shell::script_of(&arguments) } else { None }
+}
+
 /// Whether an environment variable configures torchrun's rendezvous. `value` is `None` if it is
 /// known only on the node.
 pub(crate) fn chooses_rendezvous(name: &str, value: Option<&str>) -> bool {

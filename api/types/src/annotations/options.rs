@@ -11,6 +11,7 @@ use crate::array_indexes::ArrayIndexes;
 use crate::early_signal::EarlySignal;
 use crate::lighthouse::{LighthouseSettings, LighthouseSpec};
 use crate::origin::JobOrigin;
+use crate::restart::{RestartArguments, UnfinishedQuote};
 use crate::time::Millis;
 
 /// The options of a pod.
@@ -175,6 +176,14 @@ impl<'a> PodOptions<'a> {
     pub fn signal(self) -> Result<Option<EarlySignal>, InvalidAnnotation> {
         let signal = self.text(keys::SIGNAL).map(str::parse::<EarlySignal>).transpose();
         signal.map_err(|problem| self.invalid(keys::SIGNAL, problem.into()))
+    }
+
+    /// The arguments that the main container gets when it starts again.
+    ///
+    /// # Errors
+    /// The value is unusable.
+    pub fn restart_arguments(self) -> Result<Option<RestartArguments>, UnfinishedQuote> {
+        self.text(keys::RESTART_ARGS).map(str::parse).transpose()
     }
 
     /// The pod's torchft lighthouse.

@@ -187,6 +187,13 @@ keys! {
         description: "Send the program a signal this many seconds (60 if omitted) before \
             `activeDeadlineSeconds` ends, and before a preemption stops it, such as `USR1@60`.",
     }
+    RESTART_ARGS = "muster.dev/restart-args" {
+        scopes: POD,
+        value_type: ValueType::Text,
+        default: "",
+        description: "Arguments, quoted as in a shell, that the main container gets at every start \
+            but the first, so that it [resumes from its own files](own-checkpoints.md).",
+    }
     ARRAY = "muster.dev/array" {
         scopes: POD,
         value_type: ValueType::Indexes,
@@ -232,6 +239,13 @@ keys! {
         default: "detected from the command",
         description: "Only in a `PyTorchJob`. `agent`: Muster starts `nprocPerNode` processes per \
             replica, as torchrun would. `command`: the command starts a launcher itself.",
+    }
+    TORCHRUN_ENV = "muster.dev/torchrun-env" {
+        scopes: &[Scope::PyTorchJob],
+        value_type: ValueType::Flag,
+        default: "`true`",
+        description: "Only on the job. With `false`, its containers get none of torchrun's \
+            variables, such as `RANK`, `WORLD_SIZE` and `MASTER_ADDR`, and may set them themselves.",
     }
     ORIGIN = "muster.dev/origin" {
         scopes: POD,
@@ -282,6 +296,13 @@ keys! {
         default: "`false`",
         description: "The job may use any idle resources, and [gives way](scheduling.md) when \
             another job needs them. Also on a pod template or a pipeline run.",
+    }
+    KEEP_SUSPENDED = "muster.dev/keep-suspended" {
+        scopes: &[Scope::Job],
+        value_type: ValueType::Flag,
+        default: "`false`",
+        description: "Keep `suspend: true` in a job that is [submitted to a \
+            queue](job-scheduling.md#suspended-jobs), instead of letting the queue start it.",
     }
     SIDECAR = "muster.dev/sidecar" {
         scopes: &[Scope::KubernetesJob],

@@ -1,6 +1,8 @@
 //! The history of a job's failed generations.
 
-use muster_model::{Cause, Exit, ExitStatus, GangPhase, JobId, ReplicaId, repeats_at_startup};
+use muster_model::{
+    Cause, Exit, ExitStatus, GangPhase, JobId, Millis, ReplicaId, Timestamp, repeats_at_startup,
+};
 
 use crate::draft::Draft;
 use crate::level::Feature;
@@ -23,6 +25,17 @@ pub(super) fn headline(exit: &Exit, is_service: bool) -> Option<String> {
     Some(message.trim().chars().take(MAX_HEADLINE_CHARS).map(printable).collect())
 }
 
+/// Returns when the current generation failed, which is before its other ranks had stopped.
+fn failed_at(draft: &Draft<'_>, job: JobId) -> Timestamp {
+    let gang = draft.expect_gang(job);
+    if matches!(gang.phase, GangPhase::Stopping { .. }) { gang.since } else { draft.now }
+}
+
+/// Returns how long the current generation ran before it failed, if it was started.
+pub(super) fn run_time(draft: &Draft<'_>, job: JobId) -> Option<Millis> {
+    Some(failed_at(draft, job).since(draft.expect_gang(job).opened?))
+}
+
 /// Adds the current generation's failure to the history.
 pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
     let gang = draft.expect_gang(job);
@@ -33,8 +46,6 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
         return;
     }
 
-    // The time that the other ranks took to stop does not count as run time.
-    let at = if matches!(gang.phase, GangPhase::Stopping { .. }) { gang.since } else { draft.now };
     let first = messages::blamed_fault(draft, job, failure);
     let mut status = draft.expect_status(job).clone();
     if status.failures.len() == MAX_HISTORY_ENTRIES {
@@ -50,8 +61,8 @@ pub(super) fn record(draft: &mut Draft<'_>, job: JobId) {
         // For a program that has reported steps, repeated failures are detected by step instead of
         // by message.
         message: if has_steps { None } else { failure.message.clone() },
-        at,
-        lasted: gang.opened.map(|opened| at.since(opened)),
+        at: failed_at(draft, job),
+        lasted: run_time(draft, job),
     };
 
     if draft.expect_job(job).gang.is_service() {

@@ -9,7 +9,7 @@ use crate::contents;
 use crate::draft::Draft;
 use crate::level::Feature;
 use crate::record::{
-    Contents, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
+    Contents, EarlierStarts, OpenRendezvous, Replica, RoleTally, Survivor, TimerKind, replica_id,
 };
 use crate::training;
 
@@ -36,7 +36,12 @@ pub(crate) fn prepare_generation(draft: &mut Draft<'_>, job: JobId, contents: Ve
     let spec = draft.expect_job(job).gang.clone();
     let mut gang = draft.expect_gang(job).clone();
     gang.generation = gang.generation.next();
-    gang.opened = None;
+    if let Some(latest) = gang.opened.take()
+        && draft.supports(Feature::RestartHistory)
+    {
+        let first = gang.earlier_starts.map_or(latest, |earlier| earlier.first);
+        gang.earlier_starts = Some(EarlierStarts { first, latest });
+    }
     gang.rendezvous = None;
     gang.failure = None;
     gang.stop_grace = None;

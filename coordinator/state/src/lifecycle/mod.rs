@@ -6,6 +6,7 @@ mod evict;
 mod failures;
 mod finish;
 mod generation;
+mod kills;
 mod placement;
 mod preempt;
 mod reopen;

@@ -30,6 +30,7 @@ pub(crate) fn reopen(draft: &mut Draft<'_>, job: JobId) -> Result<(), Reason> {
     status.conditions.reopen();
     (status.started, status.completed) = (None, None);
     (status.restarts, status.streak, status.program_streak) = (0, 0, 0);
+    status.kill_streak = 0;
     (status.run_time, status.failed_indexes) = (None, 0);
     draft.set_status(job, Some(status));
     dependencies::notify_dependents(draft, job);

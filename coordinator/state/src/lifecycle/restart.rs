@@ -5,7 +5,7 @@ use muster_model::{
     Streaks, Verdict,
 };
 
-use super::{failures, finish, generation, set_condition, set_gang_phase, set_job_phase};
+use super::{failures, finish, generation, kills, set_condition, set_gang_phase, set_job_phase};
 use crate::draft::Draft;
 use crate::messages;
 use crate::record::{Failure, JobStatus, TimerKind};
@@ -30,6 +30,7 @@ pub(super) fn restart_or_fail(draft: &mut Draft<'_>, job: JobId) {
     let streaks = Streaks { any: status.streak, program: status.program_streak };
     let streaks = streaks.after(failure.status.cause(), stable);
     (status.streak, status.program_streak) = (streaks.any, streaks.program);
+    status.kill_streak = kills::streak_after(draft, job, &failure);
 
     if draft.expect_job(job).gang.is_service() {
         let replica = draft.replica(ReplicaId { job, rank: failure.rank });
@@ -82,6 +83,9 @@ fn fatal_message(
     }
     if training::repeats_fault(draft, job) {
         return Some(messages::repeated_fault(draft, job, failure));
+    }
+    if let Some(runs) = kills::reached_limit(draft, job, failure, status) {
+        return Some(messages::no_progress(draft, job, failure, runs));
     }
     let history = RestartHistory {
         restarts: status.restarts,

@@ -20,6 +20,7 @@ pub(crate) fn suspend(draft: &mut Draft<'_>, job: JobId) {
     status.started = None;
     status.streak = 0;
     status.program_streak = 0;
+    status.kill_streak = 0;
     draft.set_status(job, Some(status));
     draft.cancel_timer(job, TimerKind::Deadline);
     stop(draft, job, AfterStop::Release);

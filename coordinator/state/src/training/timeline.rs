@@ -196,6 +196,16 @@ pub(super) fn on_reported(draft: &mut Draft<'_>, id: ReplicaId, report: &Trainin
     });
 }
 
+/// Forgets the steps of the previous training, because the next one counts its own.
+pub(super) fn on_training_changed(draft: &mut Draft<'_>, job: JobId) {
+    change(draft, job, |_, _, span| {
+        span.resumed = None;
+        span.step = None;
+        span.saved = None;
+        span.fault = None;
+    });
+}
+
 pub(super) fn on_resumed(draft: &mut Draft<'_>, job: JobId, from: &Checkpoint) {
     change(draft, job, |_, timeline, span| {
         span.resumed = Some(from.id.step);
@@ -252,6 +262,12 @@ pub(crate) fn first_fault<'d>(draft: &'d Draft<'_>, job: JobId) -> Option<&'d Fi
 /// Whether the generation has committed a later step than it resumed from.
 pub(crate) fn has_advanced(draft: &Draft<'_>, job: JobId) -> bool {
     spans(draft, job).last().is_some_and(|span| span.saved > span.resumed)
+}
+
+/// Whether the generation has reported a later step than the recorded ones before it.
+pub(crate) fn has_passed_earlier_steps(draft: &Draft<'_>, job: JobId) -> bool {
+    let Some((last, earlier)) = spans(draft, job).split_last() else { return false };
+    last.step > earlier.iter().filter_map(|span| span.step).max()
 }
 
 /// Whether the last two generations had the same error after the same step.

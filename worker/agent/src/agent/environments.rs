@@ -142,6 +142,10 @@ impl Images for MappedImages {
         }
     }
 
+    fn sent_files(&self, folder: &str) -> Option<muster_folders::List> {
+        self.folders.as_ref()?.list(folder)
+    }
+
     fn fetch_parent_folder(
         &self,
         spec: &LaunchSpec,

@@ -45,6 +45,12 @@ pub trait Images: Send + Sync + 'static {
         Err(ImageError { reason: "this agent cannot fetch folders".into(), permanent: true })
     }
 
+    /// Returns the files of a folder that was sent, if they are still known. It is called on a
+    /// thread that may block.
+    fn sent_files(&self, _folder: &str) -> Option<muster_folders::List> {
+        None
+    }
+
     /// Writes a tar archive of the trial folder that a replica starts from to `archive`. It is
     /// called on a thread that may block.
     ///

@@ -1,0 +1,79 @@
+//! Later starts of a program that keeps its own checkpoints. It gets the job's arguments for
+//! restarts. Without them it may start from the beginning, so its files are set aside first.
+
+use muster_model::{Generation, JobOrigin, RestartPolicy, RoleSpec, SetAside};
+
+use crate::level::Feature;
+use crate::owners::Owned;
+use crate::record::{EarlierStarts, Job, Replica};
+use crate::state::State;
+use crate::training::Training;
+
+impl Job {
+    /// Whether any role has arguments for restarts. Even an empty list says that the program
+    /// resumes by itself.
+    pub(crate) fn has_restart_arguments(&self) -> bool {
+        let mut roles = self.gang.roles.iter();
+        roles.any(|role| matches!(role.pod.options().restart_arguments(), Ok(Some(_))))
+    }
+
+    /// Whether the job's owner has asked for restarts, as opposed to getting them by default.
+    pub(crate) fn asks_for_restarts(&self) -> bool {
+        let asks = |role: &RoleSpec| {
+            let is_chosen = role.pod.options().origin() == JobOrigin::Manifest
+                || self.gang.run_policy.backoff_limit.is_some();
+            is_chosen && role.restart != RestartPolicy::Never
+        };
+        self.has_restart_arguments() || self.gang.roles.iter().any(asks)
+    }
+}
+
+impl State {
+    /// Changes the role that a replica is launched with, if the replica has run before.
+    pub(crate) fn adapt_to_restart(&self, job: &Job, replica: &Replica, role: &mut RoleSpec) {
+        if replica.index.is_some() {
+            // The generation of an index counts its own runs.
+            if replica.fence.generation > Generation(1) {
+                role.add_restart_arguments();
+            }
+            return;
+        }
+
+        let Some(earlier) = self.earlier_starts(job) else { return };
+        role.add_restart_arguments();
+        if self.may_start_over(job) {
+            let resumed = self.status(job.id).and_then(|status| status.started);
+            let is_resumed = resumed.is_some_and(|resumed| resumed > earlier.latest);
+            let is_required = !is_resumed && !job.asks_for_restarts();
+            SetAside { since: earlier.first, is_required }.add_to(&mut role.pod.annotations);
+        }
+    }
+
+    /// Whether nothing says that a job's program continues its work when it starts again. Services,
+    /// trials, steps and replicas that take turns are expected to start over.
+    pub(crate) fn may_start_over(&self, job: &Job) -> bool {
+        let training = self.tables().trainings.get(&job.id);
+        training.and_then(Training::last_with_checkpoints).is_none()
+            && !job.has_restart_arguments()
+            && !job.gang.is_service()
+            && !takes_turns(job)
+            && self.owners_of(&Owned::Job(job.id)).is_empty()
+    }
+
+    fn earlier_starts(&self, job: &Job) -> Option<EarlierStarts> {
+        let gang = self.gang(job.id)?;
+        if takes_turns(job) {
+            None
+        } else if self.meta().level.supports(Feature::RestartHistory) {
+            gang.earlier_starts
+        } else {
+            let estimate = EarlierStarts { first: job.created, latest: job.created };
+            (gang.generation > Generation(1)).then_some(estimate)
+        }
+    }
+}
+
+/// Whether replicas start one after the other, so that a later generation has some that are new.
+fn takes_turns(job: &Job) -> bool {
+    job.gang.parallelism.is_some() && job.gang.size() > 1
+}

@@ -1,0 +1,181 @@
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
+
+use muster_tests::until;
+use rustix::fs::OFlags;
+use tempfile::TempDir;
+
+use super::snapshots::{LOCK_FILE, MIN_DEFERRED_BYTES, ROOT};
+use super::written::DATA_SET_ENTRIES;
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The folder of a job that first started an hour ago.
+struct Folder {
+    directory: TempDir,
+    since: SystemTime,
+}
+
+impl Folder {
+    fn new() -> Self {
+        Self { directory: TempDir::new().unwrap(), since: SystemTime::now() - HOUR }
+    }
+
+    fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Overwrites a file in place, as `torch.save` does.
+    fn write(&self, name: &str, text: &str) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    fn set_modified(&self, name: impl AsRef<Path>, time: SystemTime) {
+        File::open(self.path(name)).unwrap().set_modified(time).unwrap();
+    }
+
+    fn task(&self, job: &str, generation: u32) -> Task {
+        Task {
+            folder: self.directory.path().to_owned(),
+            job: job.to_owned(),
+            generation: Generation(generation),
+            since: self.since,
+            sent: None,
+            agent_data: self.path("agent"),
+            is_only_writer: true,
+        }
+    }
+
+    fn restart(&self, job: &str, generation: u32) -> Result<Outcome, Error> {
+        let task = self.task(job, generation);
+        let (outcome, unfinished) = task.begin()?;
+        unfinished.map_or(Ok(()), Unfinished::finish)?;
+        Ok(outcome)
+    }
+
+    /// Restarts the job `train`, and returns its snapshot.
+    fn snapshot(&self, generation: u32) -> PathBuf {
+        self.path(self.restart("train", generation).unwrap().snapshot.unwrap())
+    }
+}
+
+#[test]
+fn a_copy_survives_an_overwrite_in_place_and_the_original_stays() {
+    let folder = Folder::new();
+    folder.write("out/ckpt.pt", "250");
+    fs::set_permissions(folder.path("out"), Permissions::from_mode(0o700)).unwrap();
+
+    let snapshot = folder.snapshot(2);
+    assert_eq!(fs::read_to_string(folder.path("out/ckpt.pt")).unwrap(), "250");
+    folder.write("out/ckpt.pt", "50");
+
+    assert_eq!(fs::read_to_string(snapshot.join("out/ckpt.pt")).unwrap(), "250");
+    assert_eq!(fs::metadata(snapshot.join("out")).unwrap().mode() & 0o777, 0o700);
+}
+
+#[test]
+fn a_large_file_cannot_be_overwritten_until_its_deferred_copy_is_finished() {
+    let folder = Folder::new();
+    let weights = "w".repeat(MIN_DEFERRED_BYTES as usize);
+    folder.write("overwritten.pt", &weights);
+    folder.write("deleted.pt", &weights);
+    let task = folder.task("train", 2);
+    // A process that another test is spawning may briefly keep a file open for writing.
+    let (outcome, unfinished) = until("the file is leased", || {
+        let _ = fs::remove_dir_all(folder.path(ROOT));
+        let (outcome, unfinished) = task.begin().unwrap();
+        let mut options = File::options();
+        options.write(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed());
+        let error = options.open(folder.path("overwritten.pt")).err()?;
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+        Some((outcome, unfinished?))
+    });
+
+    fs::remove_file(folder.path("deleted.pt")).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| folder.write("overwritten.pt", "50"));
+        unfinished.finish().unwrap();
+    });
+
+    let snapshot = folder.path(outcome.snapshot.unwrap());
+    for name in ["overwritten.pt", "deleted.pt"] {
+        assert!(fs::read_to_string(snapshot.join(name)).unwrap() == weights, "{name}");
+    }
+    assert_eq!(fs::read_to_string(folder.path("overwritten.pt")).unwrap(), "50");
+}
+
+#[test]
+fn a_folder_without_written_files_is_not_changed() {
+    let folder = Folder::new();
+    let before_start = folder.since - HOUR;
+    folder.write("train.py", "");
+    folder.set_modified("train.py", before_start);
+    for name in [".git/index", "__pycache__/a.pyc", "venv/pyvenv.cfg", "venv/a.py", "agent/log"] {
+        folder.write(name, "");
+    }
+    for number in 0..=DATA_SET_ENTRIES {
+        folder.write(&format!("images/{number}"), "");
+    }
+    folder.set_modified("images", before_start);
+    symlink(folder.path(".git"), folder.path("link")).unwrap();
+
+    assert_eq!(folder.restart("train", 2).unwrap().snapshot, None);
+    assert!(!folder.path(ROOT).exists());
+}
+
+#[test]
+fn unchanged_files_are_copied_once() {
+    let folder = Folder::new();
+    folder.write("best.pt", "250");
+    let first = folder.snapshot(2);
+    assert_eq!(folder.snapshot(3), first);
+
+    folder.write("last.pt", "50");
+    let second = folder.snapshot(4);
+
+    let inode = |snapshot: &Path| fs::metadata(snapshot.join("best.pt")).unwrap().ino();
+    assert_ne!(second, first);
+    assert_eq!(inode(&second), inode(&first));
+}
+
+#[test]
+fn the_limit_keeps_the_latest_snapshot_and_that_of_the_longest_run() {
+    let folder = Folder::new();
+    let mut snapshots = Vec::new();
+    for generation in 2..9 {
+        folder.write("ckpt.pt", &"x".repeat(generation as usize));
+        snapshots.push(folder.snapshot(generation));
+    }
+
+    let kept: Vec<bool> = snapshots.iter().map(|snapshot| snapshot.exists()).collect();
+    assert_eq!(kept.iter().filter(|is_kept| **is_kept).count(), 3);
+    assert!(kept[0] && kept[6], "{kept:?}");
+}
+
+#[test]
+fn the_snapshots_of_other_jobs_are_deleted_only_when_they_are_old() {
+    let folder = Folder::new();
+    folder.write("ckpt.pt", "250");
+    for job in ["old", "recent"] {
+        folder.restart(job, 2).unwrap();
+    }
+    let long_ago = SystemTime::now() - HOUR * 24 * (KEPT_DAYS as u32 + 1);
+    folder.set_modified(Path::new(ROOT).join("old").join(LOCK_FILE), long_ago);
+
+    folder.snapshot(2);
+
+    assert!(!folder.path(ROOT).join("old").exists());
+    assert!(folder.path(ROOT).join("recent/before-2/ckpt.pt").exists());
+}
+
+#[test]
+fn files_that_would_fill_the_disk_are_not_copied() {
+    let folder = Folder::new();
+    let disk = rustix::fs::statvfs(folder.directory.path()).unwrap();
+    let sparse = File::create(folder.path("ckpt.pt")).unwrap();
+    sparse.set_len(disk.f_blocks * disk.f_frsize).unwrap();
+
+    assert!(matches!(folder.restart("train", 2), Err(Error::TooLarge { .. })));
+}

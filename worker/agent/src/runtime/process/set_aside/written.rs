@@ -1,0 +1,120 @@
+//! Finds the files of a folder that have been modified since a job first started.
+
+use std::collections::VecDeque;
+use std::fs::{self, DirEntry};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use muster_folders::List;
+
+use super::Error;
+
+/// Limit for the entries of one search, which delays a restart.
+const MAX_ENTRIES: usize = 500_000;
+/// A directory with more entries than this, none of them new, is taken for a data set.
+pub(super) const DATA_SET_ENTRIES: usize = 500;
+/// Directories that tools fill.
+const SKIPPED_NAMES: [&str; 2] = ["__pycache__", "node_modules"];
+/// Entries that mark a directory as an environment or a cache.
+const SKIPPED_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
+
+#[derive(Debug)]
+pub(super) struct Search<'a> {
+    pub(super) folder: &'a Path,
+    pub(super) since: SystemTime,
+    /// Files that are new on this node, but that the job did not write.
+    pub(super) sent: Option<&'a List>,
+    /// A directory that is not searched.
+    pub(super) excluded: &'a Path,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    pub(super) files: Vec<WrittenFile>,
+    /// Whether the search has stopped at its limit.
+    pub(super) is_partial: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct WrittenFile {
+    /// Relative to the folder.
+    pub(super) path: PathBuf,
+    pub(super) size: u64,
+    pub(super) modified: SystemTime,
+}
+
+impl Search<'_> {
+    /// Searches the shallowest directories first, without following links. Blocks.
+    pub(super) fn run(&self) -> Result<Found, Error> {
+        let mut found = Found::default();
+        let mut directories = VecDeque::from([PathBuf::new()]);
+        let mut entries_left = MAX_ENTRIES;
+        while let Some(directory) = directories.pop_front() {
+            if entries_left == 0 {
+                found.is_partial = true;
+                break;
+            }
+
+            let absolute = self.folder.join(&directory);
+            let entries = if_accessible(self.entries(&directory)).map_err(Error::at(&absolute))?;
+            for entry in entries.unwrap_or_default() {
+                entries_left = entries_left.saturating_sub(1);
+                let path = directory.join(entry.file_name());
+                let metadata = if_accessible(entry.metadata()).map_err(Error::at(&entry.path()))?;
+                let Some(metadata) = metadata else { continue };
+
+                let modified = metadata.modified().map_err(Error::at(&entry.path()))?;
+                if metadata.is_dir() && !self.is_skipped(&entry) {
+                    directories.push_back(path);
+                } else if metadata.is_file() && modified >= self.since && !self.was_sent(&path) {
+                    found.files.push(WrittenFile { path, size: metadata.len(), modified });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the entries of a directory, or none if it is a data set, an environment or a cache.
+    fn entries(&self, directory: &Path) -> io::Result<Vec<DirEntry>> {
+        let absolute = self.folder.join(directory);
+        let is_top = directory.as_os_str().is_empty();
+        let has_new_entries = fs::metadata(&absolute)?.modified()? >= self.since;
+
+        let mut entries = Vec::new();
+        for entry in fs::read_dir(&absolute)? {
+            let entry = entry?;
+            let is_marker = SKIPPED_MARKERS.iter().any(|marker| entry.file_name() == *marker);
+            let is_data_set = !has_new_entries && entries.len() == DATA_SET_ENTRIES;
+            if !is_top && (is_marker || is_data_set) {
+                return Ok(Vec::new());
+            }
+            entries.push(entry);
+        }
+        Ok(entries)
+    }
+
+    fn is_skipped(&self, directory: &DirEntry) -> bool {
+        let name = directory.file_name();
+        name.as_bytes().starts_with(b".")
+            || SKIPPED_NAMES.iter().any(|skipped| name == *skipped)
+            || directory.path() == self.excluded
+    }
+
+    fn was_sent(&self, path: &Path) -> bool {
+        self.sent.is_some_and(|sent| sent.has(path, &self.folder.join(path)))
+    }
+}
+
+/// Returns `None` for an entry that has just been deleted or that the job cannot read. A shared
+/// folder also has the files of others.
+pub(super) fn if_accessible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
