@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
 
-use crate::args::duration::age;
+use crate::args::duration::{age, seconds};
 
 /// `muster delete`
 #[derive(Debug, Args)]
@@ -41,9 +41,10 @@ pub(crate) struct Delete {
     /// What to do with objects that the deleted ones own.
     #[arg(long, value_enum, default_value_t = Cascade::Background)]
     pub(crate) cascade: Cascade,
-    /// How many seconds the ranks of jobs get to exit, instead of terminationGracePeriodSeconds.
-    #[arg(long, value_name = "SECONDS")]
-    pub(crate) grace_period: Option<u64>,
+    /// How long the ranks of jobs get to exit, instead of terminationGracePeriodSeconds: seconds,
+    /// or with units, such as 2m.
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    pub(crate) grace_period: Option<Duration>,
     /// Kill the ranks of jobs: the same as --grace-period=0.
     #[arg(long, conflicts_with = "grace_period")]
     pub(crate) force: bool,
