@@ -15,7 +15,8 @@ use self::args::{CheckpointSelection, CheckpointsCommand, NamedPin};
 use crate::args::{Format, Global, NamedObject};
 use crate::connect::connect;
 use crate::exit::{EXIT_JOB_FAILED, Failure};
-use crate::jobs::training::{Checkpoint, TrainingStatus, decode, request};
+use crate::jobs::training::{Checkpoint, TrainingStatus, request};
+use crate::json::decode;
 use crate::output::{Spinner, TextTable, line, print_message, print_rows, print_value};
 use crate::target::Target;
 

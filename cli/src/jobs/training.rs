@@ -11,8 +11,7 @@ use serde_json::Value;
 
 use crate::args::Global;
 use crate::exit::Failure;
-pub(crate) use crate::json::decode;
-use crate::json::invalid;
+use crate::json::{decode, invalid};
 use crate::output::{TextTable, elapsed, line, print_rows};
 use crate::target::Target;
 
