@@ -39,6 +39,19 @@ pub(crate) fn give(flags: &Program, directory: &Path, notify: &dyn Fn(&str)) {
     }
 }
 
+/// Names the option with which the `given` values of torchrun's variables take effect.
+pub(crate) fn about_rank_variables(
+    flags: &Program,
+    given: &[(String, String)],
+    notify: &dyn Fn(&str),
+) {
+    let is_rank_variable = |name: &str| matches!(name, "RANK" | "LOCAL_RANK" | "WORLD_SIZE");
+    let has_own = !flags.no_torchrun_env && flags.array.is_none();
+    if has_own && given.iter().any(|(name, _)| is_rank_variable(name)) {
+        notify("hint: with --no-torchrun-env, Muster does not set RANK, LOCAL_RANK or WORLD_SIZE");
+    }
+}
+
 /// Whether standard input is a pipe or file with data. An empty pipe is usual in scripts, and means
 /// nothing.
 fn has_input() -> bool {
@@ -48,7 +61,8 @@ fn has_input() -> bool {
         && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)
 }
 
-fn read(path: &Path) -> Option<String> {
+/// Returns the text of a file that may be a script.
+pub(crate) fn read(path: &Path) -> Option<String> {
     // Opening a pipe would block.
     path.metadata().ok().filter(|file| file.is_file() && file.len() <= MAX_SCRIPT_BYTES)?;
     let mut bytes = Vec::new();

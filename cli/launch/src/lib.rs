@@ -15,6 +15,7 @@ mod local_packages;
 pub mod manifest;
 pub mod nodes;
 pub mod options;
+mod processes;
 mod program;
 mod sbatch;
 pub mod scheduling;

@@ -15,7 +15,7 @@ use crate::scheduling::{KnownNames, Scheduling};
 use crate::selection::Selection;
 use crate::shell_variables::{self, Rules};
 use crate::size::{DefaultGpus, Size};
-use crate::{frozen, git, hints, options, variables};
+use crate::{frozen, git, hints, options, processes, variables};
 
 /// What the user asks for.
 #[derive(Debug, Clone, Copy)]
@@ -57,13 +57,12 @@ pub fn build(
     let is_launcher = muster_kinds::is_launcher(&program.command);
     check_processes(&program, flags, is_launcher, &mut problems);
 
-    let per_gpu = program.python().is_some() && !is_launcher;
+    let per_gpu = program.python().is_some() && !is_launcher && !flags.no_torchrun_env;
     let selection = Selection::read(flags, cluster_nodes, &mut problems);
     let scheduling = Scheduling::read(flags, known, cluster_nodes, &mut problems);
     let sizes = selection.sizes(cluster_nodes);
     let default_gpus = DefaultGpus::of(flags, known.default_gpus.as_deref(), &sizes);
-    let Size { nodes, min_nodes, processes, gpus, gpu_share, cpus, memory } =
-        Size::read(&default_gpus.apply(flags), &sizes, per_gpu, &mut problems);
+    let size = Size::read(&default_gpus.apply(flags), &sizes, per_gpu, &mut problems);
     let given = variables::read(&flags.env, &flags.env_file, &mut problems);
     let attachments = Attachments::read(flags, &mut problems);
     if let Some(name) = flags.name.as_ref().filter(|name| !is_dns1035_label(name)) {
@@ -78,9 +77,11 @@ pub fn build(
     }
 
     hints::give(flags, &directory, notify);
-    if let Some(message) = default_gpus.describe(gpus) {
+    if let Some(message) = default_gpus.describe(size.gpus) {
         notify(&message);
     }
+    processes::announce(flags, &size, &program.command, &directory, notify);
+    hints::about_rank_variables(flags, &given, notify);
 
     let is_local = is_shared
         && !cluster_nodes.is_empty()
@@ -101,6 +102,7 @@ pub fn build(
         None => program.name(),
     });
 
+    let Size { nodes, min_nodes, processes, gpus, gpu_share, cpus, memory } = size;
     Ok(TrainingSpec {
         run: name.clone(),
         name,
@@ -108,6 +110,7 @@ pub fn build(
         folder: None,
         command: program.command,
         is_launcher,
+        has_torchrun_env: !flags.no_torchrun_env,
         nodes,
         min_nodes,
         processes,

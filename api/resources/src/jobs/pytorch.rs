@@ -104,7 +104,10 @@ impl Kind for PyTorchJob {
 
         let rendezvous =
             rendezvous::plan(job, elastic.as_ref(), &replica_specs, has_store, findings);
-        let env = env::variables(&plan, rendezvous);
+        let mut env = env::variables(&plan, rendezvous);
+        if !findings.is_on_kubernetes() {
+            env::remove_unwanted(&mut env, &job.metadata);
+        }
 
         // Only torchrun guarantees that no replica succeeds before the others.
         let ends_together = !matches!(launch, launch::Launch::Agent { .. });

@@ -10,7 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use muster_model::annotations::{FOLDER, LAUNCHER, RESUME};
+use muster_model::annotations::{FOLDER, LAUNCHER, RESUME, TORCHRUN_ENV};
 use muster_model::{FieldError, FieldPath, Problem};
 use serde_json::Value;
 
@@ -136,6 +136,7 @@ fn differences(stored: &Value, new: &Value, mutable: &[&str]) -> Vec<FieldError>
         &["metadata", "namespace"],
         &["metadata", "name"],
         &["metadata", "annotations", LAUNCHER],
+        &["metadata", "annotations", TORCHRUN_ENV],
         &["metadata", "annotations", FOLDER],
         &["spec"],
     ] {

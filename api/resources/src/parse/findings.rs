@@ -72,7 +72,7 @@ impl fmt::Display for Warning {
             }
             WarningKind::Overridden { name, others } => write!(
                 f,
-                "{path}{}: the job sets {name} itself, and its value is used",
+                "{path}{}: this value is ignored, because Muster sets {name} for this kind of job",
                 more(others)
             ),
             WarningKind::Note(sentence) => write!(f, "{path}: {sentence}"),
@@ -326,7 +326,8 @@ mod tests {
             warnings,
             [
                 "a[0] (and in 2 more places): accepted, but not acted on",
-                "a[0] (and in 2 more places): the job sets RANK itself, and its value is used",
+                "a[0] (and in 2 more places): this value is ignored, because Muster sets RANK for \
+                 this kind of job",
             ]
         );
         let mut findings = Findings::default();

@@ -2,11 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use muster_model::annotations::{TORCHRUN_ENV, ValueType};
 use muster_model::{EnvTemplate, Template, Variable};
 
 use super::elastic::Elastic;
 use super::launch::{Launch, Nproc};
 use super::rendezvous::{Plan, injected};
+use crate::parse::cursor::JsonCursor;
+
+/// The variables that do not make a program take itself for a rank.
+const GENERAL_VARIABLES: [&str; 2] = ["PYTHONUNBUFFERED", "OMP_NUM_THREADS"];
 
 /// The inputs from which the variables are computed.
 pub(super) struct EnvPlan<'p> {
@@ -121,6 +126,14 @@ pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate
     }
 
     env
+}
+
+/// Removes torchrun's variables if the job's `metadata` turns them off.
+pub(super) fn remove_unwanted(env: &mut Vec<EnvTemplate>, metadata: &JsonCursor<'_>) {
+    let text = metadata.field("annotations").field(TORCHRUN_ENV).text();
+    if text.is_some_and(|text| ValueType::Flag.canonical(text).is_ok_and(|flag| flag == "false")) {
+        env.retain(|variable| GENERAL_VARIABLES.contains(&variable.name.as_str()));
+    }
 }
 
 /// Returns the variables that scale with an elastic gang, each with its factor per replica.

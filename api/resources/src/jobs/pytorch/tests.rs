@@ -401,9 +401,22 @@ fn variables_of_the_manifest_that_lose_are_named() {
         ],
     );
     insta::assert_snapshot!(warnings(&manifest).join("\n"), @"
-    spec.pytorchReplicaSpecs.Master.template.spec.containers[0].env[0] (and in 1 more place): the job sets RANK itself, and its value is used
-    spec.pytorchReplicaSpecs.Worker.template.spec.containers[0].env[4]: the job sets MASTER_ADDR itself, and its value is used
+    spec.pytorchReplicaSpecs.Master.template.spec.containers[0].env[0] (and in 1 more place): this value is ignored, because Muster sets RANK for this kind of job
+    spec.pytorchReplicaSpecs.Worker.template.spec.containers[0].env[4]: this value is ignored, because Muster sets MASTER_ADDR for this kind of job
     ");
+}
+
+#[test]
+fn a_job_without_torchruns_variables_may_set_them_itself() {
+    let manifest = with(
+        job(),
+        &[
+            ("metadata.annotations.muster!dev/torchrun-env", "False".into()),
+            ("C.env", json!([{"name": "RANK", "value": "-1"}])),
+        ],
+    );
+    assert_eq!(env(&manifest), "PYTHONUNBUFFERED=1\nOMP_NUM_THREADS?=<Threads>");
+    assert_eq!(warnings(&manifest), Vec::<String>::new());
 }
 
 #[test]

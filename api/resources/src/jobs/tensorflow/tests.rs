@@ -153,8 +153,8 @@ fn a_job_that_sets_the_cluster_itself_is_warned() {
     let warned = warnings(&with(whole(), &[(container, own)]));
     assert_eq!(
         warned,
-        ["spec.tfReplicaSpecs.Worker.template.spec.containers[0].env[0]: the job sets TF_CONFIG \
-             itself, and its value is used"]
+        ["spec.tfReplicaSpecs.Worker.template.spec.containers[0].env[0]: this value is ignored, \
+             because Muster sets TF_CONFIG for this kind of job"]
     );
     assert_eq!(errors(&whole()), Vec::<String>::new());
 }
