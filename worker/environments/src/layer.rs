@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::local_packages;
+use crate::open_mpi;
 use crate::scripts;
 use crate::version::PythonMinor;
 
@@ -62,6 +63,8 @@ impl Layer {
         // Scripts may source `$VIRTUAL_ENV/bin/activate`. The base environment's script, which is
         // next in `PATH`, would leave the layer.
         write(&bin.join("activate"), "# Nothing to do: the environment is active.\n")?;
+        open_mpi::wrap_launchers(base, &bin)?;
+
         let mut variables = base.variables.clone();
         let layer_path = folder.display().to_string();
         variables.insert(scripts::LAYER_VARIABLE.to_owned(), layer_path.clone());

@@ -20,6 +20,7 @@ mod lock;
 mod machine;
 mod map;
 mod marker;
+mod open_mpi;
 mod output;
 mod pattern;
 mod pip_config;
