@@ -24,6 +24,7 @@ mod kinds;
 mod kserve;
 mod kubernetes;
 mod large_state;
+mod launchers;
 mod lifecycle;
 mod machines;
 mod many;
