@@ -358,8 +358,8 @@ pub(crate) fn ended_by_early_signal(
 ) -> String {
     let (setting, _) = time_limit(draft, job);
     format!(
-        "{} was ended by SIG{}, which announces the end of {setting}; the program has to handle \
-         that signal.",
+        "{} was ended by SIG{}, which announces the end of {setting}; to run until then, the \
+         program has to handle that signal and not exit.",
         subject(draft, job),
         signal.name
     )
