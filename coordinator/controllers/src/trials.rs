@@ -4,7 +4,6 @@ mod folder;
 mod metrics;
 mod status;
 mod stopping;
-mod warm;
 
 use muster_kinds::ResourceStatus;
 use muster_kinds::experiments::{
@@ -115,7 +114,6 @@ fn build_job(view: &View<'_>, spec: &TrialSpec) -> Result<CreateJob, AdmissionEr
     let mut admitted = admit_job(view, &manifest)?;
     let warnings = std::mem::take(&mut admitted.warnings);
     for role in &mut admitted.gang.roles {
-        warm::enable_by_default(&mut role.pod);
         role.pod.labels.insert(TRIAL_LABEL.into(), trial.name.clone());
         for container in role.pod.init_containers.iter_mut().chain(&mut role.pod.containers) {
             let source = EnvSource::Value(trial.name.clone());

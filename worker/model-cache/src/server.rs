@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use muster_blobs::Digest;
-use muster_model::annotations::{PACKAGES, PROCESS_PACKAGES, RUNTIME, WARM};
+use muster_model::annotations::{PACKAGES, PROCESS_PACKAGES, RUNTIME, WARM, WarmStart};
 use muster_model::{ContainerSpec, EnvSource, EnvVar, MODEL_SERVER_IMAGE, PodSpec};
 
 use crate::format::Format;
@@ -200,9 +200,11 @@ impl Request {
 }
 
 fn annotate(pod: &mut PodSpec, model: &Inspection) {
-    let modules = model.format.preloaded_modules();
-    let warm = modules.map_or("false".into(), |modules| format!("{SERVER_MODULES}, {modules}"));
-    pod.annotations.entry(WARM.into()).or_insert(warm);
+    if pod.options().warm_start() == Some(WarmStart::DefaultModules) {
+        let modules = model.format.preloaded_modules();
+        let warm = modules.map_or("false".into(), |modules| format!("{SERVER_MODULES}, {modules}"));
+        pod.annotations.insert(WARM.into(), warm);
+    }
     if pod.containers.len() == 1 && pod.init_containers.is_empty() {
         // No registry has the image.
         pod.annotations.insert(RUNTIME.into(), "process".into());

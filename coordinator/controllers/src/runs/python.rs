@@ -2,14 +2,12 @@
 //! that installs packages, which an environment already has, and goes on with one that starts the
 //! SDK's executor.
 
-use muster_model::annotations::{NO_DEPS, PROCESS_PACKAGES, WARM};
+use muster_model::annotations::{NO_DEPS, PROCESS_PACKAGES};
 use muster_pipelines::Program;
 use serde_json::{Value, json};
 
 /// Replaces the second script. It starts faster, and joins arguments that were split.
 const RUNNER_SCRIPT: &str = include_str!("../../../../python/scripts/run_function.py");
-/// The modules that the runner and the executor import before they call the function.
-const WARM_MODULES: &str = "kfp.dsl.executor_main, tempfile, shutil, locale";
 /// The second script, with single blanks.
 const EXECUTOR_SCRIPT: &str = "program_path=$(mktemp -d) printf \"%s\" \"$0\" > \
     \"$program_path/ephemeral_component.py\" _KFP_RUNTIME=true python3 -m kfp.dsl.executor_main \
@@ -27,7 +25,6 @@ const MAX_SPLIT_BYTES: usize = 1 << 20;
 pub(super) fn adapt(program: &mut Program) -> Value {
     let mut annotations = json!({});
     let mut rest_starts_at = 0;
-    let mut runs_pip = false;
     if let [shell, flag, script, _, ..] = &mut program.command[..]
         && *shell == "sh"
         && *flag == "-c"
@@ -44,7 +41,6 @@ pub(super) fn adapt(program: &mut Program) -> Value {
                 "[ -n \"$MUSTER_ENVIRONMENT\" ] || {{ {install} || exit; }}; exec \"$0\" \"$@\""
             );
         } else {
-            runs_pip = true;
             // A replica's layer is a virtual environment already, and another one would not see it.
             let guarded = format!("if [ -z \"$MUSTER_ENVIRONMENT\" ]; then\n{VENV_LINES}fi\n");
             *script = script.replace(VENV_LINES, &guarded);
@@ -61,9 +57,6 @@ pub(super) fn adapt(program: &mut Program) -> Value {
 
     if !source.is_empty() {
         program.env.push(("_KFP_RUNTIME".into(), "true".into()));
-        if !runs_pip {
-            annotations[WARM] = WARM_MODULES.into();
-        }
     }
 
     program.command.truncate(rest_starts_at);
@@ -176,7 +169,7 @@ mod tests {
         );
         let annotations = adapt(&mut program);
         assert_eq!(annotations[PROCESS_PACKAGES], "kfp==2.14.3, pandas>=2,<3, scikit-learn");
-        assert_eq!([&annotations[NO_DEPS], &annotations[WARM]], ["kfp", WARM_MODULES]);
+        assert_eq!(annotations[NO_DEPS], "kfp");
         let script = &program.command[2];
         assert!(script.starts_with("[ -n \"$MUSTER_ENVIRONMENT\" ] || { if ! [ -x"), "{script}");
         assert!(script.ends_with("'scikit-learn'  || exit; }; exec \"$0\" \"$@\""), "{script}");
