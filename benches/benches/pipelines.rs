@@ -40,7 +40,7 @@ fn main() {
     run("chain", &[]);
     // The difference between two lengths leaves out the start of the command and of the run.
     for (what, short, long) in
-        [("a warm Python step", "chain", "long"), ("a step that runs `true`", "true5", "true25")]
+        [("a Python step", "chain", "long"), ("a step that runs `true`", "true5", "true25")]
     {
         let mut step = Samples::default();
         for _ in 0..rounds(7) {
@@ -53,7 +53,7 @@ fn main() {
     for (what, name, peer, their_name) in [
         ("chain of 5", "chain", "kfp.local, the same components", "chain"),
         ("chain of 5", "chain", "kfp.local, components without pip", "bare"),
-        ("chain of 5, not warm", "cold", "kfp.local, components without pip", "bare"),
+        ("chain of 5, from a fork server", "forked", "kfp.local, components without pip", "bare"),
         ("8 sleeps of 1 s", "naps", "kfp.local, components without pip", "naps"),
     ] {
         if only_steps && their_name != "bare" {

@@ -1,7 +1,7 @@
 //! Measures the time from submission to the first all-reduce and to completion, for two ranks of a
 //! small training in a warm environment. It compares `muster run`, `torchrun --standalone`, and two
-//! processes started by hand with rank 0 first. Muster's runs are repeated ones with default
-//! settings, and cold ones, as the first run of a command is. It also measures how long after its
+//! processes started by hand with rank 0 first. Muster runs with default settings, and
+//! from a fork server. It also measures how long after its
 //! last rank's exit a job is Succeeded.
 
 use std::path::{Path, PathBuf};
@@ -109,15 +109,15 @@ fn main() {
     println!("| last rank's exit to the end of `muster run` | {} | |", last_exit(&cluster));
 
     let job = |name| Job::new(name, 1, &["python", SCRIPT]).image("pytorch/pytorch:latest");
-    let repeated = job("repeated").write(cluster.path());
-    let annotations = serde_json::json!({"muster.dev/warm": "false"});
-    let cold = job("cold")
+    let cold = job("cold").write(cluster.path());
+    let annotations = serde_json::json!({"muster.dev/warm": "true"});
+    let forked = job("forked")
         .each_template(|template| template["metadata"]["annotations"] = annotations.clone())
         .write(cluster.path());
     let run =
         |path: &Path| vec![timed(&mut cluster.muster(&["run", "--rm", &path.to_string_lossy()])).1];
     // Makes the environment where it is missing, and brings it into the page cache.
-    let bin = bin(&run(&repeated)[0]);
+    let bin = bin(&run(&forked)[0]);
     let peer = Peer::find("torchrun", || {
         let code = "import torch; print('torch', torch.__version__)";
         let output = Command::new(bin.join("python")).args(["-c", code]).output().ok()?;
@@ -125,17 +125,15 @@ fn main() {
     });
     println!("beside: {}", version("python3", "--version").unwrap_or_default());
     let [mut ours, mut first, mut launcher, mut hand] = [(); 4].map(|()| Times::default());
-    // The second run prepares the standby.
-    run(&repeated);
     for _ in 0..rounds(7) {
         first.measure(|| run(&cold));
-        ours.measure(|| run(&repeated));
+        ours.measure(|| run(&forked));
         if peer.is_present() {
             hand.measure(|| by_hand(&bin));
             launcher.measure(|| torchrun(&bin));
         }
     }
-    for (kind, ours) in [("repeated", &ours), ("cold", &first)] {
+    for (kind, ours) in [("default", &first), ("fork server", &ours)] {
         for (name, theirs) in [("by hand", &hand), ("torchrun", &launcher)] {
             let first_all_reduce = format!("{kind}: call to first all-reduce");
             compare(&first_all_reduce, &ours.all_reduce, name, &theirs.all_reduce);

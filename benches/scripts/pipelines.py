@@ -26,7 +26,7 @@ def nothing(number: int):  # type: ignore[no-untyped-def]  # The SDK would take 
     return dsl.ContainerSpec(image="busybox", command=["true"], args=[number])
 
 
-def chain(installs: bool, warm: bool, length: int = 5) -> Any:
+def chain(installs: bool, warm: bool = False, length: int = 5) -> Any:
     step = dsl.component(add, base_image="python", install_kfp_package=installs)
 
     @dsl.pipeline
@@ -34,8 +34,8 @@ def chain(installs: bool, warm: bool, length: int = 5) -> Any:
         number = 0
         for _ in range(length):
             task = step(number=number)
-            if not warm:
-                kubernetes.add_pod_annotation(task, "muster.dev/warm", "false")
+            if warm:
+                kubernetes.add_pod_annotation(task, "muster.dev/warm", "kfp.dsl.executor_main")
             number = task.output
 
     return steps
@@ -62,12 +62,12 @@ def loop(step: Any, count: int) -> Any:
 
 COMPILES = sys.argv[1] == "compile"
 PIPELINES = {
-    "chain": chain(installs=True, warm=True),
-    "long": chain(installs=True, warm=True, length=25),
+    "chain": chain(installs=True),
+    "long": chain(installs=True, length=25),
     "true5": empty_chain(5),
     "true25": empty_chain(25),
-    "cold": chain(installs=True, warm=False),
-    "bare": chain(installs=False, warm=True),
+    "forked": chain(installs=True, warm=True),
+    "bare": chain(installs=False),
     "naps": loop(dsl.component(nap, base_image="python", install_kfp_package=COMPILES), 8),
     "wide": loop(nothing, 1000),
 }

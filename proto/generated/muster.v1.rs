@@ -1989,6 +1989,21 @@ pub struct ReplicaUsage {
     pub replica: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub usage: ::core::option::Option<Usage>,
+    /// Absent if the node or the coordinator is older than version 0.4.
+    #[prost(message, optional, tag = "4")]
+    pub next_restart: ::core::option::Option<NextRestart>,
+}
+/// Whether a running replica would restart warm.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NextRestart {
+    #[prost(bool, tag = "1")]
+    pub warm: bool,
+    /// Why it would not.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// The memory of its standby, in bytes. The replica's usage includes it.
+    #[prost(uint64, tag = "3")]
+    pub standby_memory: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Usage {
@@ -4978,6 +4993,8 @@ pub struct MeasuredReplica {
     pub replica: ::core::option::Option<ReplicaRef>,
     #[prost(message, optional, tag = "2")]
     pub usage: ::core::option::Option<Usage>,
+    #[prost(message, optional, tag = "3")]
+    pub next_restart: ::core::option::Option<NextRestart>,
 }
 /// For versions 0.1 and 0.2: cancels a LogOpen.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,11 +1,10 @@
 """A fork server (docs/adr/0024-warm-starts.md). Its standard input is its listening socket.
 
-    python muster-warm serve MODULE...          serves all jobs that name these modules
-    python muster-warm standby READY_FILE JOB   serves the starts of one program
-    python muster-warm import                   is an importer of either server
+    python muster-warm serve MODULE...   serves all jobs that name these modules
+    python muster-warm import            is an importer of that server
 
 Modules read environment variables when they are imported, so `serve` keeps one importer for each
-set of values. A standby has a single importer.
+set of values.
 """
 
 from __future__ import annotations
@@ -15,9 +14,7 @@ import select
 import socket
 import sys
 import time
-from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import _warm_process
@@ -29,28 +26,29 @@ REQUEST_TIMEOUT_SECONDS = 10
 MAX_IMPORTERS = 8
 
 
-def serve(handle: Callable[[Any, list[int]], str | None], idle_seconds: int | None) -> None:
-    """Passes requests to `handle`, which returns the reason if the client has to start cold."""
+def serve() -> None:
+    """Passes requests to importers until none has come for a while."""
+    importers: list[Importer] = []
     listener = socket.socket(fileno=0)
     poller = select.poll()
     poller.register(listener, select.POLLIN)
     # When the agent exits, poll reports an error on this pipe.
     poller.register(1, 0)
-    while poller.poll(idle_seconds and idle_seconds * 1000) == [(0, select.POLLIN)]:
+    while poller.poll(IDLE_TIMEOUT_SECONDS * 1000) == [(0, select.POLLIN)]:
         fds: list[int] = []
         # A client that gets no reply starts cold.
         with listener.accept()[0] as client, suppress(OSError, ValueError):
             client.settimeout(REQUEST_TIMEOUT_SECONDS)
             request = receive(client, fds)
             client.settimeout(None)
-            if reason := handle(request, [client.fileno(), *fds]):
+            if reason := dispatch(importers, request, [client.fileno(), *fds]):
                 try_send(client, {"cold": reason})
         for fd in fds:
             os.close(fd)
 
 
 def dispatch(importers: list[Importer], request: Any, fds: list[int]) -> str | None:
-    """Passes a request to the importer that has its variables."""
+    """Passes a request to the importer that has its variables. Returns why it cannot."""
     for candidate in importers[:]:
         if time.monotonic() - candidate.last_used > IDLE_TIMEOUT_SECONDS or (
             not candidate.error and candidate.process.poll() is not None
@@ -71,10 +69,6 @@ def dispatch(importers: list[Importer], request: Any, fds: list[int]) -> str | N
 
 
 if sys.argv[1] == "serve":
-    serve(partial(dispatch, []), IDLE_TIMEOUT_SECONDS)
-elif sys.argv[1] == "standby":
-    from _warm_standby import StandbyServer
-
-    serve(StandbyServer(sys.argv[2]).handle, None)
+    serve()
 else:
     _warm_process.run(fork_for_requests())

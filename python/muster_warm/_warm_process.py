@@ -152,15 +152,15 @@ def layer_packages(request: Any) -> str | None:
     return site.getsitepackages()[0].replace(sys.prefix, layer)
 
 
-def check_imports_are_current(request: Any, imported: set[str], root: str = "") -> None:
+def check_imports_are_current(request: Any, imported: set[str]) -> None:
     """Raises an error if a fresh Python would find other modules than the `imported` ones."""
     packages = layer_packages(request)
-    installed = os.listdir(root + packages) if packages else []
+    installed = os.listdir(packages) if packages else []
     if any(name.endswith(("-info", ".egg-link")) for name in installed):
         raise RuntimeError(
             "the replica has installed packages; name them in muster.dev/packages instead"
         )
-    folders = [root + os.path.join(request["directory"], part) for part in search_path(request)]
+    folders = [os.path.join(request["directory"], part) for part in search_path(request)]
     for folder in filter(os.path.isdir, folders):
         for name in os.listdir(folder):
             module, path = name.partition(".")[0], os.path.join(folder, name)
@@ -168,7 +168,6 @@ def check_imports_are_current(request: Any, imported: set[str], root: str = "") 
             if is_imported and (
                 name.endswith((".py", ".so")) or os.path.exists(f"{path}/__init__.py")
             ):
-                path = path.removeprefix(root)
                 raise RuntimeError(f"{path} takes the place of a module that is imported already")
 
 

@@ -2,8 +2,8 @@
 
 mod launchers;
 mod restarts;
-mod warm_restarts;
 mod resuming;
+mod warm_restarts;
 
 use std::process::Command;
 

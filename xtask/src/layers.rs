@@ -35,6 +35,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "serde_json",
     "serde_path_to_error",
     "sha2",
+    "shlex",
     "thiserror",
     "xxhash-rust",
     "slog",

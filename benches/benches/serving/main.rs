@@ -272,10 +272,10 @@ fn iris(serving: &Serving) {
     }
     let model = json!({"modelFormat": {"name": "sklearn"}, "storageUri": format!("file://{}", folder.display())});
     let predictor = json!({"minReplicas": 0, "maxReplicas": 1, "model": model});
-    let mut cold = predictor.clone();
-    cold["annotations"] = json!({"muster.dev/warm": "false"});
-    let cold = serving.serve("cold", &cold);
-    let ours = serving.serve("iris", &predictor);
+    let cold = serving.serve("cold", &predictor);
+    let mut forked = predictor;
+    forked["annotations"] = json!({"muster.dev/warm": "true"});
+    let ours = serving.serve("iris", &forked);
     let mut from_zero = [Samples::default(), Samples::default()];
     for _ in 0..rounds(3) {
         serving.wait_for_zero();
@@ -286,7 +286,7 @@ fn iris(serving: &Serving) {
         }
     }
     let [warm, cold] = from_zero;
-    println!("| from zero replicas to the first answer | {warm} | without a fork server: {cold} |");
+    println!("| from zero replicas to the first answer | {cold} | from a fork server: {warm} |");
 
     let mut targets = vec![("Muster", ours)];
     let mut peers = Vec::new();

@@ -56,7 +56,14 @@ impl Limits {
             problems.push(format!("--restart-args {line}: {error}"));
         }
 
-        Self { seconds, signal, restarts: flags.max_restarts, restarts_cold: flags.no_warm_start, restart_arguments, ttl_seconds: None }
+        Self {
+            seconds,
+            signal,
+            restarts: flags.max_restarts,
+            restarts_cold: flags.no_warm_start,
+            restart_arguments,
+            ttl_seconds: None,
+        }
     }
 
     /// Makes the job delete itself when it ends, for `--detach --rm`.

@@ -110,7 +110,7 @@ pub struct Program {
     /// files only when told to: '--init_from=resume'.
     #[arg(long, value_name = "ARGS", allow_hyphen_values = true)]
     pub restart_args: Option<String>,
-    /// Keep no standby for restarts, which would hold the program's imports in memory a second time.
+    /// Restart cold, without the standby that holds the program's imports in memory a second time.
     #[arg(long)]
     pub no_warm_start: bool,
     /// Run the program once for each index, which it finds in MUSTER_ARRAY_INDEX: 0-99, 1,3,7 or

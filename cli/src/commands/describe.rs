@@ -1,5 +1,6 @@
 //! `muster describe`
 
+mod next_restart;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,7 @@ use crate::output::{
     TableOptions, TextTable, counted, line, print_field, print_rows, print_value, table_of,
 };
 use crate::target::get_request;
+use next_restart::NextRestart;
 
 pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode, Failure> {
     let target = args.target()?;
@@ -34,11 +36,15 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
     let events = events(&client, &found, global).await?;
 
     let training = training::of(&client, &found).await?;
+    let next_restart = NextRestart::of(&client, &found).await?;
     if matches!(args.output.output, Format::Json | Format::Yaml) {
         let events = parse_all(&events)?;
         let mut description = json!({"object": object, "events": events});
         if let Some(training) = training {
             description["training"] = training;
+        }
+        if let Some(next_restart) = next_restart {
+            description["nextRestart"] = next_restart.to_json();
         }
         print_value(&description, args.output.output)?;
         return Ok(ExitCode::SUCCESS);
@@ -60,6 +66,9 @@ pub(super) async fn run(global: &Global, args: &NamedObject) -> Result<ExitCode,
             let name = reference.name;
             let explained = client.explain(api::ExplainRequest { kind, namespace, name }).await?;
             print_job(&object, summary, &explained.replicas)?;
+            if let Some(next_restart) = next_restart {
+                next_restart.print();
+            }
             training.map_or(Ok(()), training::show)?;
         }
         None if object["kind"] == "PipelineRun" => {

@@ -20,7 +20,7 @@ def build_wheel(folder, config_settings=None, metadata_directory=None):
     os.symlink("/etc/hostname", os.path.join(sys.prefix, f"link-{os.getpid()}"))
     info = "probe-1.0.dist-info/"
     files = {
-        "probe.py": f"import time; time.sleep(0.3)\nINSTALLER = {os.getuid()}\nVARIABLE = {os.getenv('AGENT_PASSWORD')!r}\n",
+        "probe.py": f"import time; time.sleep(0.3)\nTIME = time.time()\nINSTALLER = {os.getuid()}\nVARIABLE = {os.getenv('AGENT_PASSWORD')!r}\n",
         info + "METADATA": "Metadata-Version: 2.1\nName: probe\nVersion: 1.0\n",
         info + "WHEEL": "Wheel-Version: 1.0\nGenerator: test\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
     }
@@ -109,8 +109,8 @@ fn a_standby_runs_as_its_job() {
     let stop = node.path("out/stop");
     let text = format!(
         "import probe\nimport os, time\n\
-         print('uid', os.getuid(), 'warm', 'muster-warm' in open('/proc/self/cmdline').read(), \
-         flush=True)\n\
+         warm = os.path.exists({stop:?}) and probe.TIME < os.path.getmtime({stop:?})\n\
+         print('uid', os.getuid(), 'warm', warm, flush=True)\n\
          while os.environ['MUSTER_GENERATION'] != '1' or not os.path.exists({stop:?}): \
          time.sleep(0.1)\n\
          exit(1)\n"
@@ -121,9 +121,7 @@ fn a_standby_runs_as_its_job() {
     node.as_user("ada", &["apply", "-f", &file.to_string_lossy()]).ok();
     node.wait_for_logs("ada", "train", "uid 61001 warm False", 1);
     until("the standby is ready", || {
-        let folders = fs::read_dir(node.instance.data().join("agent/warm")).ok()?.flatten();
-        let mut files = folders.flat_map(|folder| fs::read_dir(folder.path())).flatten().flatten();
-        files.find(|file| file.path().extension().is_some_and(|suffix| suffix == "ready"))
+        node.as_user("ada", &["describe", "train"]).ok().stdout.contains("warm (").then_some(())
     });
     fs::write(stop, "").expect("the directory is writable");
     node.wait_for_logs("ada", "train", "uid 61001 warm True", 1);

@@ -21,6 +21,6 @@ pub use muster_shim::machine::cgroup::Options as CgroupOptions;
 pub use muster_shim::machine::socket;
 pub use overrides::{Overrides, OverridesError};
 pub(crate) use topology::topology;
-pub(crate) use usage::used;
+pub(crate) use usage::{MachineMemory, memory, used};
 pub use xid::InvalidXids;
 pub(crate) use xid::{FatalXids, XidMonitor};

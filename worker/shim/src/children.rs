@@ -17,6 +17,7 @@ use crate::machine::inspection;
 use crate::machine::processes::{self, Process};
 use crate::ranks::{Ranks, ScanSchedule};
 use crate::recipients::{self, Recipients};
+use crate::standby::StandIns;
 use crate::terminations::Terminations;
 
 /// The purpose of a child process.
@@ -54,6 +55,8 @@ pub(super) struct ExitedChild {
 pub(super) struct Reaped {
     /// The exited processes that the shim itself started.
     pub(super) ended: Vec<ExitedChild>,
+    /// The other children that have exited.
+    pub(super) others: Vec<(Pid, ExitStatus)>,
     /// Whether any process has exited, including orphans.
     pub(super) any_ended: bool,
     /// Whether the shim has no descendants left.
@@ -65,6 +68,7 @@ pub(super) struct Children {
     /// The role and container index of each started process, by pid.
     started: BTreeMap<i32, (ChildKind, usize)>,
     terminations: Terminations,
+    pub(super) stand_ins: StandIns,
     /// The stop signal of each container whose image overrides SIGTERM.
     pub(super) stop_signals: BTreeMap<usize, Signal>,
     /// The init process of the replica's PID namespace, if there is one. It adopts orphans, so the
@@ -122,7 +126,9 @@ impl Children {
         }
         let commands = self.commands();
         self.scans.get_or_insert_with(ScanSchedule::new).run(|| {
-            self.ranks.update(&processes::sample_descendants(getpid().as_raw_pid()), &commands)
+            let shim = getpid().as_raw_pid();
+            let all = self.stand_ins.apply(processes::sample_descendants(shim), shim);
+            self.ranks.update(&all, &commands)
         });
     }
 
@@ -134,9 +140,40 @@ impl Children {
 
     /// Returns all processes of the replica, parents first, and looks for ranks among them.
     fn list(&mut self) -> Vec<Process> {
-        let all = processes::descendants(getpid().as_raw_pid());
+        let all = self.descendants();
         self.ranks.update(&all, &self.commands());
         all
+    }
+
+    fn descendants(&self) -> Vec<Process> {
+        let shim = getpid().as_raw_pid();
+        self.stand_ins.apply(processes::descendants(shim), shim)
+    }
+
+    /// Returns the processes of the main container's commands, parents first.
+    pub(super) fn main_processes(&self) -> Vec<Process> {
+        let mut known = self.commands();
+        let mut found = self.descendants();
+        found.retain(|process| {
+            let pid = process.pid.as_raw_pid();
+            if known.contains(&process.parent) {
+                known.insert(pid);
+            }
+            known.contains(&pid)
+        });
+        found
+    }
+
+    /// Makes the child `successor` a command of the main container, in place of `pid`. Returns
+    /// `false` if `pid` is no such command, or has children that would be left behind.
+    pub(super) fn replace_command(&mut self, pid: i32, successor: i32) -> bool {
+        if !self.commands().contains(&pid) || !processes::sample_descendants(pid).is_empty() {
+            return false;
+        }
+        if let Some(entry) = self.started.remove(&pid) {
+            self.started.insert(successor, entry);
+        }
+        true
     }
 
     /// Reaps all processes that have exited.
@@ -177,9 +214,12 @@ impl Children {
                     reaped.any_ended = true;
                     self.terminations.forget(pid.as_raw_pid());
                     let known = self.started.get(&pid.as_raw_pid()).copied();
-                    if let (Some((role, container)), Some(status)) = (known, exit_status_of(status))
-                    {
-                        reaped.ended.push(ExitedChild { pid, role, container, status });
+                    let Some(status) = exit_status_of(status) else { continue };
+                    match known {
+                        Some((role, container)) => {
+                            reaped.ended.push(ExitedChild { pid, role, container, status });
+                        }
+                        None => reaped.others.push((pid, status)),
                     }
                 }
                 Ok(None) => {
@@ -229,7 +269,8 @@ impl Children {
         let shim = getpid().as_raw_pid();
         let started = &self.started;
         let parents = [Some(shim), self.namespace_init.map(Pid::as_raw_pid)];
-        self.terminations.send(&processes::descendants(shim), &self.ranks, |process| {
+        let all = self.descendants();
+        self.terminations.send(&all, &self.ranks, |process| {
             let is_orphan = parents.contains(&Some(process.parent));
             (is_orphan && !started.contains_key(&process.group)).then_some(Signal::TERM)
         });
@@ -245,7 +286,10 @@ impl Children {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let scan = self.scans.as_ref().map(ScanSchedule::deadline);
         let outlived = self.outlived.first().map(|_| Instant::now() + OUTLIVING_POLL_INTERVAL);
-        [self.terminations.deadline(), self.next_check, scan, outlived].into_iter().flatten().min()
+        [self.terminations.deadline(), self.ranks.deadline(), self.next_check, scan, outlived]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn poll(&mut self) {

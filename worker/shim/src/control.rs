@@ -9,6 +9,7 @@ use muster_model::{Metric, Progress, StepOutputs, TrainingReport};
 
 use crate::log_error;
 use crate::protocol::{self, MAX_LINE_BYTES, Order, Report, Stage};
+use crate::standby::{Forecast, Readiness};
 
 /// Leaves room for the current agent and for the agent that replaces it.
 const MAX_CONNECTIONS: usize = 4;
@@ -26,6 +27,8 @@ pub(super) struct Control {
     metrics: Vec<Metric>,
     outputs: Option<StepOutputs>,
     training: Option<Box<TrainingReport>>,
+    forecast: Option<Box<Forecast>>,
+    readiness: Option<Readiness>,
     /// Notices that no agent has received.
     unsent: Vec<String>,
 }
@@ -48,6 +51,8 @@ impl Control {
             metrics: Vec::new(),
             outputs: None,
             training: None,
+            forecast: None,
+            readiness: None,
             unsent: Vec::new(),
         })
     }
@@ -96,6 +101,24 @@ impl Control {
         }
     }
 
+    /// Reports what the next generation will start.
+    pub(super) fn forecast(&mut self, forecast: Forecast) {
+        self.forecast = Some(Box::new(forecast.clone()));
+        self.send(&Report::Forecast(Box::new(forecast)));
+    }
+
+    /// Reports whether the next start will be warm, if that has changed.
+    pub(super) fn readiness(&mut self, readiness: Readiness) {
+        if self.readiness.as_ref() != Some(&readiness) {
+            self.readiness = Some(readiness.clone());
+            self.send(&Report::Readiness(readiness));
+        }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        !self.connections.is_empty()
+    }
+
     /// Reports a message for the job's events.
     pub(super) fn notice(&mut self, text: String) {
         let report = Report::Notice { text };
@@ -136,6 +159,7 @@ impl Control {
         let metrics = metrics.cloned().map(Report::Metrics);
         let updates = self.serving.map(Report::Serving).into_iter().chain(progress).chain(metrics);
         let updates = updates.chain(self.outputs.clone().map(Report::Outputs));
+        let updates = updates.chain(self.forecast.clone().map(Report::Forecast));
         for update in updates.chain(self.training.clone().map(Report::Training)) {
             greeting.extend(protocol::line(&update));
         }

@@ -39,6 +39,7 @@ mod remote_shell;
 mod shim;
 mod signals;
 mod spawn;
+pub mod standby;
 mod store;
 mod supervisor;
 mod termination_log;

@@ -91,6 +91,21 @@ pub(super) fn resolve_command(
     locate(launch, container, namespaces, work_dir, command.argv.to_vec(), environment)
 }
 
+/// Finds the file of another program with the variables and in the directory of `context`.
+pub(super) fn find_in(
+    launch: &Launch,
+    container: Container<'_>,
+    namespaces: &Namespaces,
+    context: &Program,
+    name: &str,
+) -> Result<PathBuf, Failure> {
+    let find =
+        || find_executable(launch, container, name, &context.environment, &context.directory);
+    namespaces
+        .within(container.index, find)
+        .map_err(|error| Failure::transient(format!("cannot enter the mount namespace: {error}")))?
+}
+
 /// A command that a user runs.
 pub(super) struct Command<'a> {
     /// The program and its arguments; not empty.

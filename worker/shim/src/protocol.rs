@@ -11,6 +11,8 @@ use muster_model::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::standby::{Forecast, Readiness};
+
 /// The version of the protocol, for debugging.
 const PROTOCOL_VERSION: u32 = 1;
 
@@ -38,6 +40,10 @@ pub enum Order {
     /// The order for the training processes. It precedes the start or stop order that it belongs
     /// to.
     Training(Box<TrainingOrder>),
+    /// For a standby: start an interpreter for each Python process of the forecast.
+    Preload(Box<Forecast>),
+    /// For a standby: become the replica of your generation.
+    Claim,
 }
 
 /// The end of a lease, by the machine's boot clock (`CLOCK_BOOTTIME`).
@@ -69,6 +75,10 @@ pub enum Report {
     Outputs(StepOutputs),
     /// The training status.
     Training(Box<TrainingReport>),
+    /// What the replica's next generation will start.
+    Forecast(Box<Forecast>),
+    /// The state of a standby, or why a running replica has no forecast.
+    Readiness(Readiness),
     /// A message for the job's events.
     Notice { text: String },
 }
@@ -133,6 +143,8 @@ mod tests {
             peers: Vec::new(),
         });
         assert_eq!(read::<Order>(&line(&start)), Some(start));
+
+        assert_eq!(read::<Order>(&line(&Order::Claim)), Some(Order::Claim));
 
         let lease = Order::Lease(Some(LeaseDeadline {
             stop: Millis(7),

@@ -9,6 +9,7 @@ mod schedule;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::os::fd::BorrowedFd;
+use std::time::Instant;
 
 use muster_model::{ExitStatus, Millis};
 
@@ -131,6 +132,11 @@ impl Ranks {
         self.watch.as_ref().map(ExitWatch::descriptor)
     }
 
+    /// Returns when [`collect`](Self::collect) must be called at the latest.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.watch.as_ref()?.deadline()
+    }
+
     pub(super) fn first_failure(&self) -> Option<&FirstFailure> {
         self.first_failure.as_ref()
     }
@@ -226,6 +232,9 @@ impl Ranks {
             parent.may_be_worker &= !has_position;
             let launcher = parent.process;
             self.watch(launcher);
+            if let Some(watch) = &mut self.watch {
+                watch.sample(rank.pid.as_raw_pid());
+            }
         }
     }
 

@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 
 use muster_agent_core::launch::{NodeFacts, ProgressEndpoint, Toolbox};
 use muster_environments::Users;
-use muster_model::{Exit, LaunchSpec, Metric, StepOutputs};
+use muster_model::{Exit, LaunchSpec, Metric, Millis, StepOutputs};
 use muster_privileges::{Confinement, untrusted};
 use serde::{Deserialize, Serialize};
 
@@ -101,6 +101,12 @@ pub struct Launch {
     /// How the replica is confined, unless it runs as the agent's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
+    /// Whether it is a [standby](crate::standby) that the coordinator has not asked for yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_standby: bool,
+    /// How long it runs before it gets a standby of its own, if it gets one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_after: Option<Millis>,
 }
 
 /// How a replica is confined to its account.

@@ -30,6 +30,8 @@ use crate::signals::Signals;
 use crate::spawn;
 use crate::supervisor::{Supervisor, SupervisorParts};
 
+const STANDBY_LOG: &str = "standby.log";
+
 /// Runs the shim of the replica in `directory`. Standard input must be its listening socket.
 ///
 /// Call this at the start of `main`, before any thread is started: the shim forks on its main
@@ -90,7 +92,9 @@ fn serve(directory: &Path, network: &'static dyn Network) -> io::Result<()> {
     };
     set_child_subreaper(Some(getpid()))?;
     fs::create_dir_all(directory.join(WORK_DIR))?;
-    let log = LogFile::open(&launch.log.file, launch.log.limit)?;
+    // The log of a generation must not exist before that generation does.
+    let log_path = if launch.is_standby { &directory.join(STANDBY_LOG) } else { &launch.log.file };
+    let log = LogFile::open(log_path, launch.log.limit)?;
     Supervisor::new(SupervisorParts {
         directory: directory.to_owned(),
         launch,

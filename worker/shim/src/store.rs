@@ -41,10 +41,10 @@ impl Store {
     /// Reserves a port. Clients that connect to it wait until the store is started. If the node's
     /// address is a loopback address, only this machine can connect: the protocol has no
     /// authentication.
-    pub(super) fn reserve(node_address: &str) -> Result<Self, Error> {
+    pub(super) fn reserve(node_address: &str, preferred: Option<u16>) -> Result<Self, Error> {
         let reservation = match node_address.parse::<Ipv4Addr>() {
-            Ok(address) if address.is_loopback() => Reservation::bind_loopback(address, None)?,
-            _ => Reservation::bind(None)?,
+            Ok(address) if address.is_loopback() => Reservation::bind_loopback(address, preferred)?,
+            _ => Reservation::bind(preferred)?,
         };
         let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK;
         let ready = eventfd(0, flags).map_err(|source| Error::Bind { source })?;
@@ -137,7 +137,7 @@ mod tests {
     fn a_gang_whose_ranks_do_not_meet_is_told_once() {
         let later = Instant::now() + 2 * NO_CONNECTION_WARNING_DELAY;
         for (world_size, connects, expected) in [(2, false, 1), (2, true, 0), (1, false, 0)] {
-            let mut store = Store::reserve("127.0.0.1").unwrap();
+            let mut store = Store::reserve("127.0.0.1", None).unwrap();
             store.start(world_size).unwrap();
             assert!(store.take_notices(Instant::now()).is_empty());
             let _connection = connects.then(|| {

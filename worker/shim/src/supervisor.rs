@@ -26,6 +26,7 @@ mod exec;
 mod metrics;
 mod probing;
 mod service;
+mod standby;
 mod start;
 mod stop;
 mod survival;
@@ -60,12 +61,14 @@ use crate::progress::ProgressThrottle;
 use crate::protocol::Order;
 use crate::record::Launch;
 use crate::signals::{Received, Signals};
+use crate::standby::Interpreters;
 use crate::store::Store;
 use crate::training::Training;
 use crate::watch::Watch;
 use containers::Monitor;
 use early_signal::EarlySignal;
 use probing::Probing;
+use standby::Forecaster;
 
 /// How often SIGKILL is repeated while processes are left.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
@@ -136,6 +139,10 @@ pub(super) struct Supervisor {
     stop_requested: bool,
     /// The signal to send ahead of the job's time limit.
     early_signal: Option<EarlySignal>,
+    /// Set while the replica runs, if it gets a standby.
+    forecaster: Option<Forecaster>,
+    /// Set if the replica is or was a standby.
+    interpreters: Option<Interpreters>,
     /// When all remaining processes get SIGKILL.
     deadline: Option<Instant>,
     /// A start order that arrived before the replica was ready.
@@ -166,7 +173,7 @@ impl Supervisor {
             terminate_at: None,
             signal_lead: None,
             handles_signal_until: None,
-            watch: Watch::new(&parts.launch.spec),
+            watch: if parts.launch.is_standby { None } else { Watch::new(&parts.launch.spec) },
             directory: parts.directory,
             launch: parts.launch,
             control: parts.control,
@@ -194,6 +201,8 @@ impl Supervisor {
             exit_status: None,
             stop_requested: false,
             early_signal: None,
+            forecaster: None,
+            interpreters: None,
             deadline: None,
             early_start: None,
             killed: false,
@@ -215,6 +224,7 @@ impl Supervisor {
             }
             self.handle_events();
             self.serve_training();
+            self.serve_standby();
             self.poll_metrics();
             self.run_probes();
             self.execs.poll();
@@ -236,6 +246,7 @@ impl Supervisor {
             .descriptors()
             .chain(self.output.pipes())
             .chain(self.training.descriptors())
+            .chain(self.interpreters.iter().flat_map(Interpreters::descriptors))
             .chain([self.signals.descriptor(), self.lease.descriptor(), self.events.descriptor()])
             .chain(self.store.as_ref().map(Store::descriptor))
             .chain(self.children.ranks().descriptor())
@@ -255,6 +266,8 @@ impl Supervisor {
             self.deadline,
             self.early_signal.as_ref().map(|signal| signal.at),
             self.children.deadline(),
+            self.forecaster.as_ref().map(|forecaster| forecaster.next_inspection),
+            self.interpreters.as_ref().and_then(Interpreters::deadline),
             self.watch.as_ref().map(Watch::deadline),
             self.output.deadline(),
             self.progress.deadline(),
@@ -369,7 +382,12 @@ impl Supervisor {
     }
 
     fn reap(&mut self) {
-        let Reaped { ended, any_ended, mut nothing_left } = self.children.reap();
+        let Reaped { ended, others, any_ended, mut nothing_left } = self.children.reap();
+        if let Some(interpreters) = &mut self.interpreters {
+            for (pid, status) in others {
+                interpreters.record_exit(pid, &status, &mut self.children);
+            }
+        }
         for child in ended {
             let child = self.container_outcome(child);
             self.handle_exit(&child);
@@ -403,6 +421,8 @@ impl Supervisor {
                 self.blame_killed_rank();
                 self.save_and_stop(grace);
             }
+            Order::Preload(forecast) => self.preload(&forecast),
+            Order::Claim => self.claim(),
             Order::Training(order) => {
                 // The watcher's node may have left the gang. The leader ignores its reports from
                 // now on.

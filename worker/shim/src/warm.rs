@@ -14,7 +14,6 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::time::Duration;
 
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -46,24 +45,21 @@ pub struct Plan {
     pub replica: PathBuf,
     /// The files by which a process joins the container's control groups.
     pub groups: Vec<PathBuf>,
-    /// How long to wait for the server before starting cold.
-    #[serde(default)]
-    pub timeout: Option<Duration>,
 }
 
 /// A call of Python that a fork can serve.
 #[derive(Debug)]
-pub struct Invocation {
+struct Invocation {
     arguments: Vec<String>,
     /// The environment of the call.
-    pub variables: BTreeMap<String, String>,
+    variables: BTreeMap<String, String>,
     /// The variables that stand for options, and that the program must not see.
     implied: Vec<&'static str>,
 }
 
 impl Invocation {
     /// Returns `None` if the arguments need a fresh Python.
-    pub fn new(arguments: &[&str], mut variables: BTreeMap<String, String>) -> Option<Self> {
+    fn new(arguments: &[&str], mut variables: BTreeMap<String, String>) -> Option<Self> {
         const UNBUFFERED: &str = "PYTHONUNBUFFERED";
         let mut implied = Vec::new();
         let arguments = match arguments {
@@ -85,7 +81,7 @@ impl Invocation {
     }
 
     /// Returns the description of the call that a server expects.
-    pub fn request(&self, pid: i32, python: &Path, directory: &Path) -> Value {
+    fn request(&self, pid: i32, python: &Path, directory: &Path) -> Value {
         json!({
             "pid": pid,
             "python": python.to_string_lossy(),
@@ -193,7 +189,6 @@ fn request(
 
 fn send_request(plan: &Plan, request: &str) -> io::Result<UnixStream> {
     let mut stream = socket::connect(&plan.folder, &plan.socket)?;
-    stream.set_read_timeout(plan.timeout)?;
     let standard = [stdio::stdin(), stdio::stdout(), stdio::stderr()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
     let mut files = SendAncillaryBuffer::new(&mut space);
@@ -218,8 +213,6 @@ fn read_message(mut stream: &UnixStream) -> io::Result<ServerMessage> {
 /// Starts the program and acts as its proxy until it exits.
 fn proxy(plan: &Plan, mut stream: UnixStream, pid: i32) -> io::Result<ExitCode> {
     let pid = Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidData)?;
-    // The holder of orphans below waits on this connection without a limit.
-    stream.set_read_timeout(None)?;
     let mask = SigSet::all();
     mask.thread_block()?;
 

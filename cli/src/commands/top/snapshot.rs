@@ -263,6 +263,7 @@ mod tests {
             job: Some(job),
             replica: "worker-0".into(),
             usage: Some(usage.clone()),
+            next_restart: None,
         };
 
         let capacity = [("cpu".to_owned(), 8000), ("memory".to_owned(), 16 << 30)];

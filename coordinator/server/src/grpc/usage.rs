@@ -88,6 +88,7 @@ fn node_usage(
             job: Some(job_ref(&job.key, &job.uid)),
             replica: job.gang.rank_name(id.rank),
             usage: measured.usage,
+            next_restart: measured.next_restart,
         })
     };
     wire::NodeUsage {

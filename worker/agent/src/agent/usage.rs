@@ -12,6 +12,7 @@ use muster_proto::v1::agent_message::Body;
 use muster_proto::v1::{answer, question};
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::machine::clock::since_boot;
+use muster_shim::standby::Readiness;
 use tokio::sync::mpsc;
 
 use super::{artifacts, convert};
@@ -99,9 +100,20 @@ impl NodeInspector {
                 replica.used,
                 gpus.iter().filter(|gpu| replica.gpus.contains(&gpu.index)),
             )),
+            next_restart: replica
+                .readiness
+                .map(|readiness| next_restart(readiness, replica.standby_memory)),
         });
         wire::Measured { node: Some(node), replicas: replicas.collect() }
     }
+}
+
+fn next_restart(readiness: Readiness, standby_memory: u64) -> wire::NextRestart {
+    let (warm, reason) = match readiness {
+        Readiness::Warm => (true, String::new()),
+        Readiness::NotYet(reason) | Readiness::Cold(reason) => (false, reason),
+    };
+    wire::NextRestart { warm, reason, standby_memory }
 }
 
 fn usage<'a>(used: ProcessUsage, gpus: impl Iterator<Item = &'a GpuActivity>) -> wire::Usage {

@@ -22,13 +22,31 @@ fn busy_time(stat: &str) -> Duration {
     ticks_to_duration(ticks.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum())
 }
 
+/// The machine's memory in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MachineMemory {
+    pub(crate) total: u64,
+    /// What can be allocated without swapping.
+    pub(crate) available: u64,
+}
+
+/// Values that cannot be read are 0.
+pub(crate) fn memory() -> MachineMemory {
+    parse_memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default())
+}
+
 fn used_memory(info: &str) -> u64 {
+    let memory = parse_memory(info);
+    memory.total.saturating_sub(memory.available)
+}
+
+fn parse_memory(info: &str) -> MachineMemory {
     let field = |name: &str| {
         let rest = info.lines().find_map(|line| line.strip_prefix(name))?;
         rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok()
     };
     let total = field("MemTotal:").unwrap_or(0);
-    total.saturating_sub(field("MemAvailable:").unwrap_or(total)) * 1024
+    MachineMemory { total: total * 1024, available: field("MemAvailable:").unwrap_or(total) * 1024 }
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use muster_model::{
 };
 use muster_privileges::{Account, Confinement};
 use muster_shim::record::Launch;
+use muster_shim::standby::Readiness;
 use tokio::sync::mpsc;
 
 use super::logs::{LogError, LogQuery, LogStream};
@@ -155,6 +156,10 @@ pub struct ReplicaUsage {
     pub used: ProcessUsage,
     /// The indices of the GPUs allocated to the replica.
     pub gpus: Vec<u32>,
+    /// Whether its next start will be warm, once it has a shim.
+    pub readiness: Option<Readiness>,
+    /// The part of `used.memory` that its standby holds.
+    pub standby_memory: u64,
 }
 
 /// The content of a [`RuntimeEvent`].

@@ -14,11 +14,11 @@ mod isolation;
 mod models;
 mod prepare;
 mod replica;
+mod set_aside;
 mod shared;
 mod shim_link;
 mod stacks;
 mod standby;
-mod standby_pool;
 mod sweep;
 mod trial_folder;
 mod usage;
@@ -71,7 +71,6 @@ impl ProcessRuntime {
         let (shared, events) = Shared::open(config, images, tasks).await?;
         let adopted = adopt::adopt(&shared).await?;
         shared.remove_groups_on_shutdown();
-        standby::spawn(&shared);
         Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }
 }

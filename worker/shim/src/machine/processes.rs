@@ -15,6 +15,9 @@ use rustix::process::{
     Pid, PidfdFlags, Signal, kill_process, kill_process_group, pidfd_open, pidfd_send_signal,
 };
 
+/// The flag of a process that has begun to exit, from `linux/sched.h`.
+const PF_EXITING: u64 = 0x4;
+
 /// The relevant fields of `/proc/PID/stat`.
 struct Stat {
     state: char,
@@ -28,7 +31,7 @@ struct Stat {
     cpu_ticks: u64,
     /// The resident set size in pages.
     resident: u64,
-    /// The wait status, once the process has exited.
+    /// The wait status, once the process has begun to exit.
     exit_status: Option<i32>,
 }
 
@@ -39,6 +42,7 @@ fn stat(pid: i32) -> Option<Stat> {
     let (name, rest) = text.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
+    let is_exiting = number(6)? & PF_EXITING != 0;
     Some(Stat {
         state: fields.first()?.chars().next()?,
         parent: fields.get(1)?.parse().ok()?,
@@ -47,7 +51,11 @@ fn stat(pid: i32) -> Option<Stat> {
         started: number(19)?,
         cpu_ticks: (11..15).filter_map(number).sum(),
         resident: number(21)?,
-        exit_status: fields.get(49).and_then(|field| field.parse().ok()),
+        exit_status: if is_exiting {
+            fields.get(49).and_then(|field| field.parse().ok())
+        } else {
+            None
+        },
     })
 }
 
@@ -96,11 +104,9 @@ impl Process {
     }
 }
 
-/// Returns the wait status of a process that has exited, until its parent collects it.
-pub fn zombie_status(process: &Process) -> Option<i32> {
-    let stat = stat(process.pid.as_raw_pid())?;
-    let is_zombie = matches!(stat.state, 'Z' | 'X') && stat.started == process.started;
-    if is_zombie { stat.exit_status } else { None }
+/// Returns the wait status of a process, from the start of its exit until its parent collects it.
+pub fn wait_status(process: &Process) -> Option<i32> {
+    stat(process.pid.as_raw_pid()).filter(|stat| stat.started == process.started)?.exit_status
 }
 
 /// Returns the folders of a process's threads.

@@ -59,6 +59,7 @@ pub(crate) fn gang_gpus(launch: &Launch, replicas: &Path) -> io::Result<Vec<u32>
         if entry.file_name().to_string_lossy().starts_with(&launch.spec.job_uid.0)
             && let Some(other) = record::read::<Launch>(&entry.path(), LAUNCH_FILE)?
             && other.spec.id.job == launch.spec.id.job
+            && !other.is_standby
             && holds_gpus(&entry.path(), &other, launch)
         {
             gpus.extend(other.gpus());

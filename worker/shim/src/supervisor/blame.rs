@@ -39,16 +39,15 @@ impl Supervisor {
             return if status == KILLED_CHILD && ranks.has_seen_kill() { KILLED } else { status };
         };
 
-        let name = &self.launch.spec.name;
         if status.is_success() {
             self.control.notice(format!(
-                "{failure} of {name} was killed, but the command has succeeded, so it is not \
+                "{failure} was killed, but the command has succeeded, so it is not \
                  restarted; a shell script passes failures on with `set -e -o pipefail`"
             ));
             return status;
         }
         if status != KILLED {
-            self.control.notice(format!("{failure} of {name} was killed"));
+            self.control.notice(format!("{failure} was killed"));
         }
         // The output has only the errors of those who noticed.
         self.output.ignore_exceptions();

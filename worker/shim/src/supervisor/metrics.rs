@@ -71,7 +71,7 @@ impl Supervisor {
     }
 
     /// Returns the index of the main container, counting init containers first.
-    fn main_index(&self) -> usize {
+    pub(super) fn main_index(&self) -> usize {
         let pod = &self.launch.spec.role.pod;
         pod.init_containers.len() + pod.main
     }

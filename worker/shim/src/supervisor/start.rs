@@ -3,7 +3,7 @@
 use std::io;
 
 use muster_agent_core::launch;
-use muster_model::{GenerationContext, JobOrigin, Variable};
+use muster_model::{Generation, GenerationContext, JobOrigin, Variable};
 
 use super::{Phase, Supervisor};
 use crate::children::ChildKind;
@@ -26,6 +26,7 @@ use crate::protocol::Stage;
 use crate::record::{REPORTS_DIR, WORK_DIR};
 use crate::signals::parse_signal;
 use crate::spawn::{self, Input, SpawnOptions, SpawnStage, Started};
+use crate::standby::{PortUse, preferred_port};
 use crate::store::{self, Store};
 use crate::training;
 
@@ -100,7 +101,9 @@ impl Supervisor {
         if let Err(error) = self.serve_lighthouse() {
             return self.fail(Failure::transient(format!("cannot serve the lighthouse: {error}")));
         }
-        self.next_init();
+        if !self.launch.is_standby {
+            self.next_init();
+        }
     }
 
     fn serve_lighthouse(&mut self) -> io::Result<()> {
@@ -246,9 +249,10 @@ impl Supervisor {
     /// Reserves the port of the next generation's store, if this replica hosts it.
     pub(super) fn reserve_store(&mut self) -> Result<Option<u16>, Failure> {
         if self.launch.spec.holds_store {
-            let new = Store::reserve(&self.launch.node.address)
-                .map_err(store::to_io_error)
-                .map_err(port_failure)?;
+            let new =
+                Store::reserve(&self.launch.node.address, self.preferred_port(PortUse::Store))
+                    .map_err(store::to_io_error)
+                    .map_err(port_failure)?;
             if let Some(old) = self.store.replace(new) {
                 old.close();
             }
@@ -259,9 +263,22 @@ impl Supervisor {
     fn reserve_ports(&mut self) -> Result<(Option<u16>, Option<u16>), Failure> {
         let store_port = self.reserve_store()?;
         if self.launch.spec.id.rank.0 == 0 || self.launch.spec.reserves_port {
-            self.free_port = Some(FreePort::reserve().map_err(port_failure)?);
+            let preferred = self.preferred_port(PortUse::Program(self.launch.spec.id.rank));
+            let reserved = preferred.and_then(|port| FreePort::bind(port).ok());
+            self.free_port =
+                Some(reserved.map_or_else(FreePort::reserve, Ok).map_err(port_failure)?);
         }
         Ok((store_port, self.free_port.as_ref().map(|port| port.number)))
+    }
+
+    /// Returns the port that standbys expect in the generation that this replica joins next.
+    fn preferred_port(&self, port_use: PortUse) -> Option<u16> {
+        let spec = &self.launch.spec;
+        let generation = match &self.opened {
+            Some(survived) => Generation(survived.generation.0 + 1),
+            None => spec.fence.generation,
+        };
+        (generation.0 > 1).then(|| preferred_port(&spec.job_uid, generation, port_use))
     }
 
     pub(super) fn start(&mut self, context: &GenerationContext) {
@@ -279,6 +296,7 @@ impl Supervisor {
                 self.control.stage(Stage::Running);
                 self.begin_probing();
                 self.schedule_early_signal();
+                self.schedule_forecast(context);
             }
             Err(failure) => self.fail(failure),
         }
@@ -295,14 +313,25 @@ impl Supervisor {
         Ok(())
     }
 
-    fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
-        self.start_store()?;
+    /// Writes the files that name the replicas of a generation.
+    pub(super) fn write_generation_files(
+        &self,
+        context: &GenerationContext,
+    ) -> Result<(), Failure> {
         let first = self.launch.spec.role.pod.init_containers.len();
         let main = self.container(first + self.launch.spec.role.pod.main);
         let are_mounted = self.namespaces.has_job_files();
         files::write(&self.launch, main, context, &self.directory.join(WORK_DIR), are_mounted)?;
-        hosts::write_names(&self.launch, &self.directory, context, self.metrics_address)?;
+        hosts::write_names(&self.launch, &self.directory, context, self.metrics_address)
+    }
+
+    fn start_all(&mut self, context: &GenerationContext) -> Result<(), Failure> {
+        self.start_store()?;
+        self.write_generation_files(context)?;
         self.close_other_gpus()?;
+        if let Some(interpreters) = &mut self.interpreters {
+            interpreters.open();
+        }
 
         // From now on the program may bind the port.
         self.free_port = None;
@@ -368,7 +397,11 @@ impl Supervisor {
         }
     }
 
-    fn resolve(&self, index: usize, process: ProcessContext<'_>) -> Result<Program, Failure> {
+    pub(super) fn resolve(
+        &self,
+        index: usize,
+        process: ProcessContext<'_>,
+    ) -> Result<Program, Failure> {
         let work_dir = self.directory.join(WORK_DIR);
         program::resolve(&self.launch, self.container(index), &self.namespaces, &work_dir, process)
     }

@@ -107,6 +107,7 @@ impl Supervisor {
     /// SIGTERM at once, but the program that it runs may not. After a stop order, orphans get the
     /// rest of the grace period.
     pub(super) fn terminate_orphans(&mut self) {
+        self.dismiss_interpreters();
         if self.stop_requested && self.deadline.is_some() {
             self.phase = Phase::Stopping;
             self.children.terminate_orphans();
@@ -152,6 +153,7 @@ impl Supervisor {
     }
 
     pub(super) fn stop(&mut self, grace: Millis) {
+        self.dismiss_interpreters();
         match self.phase {
             Phase::Killing { .. } | Phase::Exited => {}
             Phase::Preparing { .. } | Phase::Ready => {
@@ -225,6 +227,7 @@ impl Supervisor {
 
         // Only a main process that hangs in the kernel has no status.
         let status = self.exit_status.take().unwrap_or(ExitStatus::Signal(9));
+        let status = self.excuse_warm_start(status);
         let has_failed = !status.is_success() && !self.stop_requested;
         let exception = self.output.exception.take();
         let message = termination_log::read(&self.launch, &self.directory, &self.namespaces)

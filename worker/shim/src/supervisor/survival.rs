@@ -33,6 +33,7 @@ impl Supervisor {
             log_file::extend(&self.launch.log.file, context.generation);
             self.training.adopted(environment(&context));
             self.opened = Some(context);
+            self.send_forecast();
         }
         Ok(())
     }

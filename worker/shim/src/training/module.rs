@@ -63,12 +63,13 @@ const NOTEBOOK_SOURCES: [(&str, &str); 5] = sources![
 
 /// The code of standby interpreters, which only a standby gets.
 const STANDBY_PACKAGE: &str = "_muster_standby";
-const STANDBY_SOURCES: [(&str, &str); 10] = sources![
+const STANDBY_SOURCES: [(&str, &str); 11] = sources![
     "muster_standby":
     "__init__.py",
     "client.py",
     "connections.py",
     "dependencies.py",
+    "guard.py",
     "interpreter.py",
     "late_variables.py",
     "planner.py",

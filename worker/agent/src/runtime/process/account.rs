@@ -4,6 +4,7 @@
 use std::ffi::CString;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use muster_model::{Identity, JobAccount, LaunchSpec, NAMESPACE_IDS, RunAs};
 use muster_privileges::{Account, Confinement, FALLBACK_NAMESPACE_IDS, TEMPORARY_IDS};
@@ -11,7 +12,7 @@ use muster_shim::Failure;
 use nix::unistd::{Uid, User, getgrouplist};
 
 use super::directory::DataDirectory;
-use super::shared::fingerprint;
+use super::shared::{Shared, fingerprint};
 
 /// The account that a replica runs as.
 #[derive(Debug, Clone)]
@@ -28,8 +29,25 @@ pub(super) struct ReplicaAccount {
     pub(super) model_paths: Vec<std::path::PathBuf>,
 }
 
+/// Returns the account that a replica runs as, or `None` if that is the agent's user.
+pub(super) async fn choose_on_node(
+    shared: &Arc<Shared>,
+    spec: &LaunchSpec,
+) -> Result<Option<ReplicaAccount>, Failure> {
+    if !shared.config.isolates_users {
+        return check_unisolated(spec, &shared.config.node.name).map(|()| None);
+    }
+    let shared = Arc::clone(shared);
+    let spec = Box::new(spec.clone());
+    let choosing =
+        tokio::task::spawn_blocking(move || choose(&spec, &shared.config.node.name, &shared.data));
+    choosing.await.unwrap_or_else(|panic| {
+        Err(Failure::transient(format!("choosing the job's account has failed: {panic}")))
+    })
+}
+
 /// Checks that a job may run on a node that does not isolate users.
-pub(super) fn check_unisolated(spec: &LaunchSpec, node: &str) -> Result<(), Failure> {
+fn check_unisolated(spec: &LaunchSpec, node: &str) -> Result<(), Failure> {
     if spec.account.as_ref().is_some_and(|account| account.requires_isolation) {
         Err(Failure::transient(format!(
             "node {node} does not isolate users, which the job's namespace requires; start its \

@@ -3,6 +3,7 @@
 //! | Directory state | Meaning | Action |
 //! |---|---|---|
 //! | no launch file | preparation was interrupted before any process started | remove the directory |
+//! | the launch file of a standby | it ends with the agent that started it | kill the remaining processes and remove the directory |
 //! | an exit record | the replica has exited | report the exit |
 //! | the socket accepts connections | the shim is alive | query the shim and follow it |
 //! | no listener and no shim record | preparation was interrupted | remove the directory |
@@ -71,6 +72,7 @@ pub enum Error {
 /// The state of a replica's directory, before its shim is queried.
 enum DirectoryState {
     Incomplete,
+    Standby(Box<Launch>),
     Ended(Box<Launch>, ExitRecord),
     Listening(Box<Launch>, std::os::unix::net::UnixStream),
     Lost(Box<Launch>),
@@ -85,11 +87,20 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
 
     // Scan all directories first, then query the shims, and sweep lost replicas last because that
     // is slow.
-    for (path, found) in scan(shared)? {
+    let mut directories = scan(shared)?;
+    // An adopted replica prepares a standby of the same name at once.
+    directories.sort_by_key(|(_, found)| !matches!(found, DirectoryState::Standby(_)));
+    for (path, found) in directories {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
         match found {
             DirectoryState::Incomplete => {
                 info!(directory = %path.display(), "an unfinished preparation is removed");
+                remove_incomplete(&path);
+                continue;
+            }
+            DirectoryState::Standby(launch) => {
+                sweep::sweep(&path, &launch, true).await;
+                sweep::remove_groups(launch.groups).await;
                 remove_incomplete(&path);
                 continue;
             }
@@ -122,8 +133,10 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
     for (path, launch) in lost_replicas {
         adopted.push(adopt_lost(shared, &path, launch).await);
     }
+    // The directory of a new standby exists before its groups do.
+    let is_unknown = |name: &&String| !known.contains(*name) && !shared.data.replica(name).exists();
     for cgroups in shared.cgroups.accounts().iter().chain([&shared.cgroups]) {
-        for name in cgroups.replicas().iter().filter(|name| !known.contains(*name)) {
+        for name in cgroups.replicas().iter().filter(is_unknown) {
             let groups = cgroups.named(name);
             groups.kill();
             sweep::remove_groups(groups).await;
@@ -157,6 +170,9 @@ fn examine(path: &Path) -> io::Result<DirectoryState> {
         return Ok(DirectoryState::Incomplete);
     };
     let launch = Box::new(launch);
+    if launch.is_standby {
+        return Ok(DirectoryState::Standby(launch));
+    }
     // A confined job can write anything under that name, and must not keep the agent from starting.
     let is_confined = launch.isolation.is_some();
     let read_exit = || match record::read::<ExitRecord>(path, EXIT_FILE) {

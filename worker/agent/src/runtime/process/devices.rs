@@ -57,6 +57,35 @@ impl Devices {
         Ok([(resource, device)].into())
     }
 
+    /// Allocates exactly these devices, and returns whether that was possible.
+    pub(super) fn reclaim(&mut self, key: Key, devices: Vec<u32>, shared_gpu: Option<u16>) -> bool {
+        self.free(key);
+        let wanted = devices.iter().copied().collect();
+        let holders = self.holders(&wanted);
+        let is_possible = match shared_gpu {
+            Some(number) => {
+                let sharers = self.shared.iter().filter(|(_, other)| **other == number);
+                sharers.map(|(sharer, _)| sharer).eq(&holders)
+            }
+            None => holders.is_empty(),
+        };
+        if is_possible {
+            self.restore(key, devices, shared_gpu);
+        }
+        is_possible
+    }
+
+    /// Groups devices by their resource.
+    pub(super) fn by_resource(&self, devices: &[u32]) -> Allocation {
+        let mut allocation = Allocation::new();
+        for (resource, indices) in &self.offer.indices {
+            for device in devices.iter().filter(|device| indices.contains(device)) {
+                allocation.entry(resource.clone()).or_default().push(*device);
+            }
+        }
+        allocation
+    }
+
     /// Chooses free devices that are close to each other and to those of the replica's gang.
     fn choose(&self, key: Key, resource: &ResourceName, count: usize) -> Result<Vec<u32>, Failure> {
         let usable: &[u32] = self.offer.indices.get(resource).map_or(&[], Vec::as_slice);
@@ -179,6 +208,20 @@ mod tests {
         assert_eq!(share(&mut devices, 4, 0), [2], "a lost device is not shared");
         devices.free(key(1));
         assert_eq!(allocate(&mut devices, 3, 1), Ok(vec![1]));
+    }
+
+    #[test]
+    fn a_standby_gets_its_devices_only_if_nobody_else_has_them() {
+        let mut devices = offering(vec![0, 1, 2, 3]);
+        devices.restore(key(0), vec![0], None);
+        devices.restore(key(1), vec![1], Some(7));
+
+        assert!(!devices.reclaim(key(2), vec![2, 0], None));
+        assert!(!devices.reclaim(key(2), vec![1], Some(8)));
+        assert!(!devices.reclaim(key(2), vec![2], Some(7)));
+        assert!(devices.reclaim(key(2), vec![1], Some(7)));
+        assert!(devices.reclaim(key(3), vec![3, 2], None));
+        assert!(allocate(&mut devices, 4, 1).is_err());
     }
 
     #[test]

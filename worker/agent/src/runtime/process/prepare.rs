@@ -5,13 +5,13 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use muster_agent_core::launch;
+use muster_environments::Users;
 use muster_model::{ContainerSpec, Generation, LaunchSpec, PodSpec, ResourceName};
 use muster_privileges::{Confinement, access_files};
 use muster_service::{OnEnd, OnStop, TaskKind};
@@ -28,10 +28,9 @@ use super::devices::Allocation;
 use super::directory;
 use super::isolation;
 use super::shared::{Key, Shared};
+use super::shim_link::ShimLink;
 use super::sweep;
-use crate::runtime::contract::EventKind;
 use crate::runtime::images::{ExecutionEnvironment, Gang, ImageLock, ImageRequest, Logins, Source};
-use crate::runtime::logs::remove_old_generations;
 
 /// Tracks work on an image. The work ends soon after the last replica stops waiting for it. The
 /// daemon waits for that, so that no uv process is left behind.
@@ -40,7 +39,7 @@ const IMAGE: TaskKind = TaskKind { name: "image", on_stop: OnStop::Wait, on_end:
 #[derive(Debug)]
 pub(super) struct StartedShim {
     pub(super) launch: Launch,
-    pub(super) stream: UnixStream,
+    pub(super) link: ShimLink,
     pub(super) child: Child,
     /// Prevents eviction of the environments until the shim has registered as their user.
     pub(super) environments: Environments,
@@ -48,6 +47,27 @@ pub(super) struct StartedShim {
 
 /// The environments of a pod's images.
 pub(super) type Environments = BTreeMap<String, ExecutionEnvironment>;
+
+/// Returns where a shim registers as a user of these environments.
+pub(super) fn users_of(environments: &Environments) -> Vec<Users> {
+    environments.values().filter_map(|environment| environment.source.users()).collect()
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Replica,
+    Standby,
+}
+
+/// What a shim is started for.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) spec: LaunchSpec,
+    pub(super) environments: Environments,
+    pub(super) gpus: Allocation,
+    pub(super) chosen: Option<ReplicaAccount>,
+    pub(super) purpose: Purpose,
+}
 
 /// The containers of a pod, in the order of their plans.
 fn containers(pod: &PodSpec) -> impl Iterator<Item = &ContainerSpec> {
@@ -69,10 +89,6 @@ pub(super) async fn environments(
             continue;
         }
         let environment = environment(shared, key, image, spec, chosen).await?;
-        if let Some(warning) = &environment.warning {
-            let text = warning.clone();
-            shared.emit(key, EventKind::Notice { text }).await;
-        }
         found.insert(image.clone(), environment);
     }
     Ok(found)
@@ -265,23 +281,28 @@ fn submit_dir_to_mount(
 }
 
 /// Creates the replica's directory and control groups and starts its shim. Cleans up on failure.
-/// Blocks.
-pub(super) fn create_replica(
-    shared: &Shared,
-    spec: LaunchSpec,
-    environments: Environments,
-    gpus: &Allocation,
-    chosen: Option<ReplicaAccount>,
+pub(super) async fn start_shim(
+    shared: &Arc<Shared>,
+    request: Request,
 ) -> Result<StartedShim, Failure> {
-    let name = directory::name(&spec);
+    let shared = Arc::clone(shared);
+    let started = tokio::task::spawn_blocking(move || create_replica(&shared, request));
+    started.await.unwrap_or_else(|panic| {
+        Err(Failure::transient(format!("the preparation has failed: {panic}")))
+    })
+}
+
+fn create_replica(shared: &Shared, mut request: Request) -> Result<StartedShim, Failure> {
+    let name = directory::name(&request.spec);
     let path = shared.data.replica(&name);
     // Where root is allowed, an image runs as its own user.
-    let has_image = environments
+    let has_image = request
+        .environments
         .values()
         .any(|environment| matches!(environment.source, Source::Image(_) | Source::Engine { .. }));
-    let chosen = chosen.filter(|chosen| !(chosen.allows_root && has_image));
-    let cgroups = cgroups_of(shared, chosen.as_ref());
-    let result = try_create_replica(shared, spec, environments, gpus, chosen);
+    request.chosen.take_if(|chosen| chosen.allows_root && has_image);
+    let cgroups = cgroups_of(shared, request.chosen.as_ref());
+    let result = try_create_replica(shared, request);
     if result.is_err() {
         cgroups.named(&name).remove();
         let _ = sweep::remove_directory(&path);
@@ -296,13 +317,8 @@ fn cgroups_of(shared: &Shared, chosen: Option<&ReplicaAccount>) -> Cgroups {
     }
 }
 
-fn try_create_replica(
-    shared: &Shared,
-    spec: LaunchSpec,
-    environments: Environments,
-    gpus: &Allocation,
-    chosen: Option<ReplicaAccount>,
-) -> Result<StartedShim, Failure> {
+fn try_create_replica(shared: &Shared, request: Request) -> Result<StartedShim, Failure> {
+    let Request { spec, environments, gpus, chosen, purpose } = request;
     let name = directory::name(&spec);
     let path = shared.data.replica(&name);
     let failed = |what: &str, error: &io::Error| {
@@ -318,11 +334,6 @@ fn try_create_replica(
         .map_err(|error| failed("the replica's directory", &error))?;
     directory::create_private(&shared.data.logs_of(&spec.job_uid))
         .map_err(|error| failed("the job's log directory", &error))?;
-    remove_old_generations(
-        &shared.data.logs_of(&spec.job_uid),
-        &spec.short_name,
-        spec.fence.generation,
-    );
 
     let limits: Vec<Limits> = containers(&spec.role.pod).map(Limits::of).collect();
     let account = chosen.as_ref().map(|chosen| &chosen.account);
@@ -346,28 +357,25 @@ fn try_create_replica(
         reports: None,
         marker: random::hexadecimal().map_err(|error| failed("a random marker", &error))?,
         node,
-        containers: plans(&spec, &environments, gpus, &path.join(LAYERS_DIR), rights.as_ref())?,
-        environments: environments
-            .values()
-            .filter_map(|environment| environment.source.users())
-            .collect(),
+        containers: plans(&spec, &environments, &gpus, &path.join(LAYERS_DIR), rights.as_ref())?,
+        environments: users_of(&environments),
         groups,
         cards,
         log: LogPlan { file: log, limit: shared.config.log_limit },
         claims: shared.config.claims.clone(),
         isolation: None,
+        is_standby: purpose == Purpose::Standby,
+        standby_after: None,
         spec,
     };
     if let Some(chosen) = chosen {
         isolation::plan(shared, &mut launch, &environments, chosen, helpers)?;
     }
 
-    if shared.config.isolates_users {
-        shared.fork_servers.standbys.lock().stop_on_gpus_of(&launch, &shared.data);
-    }
     if let Err(error) = shared.fork_servers.offer(&mut launch, &environments, &shared.data) {
         tracing::warn!(replica = launch.spec.name, %error, "no warm start");
     }
+    launch.standby_after = shared.standbys.delay_for(&launch);
 
     if let Some(module) = &shared.module {
         let owner = launch.isolation.as_ref().map(|confined| &confined.confinement.account);
@@ -381,9 +389,9 @@ fn try_create_replica(
 
     record::write(&path, LAUNCH_FILE, &launch)
         .map_err(|error| failed("the replica's launch file", &error))?;
-    let (child, stream) =
+    let (child, link) =
         spawn_shim(shared, &path).map_err(|error| failed("the replica's shim", &error))?;
-    Ok(StartedShim { launch, stream, child, environments })
+    Ok(StartedShim { launch, link, child, environments })
 }
 
 /// Starts the shim and connects to it.
@@ -392,9 +400,9 @@ fn try_create_replica(
 /// A listening socket therefore proves that a replica has a shim, even right after this agent was
 /// killed. The connection is made first, so that the reports of a shim that exits immediately are
 /// not lost.
-fn spawn_shim(shared: &Shared, path: &Path) -> io::Result<(Child, UnixStream)> {
+fn spawn_shim(shared: &Shared, path: &Path) -> io::Result<(Child, ShimLink)> {
     let listener = directory::listen(path)?;
-    let stream = directory::connect(path)?;
+    let link = ShimLink::new(directory::connect(path)?)?;
     let error_log = File::create(path.join(SHIM_LOG))?;
     let shim = &shared.config.shim;
     let child = Command::new(&shim.program)
@@ -409,7 +417,7 @@ fn spawn_shim(shared: &Shared, path: &Path) -> io::Result<(Child, UnixStream)> {
         .map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", shim.program.display()))
         })?;
-    Ok((child, stream))
+    Ok((child, link))
 }
 
 /// Returns the last line that a shim wrote to its error log.

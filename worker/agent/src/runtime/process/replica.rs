@@ -21,12 +21,15 @@ use super::account::{self, ReplicaAccount};
 use super::directory::{self, connect};
 use super::folder;
 use super::models;
-use super::prepare::{self, Environments, StartedShim};
-use super::shared::{Handle, Key, Orders, Shared};
+use super::prepare::{self, Environments, Purpose, StartedShim};
+use super::set_aside;
+use super::shared::{Handle, Key, NextStart, Orders, Shared};
 use super::shim_link::ShimLink;
+use super::standby;
 use super::sweep;
 use super::trial_folder;
 use crate::runtime::contract::EventKind;
+use crate::runtime::logs::remove_old_generations;
 
 const REPLICA: TaskKind = TaskKind { name: "replica", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const START: TaskKind = TaskKind { name: "start", on_stop: OnStop::Abort, on_end: OnEnd::Log };
@@ -126,6 +129,11 @@ impl Replica {
             Origin::Ended(_) => None,
         };
         if let Some(exit) = exit {
+            // A start that has failed is repeated cold.
+            let has_failed_to_start = matches!(exit.status, ExitStatus::StartFailed { .. });
+            if has_failed_to_start || (exit.status.is_success() && !exit.after_stop) {
+                self.shared.standbys.dismiss_after(self.key);
+            }
             self.shared.devices().free(self.key);
             self.shared.emit_exit(self.key, &self.ended, exit).await;
         }
@@ -137,21 +145,16 @@ impl Replica {
     }
 
     async fn prepare(&mut self, spec: LaunchSpec) -> Exit {
-        let started = self.start_shim(spec).await.and_then(|started| {
-            let Some((started, start_permit)) = started else { return Ok(None) };
-            let link = ShimLink::new(started.stream).map_err(|error| {
-                Failure::transient(format!("cannot talk to the replica's shim: {error}"))
-            })?;
-            let shim = SupervisedShim {
-                launch: started.launch,
-                child: Some(started.child),
-                last_state: None,
-                start_permit: Some((start_permit, started.environments)),
-            };
-            Ok(Some((shim, link)))
-        });
-        match started {
-            Ok(Some((shim, link))) => self.follow(shim, link).await,
+        match self.start_shim(spec).await {
+            Ok(Some((started, start_permit))) => {
+                let shim = SupervisedShim {
+                    launch: started.launch,
+                    child: Some(started.child),
+                    last_state: None,
+                    start_permit: Some((start_permit, started.environments)),
+                };
+                self.follow(shim, started.link).await
+            }
             Ok(None) => Exit { status: ExitStatus::NeverStarted, after_stop: true, message: None },
             Err(failure) => Exit { status: failure.into(), after_stop: false, message: None },
         }
@@ -179,12 +182,16 @@ impl Replica {
         let prepared = async {
             let mut chosen = self.choose_account(&spec).await?;
             let owner = chosen.as_ref().map(|chosen| &chosen.account);
+            let spec = set_aside::protect_files(&self.shared, self.key, spec, owner).await?;
             let spec = folder::materialize(&self.shared, self.key, spec, owner).await?;
             let spec = trial_folder::create(&self.shared, self.key, spec, owner).await?;
             let (spec, leases) =
                 models::provide(&self.shared, self.key, spec, chosen.as_mut()).await?;
             let environments =
                 prepare::environments(&self.shared, self.key, &spec, chosen.as_ref()).await?;
+            for text in environments.values().filter_map(|found| found.warning.clone()) {
+                self.shared.emit(self.key, EventKind::Notice { text }).await;
+            }
             Ok::<_, Failure>((
                 spec,
                 environments,
@@ -200,37 +207,31 @@ impl Replica {
             _ = stopped => return Ok(None),
         };
 
+        // From here on a shim may exist, so a stop order must go through it.
+        let logs = self.shared.data.logs_of(&spec.job_uid);
+        remove_old_generations(&logs, &spec.short_name, spec.fence.generation);
+        let wanted =
+            standby::Wanted { spec: &spec, environments: &environments, chosen: chosen.as_ref() };
+        if let Some(started) = standby::claim(&self.shared, wanted).await {
+            standby::clear_gpus(&self.shared, self.key).await;
+            return Ok(Some((started, start_permit)));
+        }
+
         let gpus = match spec.shared_gpu {
             Some(number) => self.shared.devices().share(self.key, number)?,
             None => self.shared.devices().allocate(self.key, &gpus)?,
         };
+        standby::clear_gpus(&self.shared, self.key).await;
 
-        // From here on a shim may exist, so a stop order must go through it.
-        let shared = Arc::clone(&self.shared);
-        let started = tokio::task::spawn_blocking(move || {
-            prepare::create_replica(&shared, spec, environments, &gpus, chosen)
-        });
-        started
-            .await
-            .unwrap_or_else(|panic| {
-                Err(Failure::transient(format!("the preparation has failed: {panic}")))
-            })
-            .map(|started| Some((started, start_permit)))
+        let request =
+            prepare::Request { spec, environments, gpus, chosen, purpose: Purpose::Replica };
+        let started = prepare::start_shim(&self.shared, request).await?;
+        Ok(Some((started, start_permit)))
     }
 
     /// Returns the account that the replica runs as, or `None` if that is the agent's user.
     async fn choose_account(&self, spec: &LaunchSpec) -> Result<Option<ReplicaAccount>, Failure> {
-        if !self.shared.config.isolates_users {
-            return account::check_unisolated(spec, &self.shared.config.node.name).map(|()| None);
-        }
-        let shared = Arc::clone(&self.shared);
-        let task_spec = Box::new(spec.clone());
-        let choosing = tokio::task::spawn_blocking(move || {
-            account::choose(&task_spec, &shared.config.node.name, &shared.data)
-        });
-        let mut chosen = choosing.await.unwrap_or_else(|panic| {
-            Err(Failure::transient(format!("choosing the job's account has failed: {panic}")))
-        })?;
+        let mut chosen = account::choose_on_node(&self.shared, spec).await?;
         let notices = chosen.as_mut().map(|chosen| std::mem::take(&mut chosen.notices));
         for text in notices.unwrap_or_default() {
             self.shared.emit(self.key, EventKind::Notice { text }).await;
@@ -266,6 +267,8 @@ impl Replica {
 
     /// Communicates with the shim until the replica has exited.
     async fn follow(&mut self, mut shim: SupervisedShim, mut link: ShimLink) -> Exit {
+        let readiness = self.shared.standbys.initial_readiness(&shim.launch);
+        self.shared.set_next_start(self.key, NextStart { readiness, standby_shim: None });
         loop {
             let reported_exit = self.run_connection(&mut shim, &mut link).await;
             // A confined job can write the record itself, so that counts only after a sweep.
@@ -418,6 +421,18 @@ impl Replica {
                 self.shared.emit(self.key, EventKind::Update(Update::Training(report))).await;
                 return None;
             }
+            Report::Forecast(forecast) => {
+                standby::prepare(&self.shared, &shim.launch, *forecast);
+                return None;
+            }
+            Report::Readiness(readiness) => {
+                // Earlier ones are about this replica's own time as a standby.
+                if shim.last_state == Some(Observation::Running) {
+                    let next_start = NextStart { readiness, standby_shim: None };
+                    self.shared.set_next_start(self.key, next_start);
+                }
+                return None;
+            }
             Report::Stage(stage) => stage,
         };
 
@@ -475,16 +490,16 @@ const REAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Reaps the shim's process, which has exited or is about to. A shim that hangs in the kernel, for
 /// example on the file system of its log, is abandoned, so that the replica's exit is still
 /// reported.
-async fn reap(child: Option<Child>) {
-    if let Some(child) = child
-        && !wait_for_exit(child, REAP_TIMEOUT).await
+pub(super) async fn reap(child: Option<Child>) {
+    if let Some(mut child) = child
+        && !wait_for_exit(&mut child, REAP_TIMEOUT).await
     {
         warn!("a shim has not exited although it was killed; it hangs in the kernel");
     }
 }
 
 /// Waits for a child to exit without blocking a thread. Returns `false` on timeout.
-async fn wait_for_exit(mut child: Child, timeout: Duration) -> bool {
+pub(super) async fn wait_for_exit(child: &mut Child, timeout: Duration) -> bool {
     let deadline = Instant::now() + timeout;
     let mut backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(50));
     loop {
@@ -505,12 +520,12 @@ mod tests {
     #[tokio::test]
     async fn a_child_that_does_not_end_holds_nobody_up() {
         let spawn = |program: &str| Command::new(program).arg("1000").spawn().expect("it is there");
-        let slow = spawn("sleep");
+        let mut slow = spawn("sleep");
         let pid = rustix::process::Pid::from_child(&slow);
-        assert!(!wait_for_exit(slow, Duration::from_millis(20)).await);
+        assert!(!wait_for_exit(&mut slow, Duration::from_millis(20)).await);
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("it is ours");
         let waited = rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::empty());
         assert!(waited.is_ok_and(|ended| ended.is_some()));
-        assert!(wait_for_exit(spawn("true"), Duration::from_secs(60)).await);
+        assert!(wait_for_exit(&mut spawn("true"), Duration::from_secs(60)).await);
     }
 }

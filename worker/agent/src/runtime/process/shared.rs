@@ -15,6 +15,7 @@ use muster_model::{Exit, Fence, GenerationContext, Millis, ReplicaId, TrainingOr
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_shim::ModuleCopy;
 use muster_shim::machine::cgroup::Cgroups;
+use muster_shim::standby::Readiness;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::warn;
@@ -23,6 +24,7 @@ use super::adopt::Error;
 use super::config::Config;
 use super::devices::Devices;
 use super::directory::{self, DataDirectory};
+use super::standby::Standbys;
 use super::sweep;
 use super::warm::ForkServers;
 use crate::runtime::contract::{EventKind, Events, LeaseDeadline, RuntimeEvent};
@@ -64,6 +66,14 @@ impl Orders {
     }
 }
 
+/// How a replica would restart.
+#[derive(Debug, Clone)]
+pub(super) struct NextStart {
+    pub(super) readiness: Readiness,
+    /// The pid of the process from which its standby descends.
+    pub(super) standby_shim: Option<i32>,
+}
+
 #[derive(Debug)]
 pub(super) struct Handle {
     orders: watch::Sender<Orders>,
@@ -71,6 +81,7 @@ pub(super) struct Handle {
     path: PathBuf,
     pub(super) log: PathBuf,
     pub(super) ended: watch::Receiver<bool>,
+    next_start: Option<NextStart>,
 }
 
 impl Handle {
@@ -80,7 +91,7 @@ impl Handle {
         log: PathBuf,
         ended: watch::Receiver<bool>,
     ) -> Self {
-        Self { orders, path, log, ended }
+        Self { orders, path, log, ended, next_start: None }
     }
 }
 
@@ -91,6 +102,7 @@ pub(super) struct Shared {
     pub(super) images: Arc<dyn Images>,
     pub(super) image_locks: ImageLocks,
     pub(super) fork_servers: ForkServers,
+    pub(super) standbys: Standbys,
     /// `None` if it could not be written, for example on a full disk.
     pub(super) module: Option<ModuleCopy>,
     pub(super) tasks: Tasks,
@@ -146,6 +158,7 @@ impl Shared {
             images,
             image_locks: ImageLocks::default(),
             fork_servers: ForkServers::default(),
+            standbys: Standbys::from_environment(),
             tasks,
             starts: Arc::new(Semaphore::new(max_concurrent_starts())),
             replicas: Mutex::default(),
@@ -189,6 +202,21 @@ impl Shared {
 
     pub(super) fn directory(&self, key: Key) -> Option<PathBuf> {
         self.replicas().get(&key).map(|handle| handle.path.clone())
+    }
+
+    /// Whether a replica exists and has not ended.
+    pub(super) fn is_live(&self, key: Key) -> bool {
+        self.replicas().get(&key).is_some_and(|handle| !*handle.ended.borrow())
+    }
+
+    pub(super) fn next_start(&self, key: Key) -> Option<NextStart> {
+        self.replicas().get(&key)?.next_start.clone()
+    }
+
+    pub(super) fn set_next_start(&self, key: Key, next_start: NextStart) {
+        if let Some(handle) = self.replicas().get_mut(&key) {
+            handle.next_start = Some(next_start);
+        }
     }
 
     /// Connects to the exec socket of a replica.
@@ -242,6 +270,7 @@ impl Shared {
 
     pub(super) fn forget_logs(&self, job: &Uid) {
         self.warned_jobs.lock().remove(job);
+        self.standbys.dismiss_job(job);
         if !directory::is_safe_component(&job.0) {
             return;
         }

@@ -1,302 +1,244 @@
-//! Standbys: fork servers that have run the leading imports of a job's program, so that its
-//! restarts and repeated runs are warm without an annotation (`docs/warm-starts.md`).
+//! Prepares the next generation of a running replica, so that its restart is warm
+//! ([`muster_shim::standby`]).
 //!
-//! A job starts as it would without a standby. Once it has run for a while, or at once if it
-//! repeats an earlier job, its Python process is looked up in `/proc` and described to the standby.
+//! A standby is not a replica of the runtime: the coordinator does not know it, and it ends with
+//! the agent. It becomes one if the coordinator asks for exactly the replica that it has prepared.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::ffi::OsStr;
-use std::fs;
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+mod memory;
+mod mount_sources;
+mod policy;
+mod task;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_agent_core::launch::{candidates, path_of};
-use muster_model::annotations::WARM;
-use muster_model::{JobId, RestartPolicy};
-use muster_service::{OnEnd, OnStop, TaskKind};
-use muster_shim::machine::{processes, socket};
-use muster_shim::record::{self, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess};
-use muster_shim::warm::Invocation;
-use tracing::warn;
+use muster_model::{Fence, LaunchSpec, Millis, ReplicaId, Uid};
+use muster_shim::protocol::Order;
+use muster_shim::record::{self, LAUNCH_FILE, Launch};
+use muster_shim::standby::{Forecast, Readiness};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
+use super::account::ReplicaAccount;
+use super::directory;
+use super::prepare::{Environments, StartedShim, users_of};
 use super::shared::{Key, Shared};
-use super::standby_pool::{Program, Standby};
-use super::warm::{Server, main_index, server_confinement, servers_folder};
+use crate::runtime::contract::EventKind;
+use task::Prepared;
 
-const STANDBYS: TaskKind =
-    TaskKind { name: "standbys", on_stop: OnStop::Abort, on_end: OnEnd::Log };
+/// A shim sends forecasts less often, but a confined job can write its shim's reports.
+const MIN_FORECAST_INTERVAL: Duration = Duration::from_millis(500);
 
-const DELAY_VARIABLE: &str = "MUSTER_STANDBY_AFTER";
-const DEFAULT_DELAY: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A replica is inspected at doubling intervals up to this one, because a shell may start Python
-/// late.
-const MAX_INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a standby counts as needed after its job has left this node, to bridge a short backoff.
-const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(10);
-const SEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The request to hand over a standby. The reply is `None` if there is none any more.
+type Request = oneshot::Sender<Option<Prepared>>;
 
-/// A job with replicas on this node.
 #[derive(Debug)]
-struct WatchedJob {
-    /// The replica that is inspected.
-    replica: Key,
-    next_inspection: Instant,
-    interval: Duration,
-    /// The process that was last described to the standby.
-    described_pid: Option<i32>,
-    last_seen: Instant,
-    /// Whether the job repeats an earlier one, so that a later one is likely.
-    is_repetition: bool,
+struct Handle {
+    predecessor: Key,
+    job: Uid,
+    gpus: Vec<u32>,
+    request: oneshot::Sender<Request>,
+    /// Ends the standby. The handle stays, so that a replica with its name waits for that.
+    dismissal: CancellationToken,
+    /// Cancelled once the standby has no processes left, or has been handed over.
+    ended: CancellationToken,
+    created: Instant,
 }
 
-/// Starts the task that starts and stops standbys, unless the agent's environment turns them off.
-pub(super) fn spawn(shared: &Arc<Shared>) {
-    let Some(delay) = parse_delay(std::env::var(DELAY_VARIABLE).ok().as_deref()) else { return };
-    let tasks = &shared.tasks;
-    let shared = Arc::clone(shared);
-    tasks.spawn(STANDBYS, async move {
-        let mut jobs = BTreeMap::new();
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let has_standbys = !shared.fork_servers.standbys.lock().by_job.is_empty();
-            if jobs.is_empty() && !has_standbys && shared.replicas().is_empty() {
-                continue;
-            }
-            let shared = Arc::clone(&shared);
-            let polled = tokio::task::spawn_blocking(move || {
-                poll(&shared, &mut jobs, delay);
-                jobs
-            });
-            let Ok(updated) = polled.await else { return Ok::<(), Infallible>(()) };
-            jobs = updated;
-        }
-    });
-}
-
-fn parse_delay(text: Option<&str>) -> Option<Duration> {
-    match text {
-        None | Some("") => Some(DEFAULT_DELAY),
-        Some("never") => None,
-        Some(text) => Some(text.parse::<u32>().map_or_else(
-            |_| {
-                warn!("{DELAY_VARIABLE}={text} is ignored; use a number of seconds, or `never`");
-                DEFAULT_DELAY
-            },
-            |seconds| Duration::from_secs(seconds.into()),
-        )),
-    }
-}
-
-fn poll(shared: &Shared, jobs: &mut BTreeMap<JobId, WatchedJob>, delay: Duration) {
-    let now = Instant::now();
-    let mut first_replicas = BTreeMap::new();
-    for (key, path) in shared.directories() {
-        first_replicas.entry(key.0.job).or_insert((key, path));
+impl Handle {
+    /// Ends the standby's task, and returns what it has prepared.
+    async fn take(self) -> Option<Prepared> {
+        let (request, reply) = oneshot::channel();
+        self.request.send(request).ok()?;
+        reply.await.ok()?
     }
 
-    let present: BTreeSet<JobId> = shared.replicas().keys().map(|(id, _)| id.job).collect();
-    for (id, (replica, path)) in first_replicas {
-        let new = || {
-            let standbys = shared.fork_servers.standbys.lock();
-            let is_repetition = standbys.needs_early_standby(id, |job| present.contains(job));
-            WatchedJob {
-                replica,
-                next_inspection: if is_repetition { now } else { now + delay },
-                interval: POLL_INTERVAL,
-                described_pid: None,
-                last_seen: now,
-                is_repetition,
-            }
-        };
-
-        let job = jobs.entry(id).or_insert_with(new);
-        if job.replica != replica {
-            *job = new();
-        }
-
-        if job.next_inspection <= now {
-            job.next_inspection = now + job.interval;
-            job.interval = (job.interval * 2).min(MAX_INSPECTION_INTERVAL);
-            if let Err(error) = inspect(shared, job, &path, &present) {
-                warn!(replica = %replica.0, %error, "no standby");
-            }
+    async fn discard(self) {
+        if let Some(prepared) = self.take().await {
+            prepared.discard().await;
         }
     }
+}
 
-    jobs.retain(|id, job| {
-        if present.contains(id) {
-            job.last_seen = now;
+#[derive(Debug)]
+pub(super) struct Standbys {
+    /// How long a replica runs before it gets a standby. `None` if the agent prepares none.
+    delay: Option<Millis>,
+    handles: Mutex<BTreeMap<ReplicaId, Handle>>,
+}
+
+impl Standbys {
+    pub(super) fn from_environment() -> Self {
+        Self { delay: policy::configured_delay(), handles: Mutex::default() }
+    }
+
+    /// Returns how long a replica runs before it gets a standby, if it gets one.
+    pub(super) fn delay_for(&self, launch: &Launch) -> Option<Millis> {
+        policy::delay_for(launch, self.delay).ok()
+    }
+
+    /// Ends the standby of a replica that will not restart.
+    pub(super) fn dismiss_after(&self, replica: Key) {
+        self.dismiss(|handle| handle.predecessor == replica);
+    }
+
+    pub(super) fn dismiss_job(&self, job: &Uid) {
+        self.dismiss(|handle| handle.job == *job);
+    }
+
+    /// Returns the tokens that tell when those standbys have ended.
+    fn dismiss(&self, is_unwanted: impl Fn(&Handle) -> bool) -> Vec<CancellationToken> {
+        let mut ends = Vec::new();
+        for handle in self.handles.lock().values().filter(|handle| is_unwanted(handle)) {
+            handle.dismissal.cancel();
+            ends.push(handle.ended.clone());
         }
-        now < job.last_seen + RESTART_GRACE_PERIOD
-    });
-
-    shared.fork_servers.standbys.lock().prune(|id| jobs.contains_key(id));
-}
-
-/// Describes the replica's Python process to the job's standby, which is started if necessary.
-fn inspect(
-    shared: &Shared,
-    job: &mut WatchedJob,
-    replica: &Path,
-    present: &BTreeSet<JobId>,
-) -> io::Result<()> {
-    let (Some(launch), Some(shim)) = (
-        record::read::<Launch>(replica, LAUNCH_FILE)?,
-        record::read::<ShimProcess>(replica, SHIM_FILE)?,
-    ) else {
-        return Ok(());
-    };
-    let starts_again = job.is_repetition || launch.spec.role.restart != RestartPolicy::Never;
-    if !starts_again || !can_use_standby(&launch) {
-        return Ok(());
+        ends
     }
-    let descendants = processes::descendants(shim.pid);
-    let mut pids = descendants.iter().map(|process| process.pid.as_raw_pid());
-    let Some(process) = pids.find_map(|pid| python_process(pid, &launch)) else { return Ok(()) };
-    // A replica's own directory has another path in each generation.
-    if job.described_pid.replace(process.pid) == Some(process.pid)
-        || process.directory.starts_with(replica)
-    {
-        return Ok(());
-    }
-    let mut request = process.invocation.request(process.pid, &process.python, &process.directory);
-    request["prepare"] = true.into();
 
-    let address =
-        |standby: &Standby| (standby.server.folder.clone(), standby.server.socket.clone());
-    let (folder, name) = {
-        let id = launch.spec.id.job;
-        let program = Program::of(&launch, &shared.data);
-        let mut standbys = shared.fork_servers.standbys.lock();
-        standbys.inherit(id, &program, |job| present.contains(job));
-        match standbys.by_job.entry(id) {
-            Entry::Occupied(entry) => address(entry.get()),
-            Entry::Vacant(entry) => {
-                address(entry.insert(start(shared, &launch, replica, &process)?))
-            }
+    /// Returns the readiness of a replica that has no standby yet.
+    pub(super) fn initial_readiness(&self, launch: &Launch) -> Readiness {
+        match policy::delay_for(launch, self.delay) {
+            Ok(delay) => Readiness::NotYet(format!(
+                "it gets a standby once it has run for {} s",
+                delay.0 / 1000
+            )),
+            Err(_) if muster_shim::warm::is_offered(launch) => Readiness::Warm,
+            Err(reason) => Readiness::Cold(reason.into()),
         }
-    };
-    // The request holds the job's variables, and the job may have got another account since.
-    if folder != servers_folder(&launch, &shared.data) {
-        shared.fork_servers.standbys.lock().by_job.remove(&launch.spec.id.job);
-        job.described_pid = None;
-        return Ok(());
     }
-    let mut stream = socket::connect(&folder, &name)?;
-    stream.set_write_timeout(Some(SEND_TIMEOUT))?;
-    stream.write_all(format!("{request}\n").as_bytes())
 }
 
-/// Whether the job runs the node's Python, and has made no choice about warm starts.
-pub(super) fn can_use_standby(launch: &Launch) -> bool {
-    let pod = &launch.spec.role.pod;
-    let plan = &launch.containers[main_index(launch)];
-    // A service has other replicas, and a standby for each would double its memory.
-    !pod.is_service()
-        && !pod.annotations.contains_key(WARM)
-        && plan.engine.is_none()
-        && plan.image.is_none()
-}
+/// Prepares the standby of a running replica, in place of an earlier one.
+pub(super) fn prepare(shared: &Arc<Shared>, predecessor: &Launch, mut forecast: Forecast) {
+    let key = (predecessor.spec.id, predecessor.spec.fence);
+    let fence = Fence { generation: forecast.next.generation, ..predecessor.spec.fence };
+    let is_next = fence.generation > predecessor.spec.fence.generation
+        && !shared.replicas().contains_key(&(key.0, fence));
+    if !is_next || shared.standbys.delay_for(predecessor).is_none() {
+        return;
+    }
 
-fn start(
-    shared: &Shared,
-    launch: &Launch,
-    replica: &Path,
-    process: &PythonProcess,
-) -> io::Result<Standby> {
-    let name = process.python.file_name().unwrap_or_default();
-    let is_layer = process.python.starts_with(replica);
-    // A layer disappears with its replica. The environment below it comes last in the prefix.
-    let interpreter = match launch.containers[main_index(launch)].toolbox.path_prefix.last() {
-        Some(bin) if is_layer => Path::new(bin).join(name),
-        _ => process.python.clone(),
+    let (request, requests) = oneshot::channel();
+    let mut handles = shared.standbys.handles.lock();
+    handles.retain(|_, handle| !handle.request.is_closed());
+    let is_recent = |handle: &Handle| {
+        handle.predecessor == key && handle.created.elapsed() < MIN_FORECAST_INTERVAL
     };
+    if handles.get(&key.0).is_some_and(is_recent) {
+        return;
+    }
 
-    // These decide where Python finds its libraries and packages.
-    let variables = process.invocation.variables.iter().filter(|(name, _)| {
-        ["HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONNOUSERSITE", "PYTHONUSERBASE"]
-            .contains(&name.as_str())
-    });
-    let job = format!("{}/{}", launch.spec.job.namespace.as_str(), launch.spec.job.name.as_str());
-    let confinement = server_confinement(launch, &shared.data);
-    let configure = |command: &mut Command, socket: &str| {
-        command.args(["standby", &Server::ready_file(socket), &job]).envs(variables);
+    let ended = CancellationToken::new();
+    let dismissal = shared.tasks.token().child_token();
+    let handle = Handle {
+        predecessor: key,
+        job: predecessor.spec.job_uid.clone(),
+        gpus: predecessor.gpus(),
+        request,
+        dismissal: dismissal.clone(),
+        ended: ended.clone(),
+        created: Instant::now(),
     };
-    let servers = &shared.fork_servers;
-    let server =
-        servers.start(&interpreter, launch, confinement.as_ref(), &shared.data, configure)?;
-    let users = launch.environments.iter().map(|users| users.register(server.pid()));
+    let earlier = handles.insert(key.0, handle);
 
-    Ok(Standby {
-        _users: users.collect::<Result<_, _>>().map_err(io::Error::other)?,
-        name: name.to_string_lossy().into_owned(),
-        prefix: if is_layer { None } else { process.python.ancestors().nth(2).map(Path::to_owned) },
-        program: Program::of(launch, &shared.data),
-        last_used: Instant::now(),
-        cards: confinement.map(|confinement| confinement.cards).unwrap_or_default(),
-        server,
-    })
+    let mut spec = LaunchSpec { fence, ..predecessor.spec.clone() };
+    if let Some(arguments) = spec.role.add_restart_arguments() {
+        forecast.add_restart_arguments(&arguments);
+    }
+    let gpus = predecessor.gpus();
+    let plan = task::Plan {
+        predecessor: key,
+        gpus,
+        spec,
+        forecast,
+        dismissal,
+        _ended: ended.drop_guard(),
+    };
+    task::spawn(shared, plan, earlier, requests);
 }
 
-/// A Python that the main container found through its `PATH`, where a wrapper can replace it.
-struct PythonProcess {
-    pid: i32,
-    python: PathBuf,
-    directory: PathBuf,
-    invocation: Invocation,
+/// A replica that the coordinator has asked for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Wanted<'a> {
+    pub(super) spec: &'a LaunchSpec,
+    pub(super) environments: &'a Environments,
+    pub(super) chosen: Option<&'a ReplicaAccount>,
 }
 
-fn python_process(pid: i32, launch: &Launch) -> Option<PythonProcess> {
-    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-    let command_line = read("cmdline")?;
-    let words: Vec<&str> = command_line.split_terminator('\0').collect();
-    let (name, arguments) = match words.as_slice() {
-        [_, "warm", wrapper, arguments @ ..] => (wrapper.rsplit('/').next()?, arguments),
-        [name, arguments @ ..] => (*name, arguments),
-        [] => return None,
-    };
-    if !name.strip_prefix("python")?.chars().all(|c| c.is_ascii_digit() || c == '.') {
+/// Returns the standby of a replica as that replica, with its GPUs, if it is what the agent would
+/// prepare now. Otherwise the standby is removed.
+pub(super) async fn claim(shared: &Shared, wanted: Wanted<'_>) -> Option<StartedShim> {
+    let handle = shared.standbys.handles.lock().remove(&wanted.spec.id)?;
+    let mut prepared = handle.take().await?;
+    let key = (wanted.spec.id, wanted.spec.fence);
+    if let Err(reason) = take_over(shared, wanted, &mut prepared).await {
+        shared.devices().free(key);
+        prepared.discard().await;
+        if let Some(reason) = reason {
+            let text = format!("a restart was cold, because {reason}");
+            shared.emit(key, EventKind::Notice { text }).await;
+        }
         return None;
     }
-    let environment = read("environ")?;
-    let variables = environment.split('\0').filter_map(|entry| entry.split_once('='));
-    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let invocation = Invocation::new(arguments, variables)?;
 
-    let container = &launch.spec.role.pod.main_container().name;
-    let prefix = &launch.containers[main_index(launch)].toolbox.path_prefix;
-    let offered = path_of(prefix, launch.node.path.as_deref());
-    let wrappers = if muster_shim::warm::is_offered(launch) { prefix.first() } else { None };
-    let real = wrappers.map_or(offered.as_str(), |folder| &offered[folder.len() + 1..]);
-    let path = invocation.variables.get("PATH")?;
-    if invocation.variables.get("MUSTER_CONTAINER") != Some(container)
-        || (*path != offered && path != real)
-    {
-        return None;
-    }
-    let directory = fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
-    let mut files = candidates(name, real, directory.to_str()?).into_iter().map(PathBuf::from);
-    let python = files.find(|file| file.is_file())?;
-    let is_in_bin = python.parent()?.file_name() == Some(OsStr::new("bin"));
-    is_in_bin.then_some(PythonProcess { pid, python, directory, invocation })
+    prepared.shim.link.send(&Order::Claim).await;
+    Some(prepared.shim)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The error has the reason, unless a cold start is to be expected.
+async fn take_over(
+    shared: &Shared,
+    wanted: Wanted<'_>,
+    prepared: &mut Prepared,
+) -> Result<(), Option<&'static str>> {
+    let Wanted { spec, environments, chosen } = wanted;
+    let launch = &mut prepared.shim.launch;
+    if launch.spec.fence != spec.fence {
+        return Err(None);
+    }
+    // Only the agent uses this field, to fetch images and folders.
+    launch.spec.fetch_from.clone_from(&spec.fetch_from);
+    if launch.spec != *spec {
+        return Err(Some("the job or its gang has changed"));
+    }
+    if launch.environments != users_of(environments) {
+        return Err(Some("the environment has changed"));
+    }
+    let prepared_account =
+        launch.isolation.as_ref().map(|found| (&found.confinement.account, found.namespace_group));
+    if prepared_account != chosen.map(|chosen| (&chosen.account, chosen.namespace_group)) {
+        return Err(Some("the job's account has changed"));
+    }
+    if prepared.mount_sources != mount_sources::identify(spec).await {
+        return Err(Some("a folder of the job was replaced"));
+    }
 
-    #[test]
-    fn the_delay_is_seconds_or_never() {
-        assert_eq!(parse_delay(Some("0")), Some(Duration::ZERO));
-        assert_eq!(parse_delay(Some("never")), None);
-        for text in [None, Some(""), Some("soon"), Some("-1")] {
-            assert_eq!(parse_delay(text), Some(DEFAULT_DELAY));
-        }
+    let has_gpus = {
+        let mut devices = shared.devices();
+        devices.offer == prepared.offer
+            && devices.reclaim((spec.id, spec.fence), launch.gpus(), spec.shared_gpu)
+    };
+    if !has_gpus {
+        return Err(Some("the replica gets other GPUs"));
+    }
+
+    launch.is_standby = false;
+    let path = shared.data.replica(&directory::name(spec));
+    record::write(&path, LAUNCH_FILE, launch).map_err(|_| Some("its launch file cannot be written"))
+}
+
+/// Ends the standbys that could open GPUs which their job has lost to a new replica.
+pub(super) async fn clear_gpus(shared: &Shared, replica: Key) {
+    let gpus = shared.devices().held_by(replica);
+    let ends = shared.standbys.dismiss(|handle| {
+        handle.predecessor.0.job != replica.0.job
+            && handle.gpus.iter().any(|gpu| gpus.contains(gpu))
+            && !shared.is_live(handle.predecessor)
+    });
+    for ended in ends {
+        ended.cancelled().await;
     }
 }

@@ -1,5 +1,5 @@
 //! Fork servers: Python processes with preloaded modules, for pods with the annotation
-//! `muster.dev/warm` and for the restarts and repeated runs of other jobs ([`super::standby`]).
+//! `muster.dev/warm`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
@@ -8,7 +8,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use muster_agent_core::launch::value_of;
 use muster_environments::{Environment, User};
@@ -24,8 +23,6 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::directory::{self, DataDirectory};
 use super::prepare::Environments;
-use super::standby;
-use super::standby_pool::{Program, StandbyPool};
 use crate::runtime::images::Source;
 
 /// The folder in the data directory with the servers' program and sockets.
@@ -33,14 +30,11 @@ const SERVERS_DIR: &str = "warm";
 /// The directory of the server's program. The coordinator recognizes a replica's process by this
 /// argument.
 const PROGRAM_DIRECTORY: &str = "muster-warm";
-const PROGRAM_FILES: [(&str, &str); 7] = [
+const PROGRAM_FILES: [(&str, &str); 4] = [
     ("__main__.py", include_str!("../../../../../python/muster_warm/__main__.py")),
-    ("_warm_hazards.py", include_str!("../../../../../python/muster_warm/_warm_hazards.py")),
     ("_warm_importer.py", include_str!("../../../../../python/muster_warm/_warm_importer.py")),
     ("_warm_messages.py", include_str!("../../../../../python/muster_warm/_warm_messages.py")),
     ("_warm_process.py", include_str!("../../../../../python/muster_warm/_warm_process.py")),
-    ("_warm_program.py", include_str!("../../../../../python/muster_warm/_warm_program.py")),
-    ("_warm_standby.py", include_str!("../../../../../python/muster_warm/_warm_standby.py")),
 ];
 /// The modules that the value `true` preloads, if they are installed. DistributedDataParallel
 /// imports `_dynamo` on first use.
@@ -49,8 +43,6 @@ const DEFAULT_MODULES: &str = "numpy, torch, torch._dynamo";
 const MAX_SERVERS: usize = 8;
 /// Linux reads at most this many bytes of a script's `#!` line.
 const MAX_SHEBANG_BYTES: usize = 255;
-/// A ready standby answers within milliseconds, so this only ends the wait for one that hangs.
-const STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replicas with the same key share a server.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,24 +58,19 @@ struct Key {
 
 /// A server's process. It exits when its standard output is closed, and is killed on drop.
 #[derive(Debug)]
-pub(super) struct Server {
+struct Server {
     child: Child,
-    pub(super) folder: PathBuf,
+    folder: PathBuf,
     /// The name of its socket in `folder`.
-    pub(super) socket: String,
+    socket: String,
 }
 
 impl Server {
-    /// Returns the name of the file that a standby creates once its imports are done.
-    pub(super) fn ready_file(socket: &str) -> String {
-        format!("{socket}.ready")
-    }
-
-    pub(super) fn pid(&self) -> u32 {
+    fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub(super) fn is_running(&mut self) -> bool {
+    fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 }
@@ -95,9 +82,7 @@ impl Drop for Server {
             let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
             let _ = self.child.wait();
         }
-        for name in [&self.socket, &Self::ready_file(&self.socket)] {
-            let _ = fs::remove_file(self.folder.join(name));
-        }
+        let _ = fs::remove_file(self.folder.join(&self.socket));
     }
 }
 
@@ -108,20 +93,9 @@ struct SharedServer {
     _user: User,
 }
 
-/// What a replica's wrapper needs to know about its server.
-struct Offer {
-    socket: String,
-    /// The names by which the replica may call Python.
-    names: Vec<String>,
-    /// The folder whose `bin` has the real Python, if that is not the container's layer.
-    prefix: Option<PathBuf>,
-    timeout: Option<Duration>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct ForkServers {
     shared: Mutex<BTreeMap<Key, SharedServer>>,
-    pub(super) standbys: Mutex<StandbyPool>,
     /// The folders to which this agent has written the server's program.
     installed: Mutex<BTreeSet<PathBuf>>,
 }
@@ -133,7 +107,7 @@ pub(super) fn main_index(launch: &Launch) -> usize {
 }
 
 /// Returns the folder of the servers that a replica may use.
-pub(super) fn servers_folder(launch: &Launch, data: &DataDirectory) -> PathBuf {
+fn servers_folder(launch: &Launch, data: &DataDirectory) -> PathBuf {
     let shared = data.path().join(SERVERS_DIR);
     match &launch.isolation {
         Some(isolation) => {
@@ -145,24 +119,24 @@ pub(super) fn servers_folder(launch: &Launch, data: &DataDirectory) -> PathBuf {
 }
 
 /// Returns the groups of the account as which a replica runs, if the node isolates users.
-pub(super) fn account_groups(launch: &Launch) -> Vec<u32> {
+fn account_groups(launch: &Launch) -> Vec<u32> {
     let isolation = launch.isolation.iter();
     isolation.flat_map(|isolation| isolation.confinement.account.groups.clone()).collect()
 }
 
-/// Returns how a server that is started for a replica is confined. It can open the replica's GPUs.
-pub(super) fn server_confinement(launch: &Launch, data: &DataDirectory) -> Option<Confinement> {
+/// Returns how a server is confined. It outlives the replica, so it gets neither its GPUs nor its
+/// folders.
+fn server_confinement(launch: &Launch, data: &DataDirectory) -> Option<Confinement> {
     let mut confinement = launch.isolation.as_ref()?.confinement.clone();
-    let replicas = data.replicas();
-    let logs = data.logs();
-    confinement.paths.retain(|path| !path.starts_with(&replicas) && !path.starts_with(&logs));
+    let own = [data.replicas(), data.logs(), data.copies_of(&launch.spec.job_uid)];
+    confinement.paths.retain(|path| !own.iter().any(|folder| path.starts_with(folder)));
     confinement.paths.push(servers_folder(launch, data));
-    Some(confinement)
+    Some(Confinement::new(confinement.account, confinement.paths))
 }
 
 impl ForkServers {
     /// Prepends a warm-starting `python` to the main container's `PATH`, if the pod requests a warm
-    /// start and runs in a shared environment, or if a standby for its program is ready.
+    /// start and runs in a shared environment.
     pub(super) fn offer(
         &self,
         launch: &mut Launch,
@@ -177,25 +151,23 @@ impl ForkServers {
         }
 
         let source = &environments[&pod.main_container().image].source;
-        let offer = match (pod.options().warm_start(), source) {
-            (Some(modules), Source::Shared(environment)) => {
-                let modules = match modules {
-                    WarmStart::DefaultModules => DEFAULT_MODULES,
-                    WarmStart::Modules(modules) => modules,
-                };
-                let key = Key {
-                    namespace: launch.spec.job.namespace.clone(),
-                    folder: servers_folder(launch, data),
-                    groups: account_groups(launch),
-                    environment: environment.path.clone(),
-                    modules: modules.replace(',', " "),
-                };
-                self.shared_offer(key, environment, launch, data)?
-            }
-            _ => self.standby_offer(launch, data),
+        let (Some(modules), Source::Shared(environment)) = (pod.options().warm_start(), source)
+        else {
+            return Ok(());
         };
+        let modules = match modules {
+            WarmStart::DefaultModules => DEFAULT_MODULES,
+            WarmStart::Modules(modules) => modules,
+        };
+        let key = Key {
+            namespace: launch.spec.job.namespace.clone(),
+            folder: servers_folder(launch, data),
+            groups: account_groups(launch),
+            environment: environment.path.clone(),
+            modules: modules.replace(',', " "),
+        };
+        let Some(socket) = self.socket_for(key, environment, launch, data)? else { return Ok(()) };
 
-        let Some(offer) = offer else { return Ok(()) };
         let shebang = format!("#!{binary} warm\n");
         if shebang.len() > MAX_SHEBANG_BYTES
             || binary.contains(char::is_whitespace)
@@ -214,106 +186,72 @@ impl ForkServers {
 
         let plan = Plan {
             folder: servers_folder(launch, data),
-            socket: offer.socket,
-            prefix: offer.prefix.unwrap_or(layer),
+            socket,
+            prefix: layer,
             replica,
             groups: groups.collect(),
-            timeout: offer.timeout,
         };
 
         let script = shebang + &serde_json::to_string(&plan)?;
         fs::create_dir_all(&bin)?;
-        for name in offer.names {
-            fs::write(bin.join(&name), &script)?;
-            fs::set_permissions(bin.join(&name), Permissions::from_mode(0o755))?;
+        for name in ["python", "python3"] {
+            fs::write(bin.join(name), &script)?;
+            fs::set_permissions(bin.join(name), Permissions::from_mode(0o755))?;
         }
 
         if let Some(isolation) = &mut launch.isolation {
             isolation.confinement.paths.push(plan.folder);
         }
 
-        let toolbox = &mut launch.containers[index].toolbox;
-        if toolbox.path_prefix.is_empty() {
-            // Only a container without a prefix inherits these variables.
-            toolbox.variables = [launch.node.host.as_slice(), &toolbox.variables].concat();
-        }
-
-        toolbox.path_prefix.insert(0, bin.display().to_string());
+        launch.containers[index].toolbox.path_prefix.insert(0, bin.display().to_string());
         Ok(())
     }
 
-    fn standby_offer(&self, launch: &Launch, data: &DataDirectory) -> Option<Offer> {
-        if !standby::can_use_standby(launch) {
-            return None;
-        }
-        let mut standbys = self.standbys.lock();
-        let standby = standbys.use_for(launch.spec.id.job, &Program::of(launch, data))?;
-        Some(Offer {
-            socket: standby.server.socket.clone(),
-            names: vec![standby.name.clone()],
-            prefix: standby.prefix.clone(),
-            timeout: Some(STANDBY_TIMEOUT),
-        })
-    }
-
-    /// Offers the server for `key`, and starts it if necessary. Returns `None` if there are too
-    /// many servers.
-    fn shared_offer(
+    /// Returns the socket of the server for `key`, and starts it if necessary. Returns `None` if
+    /// there are too many servers.
+    fn socket_for(
         &self,
         key: Key,
         environment: &Environment,
         launch: &Launch,
         data: &DataDirectory,
-    ) -> io::Result<Option<Offer>> {
+    ) -> io::Result<Option<String>> {
         let mut servers = self.shared.lock();
         servers.retain(|_, shared| shared.server.is_running());
-        let socket = if let Some(shared) = servers.get(&key) {
-            shared.server.socket.clone()
-        } else if servers.len() < MAX_SERVERS {
-            // The server outlives the replica, so it gets neither its GPUs nor its folder.
-            let confinement = server_confinement(launch, data).map(|mut confinement| {
-                confinement.paths.retain(|path| *path != data.copies_of(&launch.spec.job_uid));
-                Confinement::new(confinement.account, confinement.paths)
-            });
-            let python = environment.bin.join("python");
-            let server =
-                self.start(&python, launch, confinement.as_ref(), data, |command, _| {
-                    command.arg("serve").args(key.modules.split_whitespace());
-                })?;
-            let user = environment.users().register(server.pid()).map_err(io::Error::other)?;
-            let socket = server.socket.clone();
-            servers.insert(key, SharedServer { server, _user: user });
-            socket
-        } else {
+        if let Some(shared) = servers.get(&key) {
+            return Ok(Some(shared.server.socket.clone()));
+        }
+        if servers.len() >= MAX_SERVERS {
             return Ok(None);
-        };
+        }
 
-        let names = vec!["python".into(), "python3".into()];
-        Ok(Some(Offer { socket, names, prefix: None, timeout: None }))
+        let server = self.start(&environment.bin.join("python"), &key.modules, launch, data)?;
+        let user = environment.users().register(server.pid()).map_err(io::Error::other)?;
+        let socket = server.socket.clone();
+        servers.insert(key, SharedServer { server, _user: user });
+        Ok(Some(socket))
     }
 
-    /// Starts a server for a replica. `configure` gets the name of its socket, and adds the
-    /// arguments.
-    pub(super) fn start(
+    fn start(
         &self,
         python: &Path,
+        modules: &str,
         launch: &Launch,
-        confinement: Option<&Confinement>,
         data: &DataDirectory,
-        configure: impl FnOnce(&mut Command, &str),
     ) -> io::Result<Server> {
+        let confinement = server_confinement(launch, data);
         let folder = servers_folder(launch, data);
         self.install(&folder, launch, data)?;
         let socket = format!("{}.sock", random::hexadecimal()?);
         let mut command = Command::new(python);
         command
-            .arg(PROGRAM_DIRECTORY)
+            .args([PROGRAM_DIRECTORY, "serve"])
+            .args(modules.split_whitespace())
             .current_dir(&folder)
             .env_clear()
             .stdin(OwnedFd::from(socket::listen(&folder, &socket)?))
             .stdout(Stdio::piped());
 
-        configure(&mut command, &socket);
         if confinement.is_some() {
             // Only the server's account can reach the folder.
             fs::set_permissions(folder.join(&socket), Permissions::from_mode(0o666))?;
@@ -323,7 +261,8 @@ impl ForkServers {
             }
         }
 
-        let server = Server { child: spawn_group(&mut command, confinement)?, folder, socket };
+        let server =
+            Server { child: spawn_group(&mut command, confinement.as_ref())?, folder, socket };
         if let Some(helpers) = launch.isolation.as_ref().and_then(|found| found.helpers.as_ref()) {
             fs::write(helpers.join("cgroup.procs"), server.pid().to_string())?;
         }

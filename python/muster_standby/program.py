@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 import ast
-import functools
 import importlib.util
 import os
-import site
 import sys
 import sysconfig
-from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from _warm_process import search_path
-
-MAX_SOURCES = 500
-# Stands for a variable whose name is computed at run time.
-ANY_VARIABLE = "*"
+# Interpreter options that change neither the search path nor what runs before the program.
+OPTIONS_WITHOUT_VALUE = ("-u", "-B", "-O", "-OO")
+OPTIONS_WITH_VALUE = ("-W", "-X")
+MUSTER_FOLDER = os.path.dirname(os.path.dirname(__file__))
+# A replica's layer adds the packages of its environment to the search path.
+PACKAGE_FOLDERS = [path for path in sys.path if path.endswith(("site-packages", "dist-packages"))]
 INSTALL_FOLDERS = tuple(
     os.path.join(folder, "")
-    for folder in [*site.getsitepackages(), site.getusersitepackages()]
     # Extension modules of the standard library are in a subfolder.
-    + [sysconfig.get_path("stdlib")]
+    for folder in [*PACKAGE_FOLDERS, MUSTER_FOLDER, sysconfig.get_path("stdlib")]
 )
+
+
+class UnsupportedCall(Exception):
+    """Python is called in a way that a standby does not serve."""
 
 
 class Import(NamedTuple):
@@ -47,50 +48,51 @@ class Summary:
     leading_imports: list[Import]
     # Whether something that could affect later imports follows them.
     has_effects: bool
-    all_imports: list[Import]
-    variables_written: set[str]
 
 
 class Program:
-    """The program that a request runs, as its process sees the file system."""
+    """The program that `python ARGUMENT...` runs in this directory."""
 
-    def __init__(self, request: Any) -> None:
-        self._root = f"/proc/{request['pid']}/root"
-        self._folders = [os.path.join(request["directory"], part) for part in search_path(request)]
-        first, *rest = request["arguments"]
+    def __init__(self, arguments: list[str]) -> None:
+        first, *rest = without_options(arguments)
+        self.name = rest[0] if first == "-m" else first
+        # The file that runs as `__main__`, and how many imports precede it.
+        self.script = ""
+        self.imports_before_script = 0
+        self.files_read: list[str] = []
         if first == "-m":
-            main = Import(rest[0], ("__main__",))
-            self._main = Summary([main], True, [main], set())
+            folder = os.getcwd()
         elif first == "-c":
-            self._main = summarize(rest[0].encode(), "")
+            self.name = "the command"
+            folder = ""
         else:
-            self._main = self._read(Source(os.path.join(request["directory"], first), ""))
-        # Importing an installed module that is meant to run as `__main__` could run it twice.
-        if first == "-m" and self._sources(main) is None:
+            self.script = os.path.join(os.getcwd(), first)
+            folder = os.path.dirname(os.path.realpath(first))
+
+        # Python puts this folder at the front of `sys.path` just before it runs the program.
+        self.own_folders = [] if getattr(sys.flags, "safe_path", False) else [folder]
+        python_path = os.environ.get("PYTHONPATH", "").split(":")
+        searched = self.own_folders + [os.path.abspath(part) for part in python_path]
+        self._folders = [folder for folder in searched if folder != MUSTER_FOLDER]
+
+        if first == "-c":
+            self._main = summarize(os.fsencode(rest[0]), "")
+        elif first != "-m":
+            self._main = self._read(Source(self.script, ""))
+        elif (sources := self._sources(Import(rest[0], ("__main__",)))) is not None:
+            self.script = sources[-1].path if sources else ""
+            self._main = Summary([Import(rest[0], ("__main__",))], True)
+        else:
+            # Importing an installed module that is meant to run as `__main__` would run it twice.
             parent = rest[0].rpartition(".")[0]
-            self._main = Summary([Import(parent)] if parent else [], True, [], {ANY_VARIABLE})
+            self._main = Summary([Import(parent)] if parent else [], True)
 
     def leading_imports(self) -> list[Import]:
         """Returns the installed modules that the program imports before it does anything else."""
         found: list[Import] = []
-        self._follow(self._main, found, set())
+        if self._follow(self._main, found, set()):
+            raise UnsupportedCall(f"{self.name} does all its work in an import")
         return found
-
-    def variables_written(self) -> set[str]:
-        """Returns the environment variables that any of the program's own sources changes."""
-        written: set[str] = set()
-        seen: set[Source] = set()
-        pending = [self._main]
-        while pending:
-            summary = pending.pop()
-            written |= summary.variables_written
-            for statement in summary.all_imports:
-                sources = set(self._sources(statement) or []) - seen
-                seen |= sources
-                if len(seen) > MAX_SOURCES:
-                    return {ANY_VARIABLE}
-                pending += map(self._read, sources)
-        return written
 
     def _follow(self, summary: Summary, found: list[Import], seen: set[Source]) -> bool:
         """Appends a file's leading imports to `found`. Returns whether later imports may follow."""
@@ -98,19 +100,19 @@ class Program:
             sources = self._sources(statement)
             if sources is None:
                 found.append(statement)
-            elif not sources and not is_muster(statement):
+            elif not sources:
                 return False
             for source in sources or []:
                 if source not in seen:
                     seen.add(source)
+                    if source.path == self.script:
+                        self.imports_before_script = len(found)
                     if not self._follow(self._read(source), found, seen):
                         return False
         return not summary.has_effects
 
     def _sources(self, statement: Import) -> list[Source] | None:
         """Returns the program's files that an import runs, or None for an installed module."""
-        if is_muster(statement):
-            return []
         parts = statement.module.split(".")
         folders = self._folders
         if not self._find(folders, parts[:1]) and (locations := installed_locations(parts[0])):
@@ -126,18 +128,26 @@ class Program:
         for folder in folders:
             stem = os.path.join(folder, *name)
             for path, package in [(f"{stem}/__init__.py", name), (f"{stem}.py", name[:-1])]:
-                if os.path.isfile(self._root + path):
+                if os.path.isfile(path):
                     return Source(path, ".".join(package))
         return None
 
     def _read(self, source: Source) -> Summary:
-        with open(self._root + source.path, "rb") as file:
+        self.files_read.append(source.path)
+        with open(source.path, "rb") as file:
             return summarize(file.read(), source.package)
 
 
-def is_muster(statement: Import) -> bool:
-    """Each replica has its own copy of this module, and importing it affects no other import."""
-    return statement.module.partition(".")[0] == "muster"
+def without_options(arguments: list[str]) -> list[str]:
+    """Returns the arguments from the one that names the program."""
+    first = arguments[0] if arguments else "-"
+    if first in OPTIONS_WITH_VALUE:
+        return without_options(arguments[2:])
+    if first in OPTIONS_WITHOUT_VALUE or first.startswith(OPTIONS_WITH_VALUE):
+        return without_options(arguments[1:])
+    if first.startswith("-") and (first not in ("-m", "-c") or len(arguments) == 1):
+        raise UnsupportedCall(f"Python is called with the option `{first}`")
+    return arguments
 
 
 def installed_locations(name: str) -> list[str]:
@@ -155,12 +165,11 @@ def is_third_party(statement: Import) -> bool:
     return any(path.startswith(INSTALL_FOLDERS[:-1]) for path in locations)
 
 
-@functools.lru_cache(maxsize=2 * MAX_SOURCES)
 def summarize(text: bytes, package: str) -> Summary:
     try:
         tree = ast.parse(text)
     except (SyntaxError, ValueError, RecursionError):
-        return Summary([], True, [], set())
+        return Summary([], True)
     leading: list[Import] = []
     has_effects = False
     for statement in tree.body:
@@ -169,10 +178,7 @@ def summarize(text: bytes, package: str) -> Summary:
             has_effects = True
             break
         leading += imports
-    nodes = list(ast.walk(tree))
-    all_imports = [found for node in nodes for found in imports_of(node, package)]
-    written = {name for node in nodes for name in variables_written_by(node)}
-    return Summary(leading, has_effects, all_imports, written)
+    return Summary(leading, has_effects)
 
 
 def imports_of(node: ast.AST, package: str) -> list[Import]:
@@ -199,27 +205,3 @@ def is_inert(statement: ast.stmt) -> bool:
     else:
         return False
     return not any(isinstance(node, ast.Call) for root in evaluated for node in ast.walk(root))
-
-
-def variables_written_by(node: ast.AST) -> Iterator[str]:
-    if isinstance(node, ast.Subscript):
-        if last_name(node.value) == "environ" and not isinstance(node.ctx, ast.Load):
-            yield variable_name(node.slice)
-    elif isinstance(node, ast.AugAssign) and last_name(node.target) == "environ":
-        yield ANY_VARIABLE
-    elif isinstance(node, ast.Call):
-        function = last_name(node.func)
-        is_method = isinstance(node.func, ast.Attribute) and last_name(node.func.value) == "environ"
-        if function in ("putenv", "unsetenv") or (is_method and function in ("setdefault", "pop")):
-            yield variable_name(node.args[0]) if node.args else ANY_VARIABLE
-        elif function == "load_dotenv" or (is_method and function in ("update", "clear")):
-            yield ANY_VARIABLE
-
-
-def last_name(node: ast.AST) -> str:
-    """Returns `b` for both `b` and `a.b`."""
-    return str(getattr(node, "attr", None) or getattr(node, "id", ""))
-
-
-def variable_name(node: ast.AST) -> str:
-    return str(node.value) if isinstance(node, ast.Constant) else ANY_VARIABLE

@@ -1,0 +1,122 @@
+"""The variables that torchrun invents for each start, and that a standby therefore gets late.
+
+A standby is only used if its imports did nothing with them. Copying the whole environment and
+dropping the copy, as tqdm and fsspec do, does not count.
+"""
+
+from __future__ import annotations
+
+import _weakref
+import gc
+import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+    from typing import Any
+
+# torchrun always sets this variable, and Muster never does.
+TORCHRUN_VARIABLE = "TORCHELASTIC_ERROR_FILE"
+LATE_VARIABLES = [
+    TORCHRUN_VARIABLE,
+    "TORCHELASTIC_RUN_ID",
+    "TORCHELASTIC_RESTART_COUNT",
+    "MASTER_PORT",
+]
+# No import can reach the running generation through this port.
+PLACEHOLDER = "0"
+STRING_OPERATORS = ["add", "contains", "eq", "format", "getitem", "iter", "len", "mod", "ne", "str"]
+
+
+def late_names(variables: Mapping[str, str]) -> list[str]:
+    if TORCHRUN_VARIABLE not in variables:
+        return []
+    return [name for name in LATE_VARIABLES if name in variables]
+
+
+def with_placeholders(variables: dict[str, str]) -> dict[str, str]:
+    return {**variables, **dict.fromkeys(late_names(variables), PLACEHOLDER)}
+
+
+class ListedName(str):
+    """The name of a late variable, as an iteration over the environment yields it."""
+
+
+class ListedValue(str):
+    """The value of a late variable, which records any operation on it."""
+
+    record_use: Callable[[], None]
+
+    def __getattribute__(self, name: str) -> Any:
+        object.__getattribute__(self, "record_use")()
+        return object.__getattribute__(self, name)
+
+    def __int__(self) -> int:
+        self.record_use()
+        return int(PLACEHOLDER)
+
+    def __radd__(self, other: str) -> str:
+        self.record_use()
+        return other + PLACEHOLDER
+
+
+def recording_operator(name: str) -> Callable[..., Any]:
+    def operator(value: ListedValue, *arguments: object) -> Any:
+        value.record_use()
+        return getattr(PLACEHOLDER, name)(*arguments)
+
+    return operator
+
+
+for operator_name in STRING_OPERATORS:
+    setattr(ListedValue, f"__{operator_name}__", recording_operator(f"__{operator_name}__"))
+
+
+class UseRecorder:
+    """Records which late variables are read by name, used or kept while it is entered."""
+
+    def __init__(self, names: list[str]) -> None:
+        self._names = names
+        self._used: set[str] = set()
+        self._handed_out: list[tuple[str, Any]] = []
+        self._type: Any = type(os.environ)
+        self._original_getitem = self._type.__getitem__
+        self._original_iter = self._type.__iter__
+
+    def __enter__(self) -> None:
+        def getitem(variables: Any, name: Any) -> Any:
+            value = self._original_getitem(variables, name)
+            if type(name) is ListedName and isinstance(value, str):
+                return self._hand_out(str(name), value)
+            if os.fsdecode(name) in self._names:
+                self._used.add(os.fsdecode(name))
+            return value
+
+        def iterate(variables: Any) -> Iterator[Any]:
+            for name in self._original_iter(variables):
+                yield ListedName(name) if isinstance(name, str) and name in self._names else name
+
+        if self._names:
+            self._type.__getitem__ = getitem
+            self._type.__iter__ = iterate
+
+    def __exit__(self, *_: object) -> None:
+        self._type.__getitem__ = self._original_getitem
+        self._type.__iter__ = self._original_iter
+
+    def _hand_out(self, name: str, value: str) -> str:
+        if value != PLACEHOLDER:
+            # An import has replaced the value.
+            self._used.add(name)
+            return value
+        listed = ListedValue(value)
+        listed.record_use = lambda: self._used.add(name)
+        self._handed_out.append((name, _weakref.ref(listed)))
+        return listed
+
+    def used_names(self) -> set[str]:
+        if any(reference() is not None for _, reference in self._handed_out):
+            gc.collect()
+        kept = {name for name, reference in self._handed_out if reference() is not None}
+        changed = {name for name in self._names if os.environ.get(name) != PLACEHOLDER}
+        return self._used | kept | changed

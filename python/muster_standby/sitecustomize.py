@@ -1,0 +1,49 @@
+"""Runs before the program in every Python of a replica that has standby interpreters.
+
+The shim installs this file beside the package `_muster_standby` (docs/adr/0029-standbys.md).
+"""
+
+import sys
+
+
+def _run_hidden_module() -> bool:
+    """Runs the `sitecustomize` that this file hides, and returns whether there is one."""
+    finder = sys.modules["_frozen_importlib_external"].PathFinder
+    own_folder = __file__.rpartition("/")[0]
+    spec = finder.find_spec(__name__, [folder for folder in sys.path if folder != own_folder])
+    if spec is None:
+        return False
+
+    module = sys.modules["_frozen_importlib"].module_from_spec(spec)
+    sys.modules[__name__] = module
+    spec.loader.exec_module(module)
+    return True
+
+
+def _start() -> None:
+    has_hidden_module = False
+
+    def finish_startup() -> None:
+        nonlocal has_hidden_module
+        has_hidden_module = _run_hidden_module()
+
+    earlier_modules = set(sys.modules)
+    try:
+        start = __import__("_muster_standby.startup").startup.start
+    except BaseException:
+        # This Python may be too old. A standby must never run its program unasked.
+        system = sys.modules["os"]
+        if system.path.exists(f"{system.path.dirname(__file__)}/standbys/{system.getpid()}.plan"):
+            system._exit(1)
+        for name in set(sys.modules) - earlier_modules:
+            del sys.modules[name]
+        finish_startup()
+    else:
+        start(earlier_modules, finish_startup)
+
+    if not has_hidden_module:
+        # Python then behaves as if this file did not exist.
+        raise ImportError(name=__name__)
+
+
+_start()

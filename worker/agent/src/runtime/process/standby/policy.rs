@@ -1,0 +1,66 @@
+//! Decides which replicas get a standby, and when.
+
+use muster_model::annotations::WARM;
+use muster_model::{Millis, RestartPolicy};
+use muster_shim::record::Launch;
+use tracing::warn;
+
+use crate::runtime::process::warm::main_index;
+
+const DELAY_VARIABLE: &str = "MUSTER_STANDBY_AFTER";
+const DEFAULT_DELAY: Millis = Millis(10_000);
+
+/// Returns the delay that the agent's environment sets, or `None` if it turns standbys off.
+pub(super) fn configured_delay() -> Option<Millis> {
+    parse_delay(std::env::var(DELAY_VARIABLE).ok().as_deref())
+}
+
+fn parse_delay(text: Option<&str>) -> Option<Millis> {
+    match text {
+        None | Some("") => Some(DEFAULT_DELAY),
+        Some("never") => None,
+        Some(text) => Some(text.parse::<u32>().map_or_else(
+            |_| {
+                warn!("{DELAY_VARIABLE}={text} is ignored; use a number of seconds, or `never`");
+                DEFAULT_DELAY
+            },
+            |seconds| Millis(u64::from(seconds) * 1000),
+        )),
+    }
+}
+
+/// Returns how long a replica runs before it gets a standby, or why it gets none.
+pub(super) fn delay_for(launch: &Launch, delay: Option<Millis>) -> Result<Millis, &'static str> {
+    let role = &launch.spec.role;
+    let pod = &role.pod;
+    let plan = &launch.containers[main_index(launch)];
+    let is_turned_off = pod.annotations.contains_key(WARM) && pod.options().warm_start().is_none();
+    let obstacles = [
+        (is_turned_off, "the job has turned warm starts off"),
+        (muster_shim::warm::is_offered(launch), "it starts from a fork server"),
+        (role.restart == RestartPolicy::Never, "its restartPolicy is Never"),
+        // A service has other replicas, and a standby for each would double its memory.
+        (pod.is_service() || pod.has_private_ports(), "it is a service"),
+        (launch.spec.metrics.is_some(), "it reports the metrics of a trial"),
+        (plan.engine.is_some() || plan.image.is_some(), "it runs from an image"),
+        (!pod.init_containers.is_empty(), "its init containers have to run before its imports"),
+    ];
+    if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+        return Err(reason);
+    }
+    delay.ok_or("its node has MUSTER_STANDBY_AFTER=never")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_delay_is_seconds_or_never() {
+        assert_eq!(parse_delay(Some("2")), Some(Millis(2000)));
+        assert_eq!(parse_delay(Some("never")), None);
+        for text in [None, Some(""), Some("soon"), Some("-1")] {
+            assert_eq!(parse_delay(text), Some(DEFAULT_DELAY));
+        }
+    }
+}
