@@ -235,7 +235,7 @@ class Saver:
             # A pin stays where it was until its new checkpoint is committed.
             is_final = checkpoint is None or checkpoint in self._kept
             previous = [self._folders.locate(kept) for kept in self._kept if is_final]
-            mark_pin(name, checkpoint and self._folders.locate(checkpoint), previous)
+            mark_pin(name, self._folders.locate(checkpoint) if checkpoint else None, previous)
         elif reply == "undecided":
             self._ranks.warn(f"the pin {name} has not changed yet: the coordinator does not answer")
         elif reply == "unavailable" and not self._has_warned_of_pins:

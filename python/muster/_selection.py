@@ -33,7 +33,8 @@ class Selection:
         self._ranks, self._requested = ranks, folder
         self._recorded: str | None = None
         self._has_checkpoints = False
-        self._is_retry = os.environ.get("TORCHELASTIC_RESTART_COUNT", "0") != "0"
+        restarts = os.environ.get("TORCHELASTIC_RESTART_COUNT", "")
+        self._restarts = int(restarts) if restarts.isdecimal() else 0
         self._connection = Connection(socket)
 
     def request(self, timeout: int) -> None:
@@ -42,7 +43,7 @@ class Selection:
             "local_rank": self._ranks.local_rank,
             "local_size": self._ranks.local_size,
             "timeout": timeout + _EXTRA_WAIT_MILLISECONDS,
-            "is_retry": self._is_retry,
+            "restarts": self._restarts,
             "needs_folder": is_in_new_directory(self._requested),
             "identity": self.identity,
         }
@@ -76,7 +77,8 @@ class Selection:
         is_in_copy = not os.path.isabs(self._recorded)
         has_moved = is_in_new_directory(self._requested)
         if not self._has_checkpoints:
-            is_usable = (has_moved or self._is_retry) and (is_in_copy or recorded.parent.is_dir())
+            may_differ = has_moved or (self._restarts > 0 and not has_upload)
+            is_usable = may_differ and (is_in_copy or recorded.parent.is_dir())
             return recorded if is_usable else own
 
         is_visible = Folders(recorded).has_checkpoints()

@@ -127,9 +127,9 @@ class Session:
         if selection.others and self._ranks.rank == 0:
             others = ", ".join(f"`{command}`" for command in selection.others)
             self._warn(
-                f"`{selection.identity['command']}` is another training than {others}, and starts "
-                f"from the beginning in {self._folders.root}; programs that share their "
-                "checkpoints need the same `name` in muster.init()"
+                f"`{selection.identity['command']}` is a new training of the job, and starts from "
+                f"the beginning in {self._folders.root}; to share the checkpoints of {others}, "
+                "both need the same `name` in muster.init()"
             )
         return None
 

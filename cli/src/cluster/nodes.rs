@@ -27,6 +27,27 @@ pub(crate) async fn of(client: &Client) -> Result<Vec<LabelledNode>, Failure> {
     tokio::time::timeout(JOIN_TIMEOUT, wait_for_node(client)).await.unwrap_or(Ok(Vec::new()))
 }
 
+/// Returns the name and the agent's version of each ready node, or none if the user may not list
+/// them.
+pub(crate) async fn versions(client: &Client) -> Result<Vec<(String, String)>, Failure> {
+    let objects = match list(client).await {
+        Err(error @ Error::Refused { .. }) if !error.is_transient() => return Ok(Vec::new()),
+        objects => objects?,
+    };
+
+    let mut versions = Vec::new();
+    for node in parse_all(&objects)? {
+        let version = node["status"]["nodeInfo"]["kubeletVersion"].as_str();
+        if node["status"]["conditions"][0]["status"] == "True"
+            && let Some(name) = node["metadata"]["name"].as_str()
+            && let Some(version) = version.and_then(|text| text.strip_prefix("muster-"))
+        {
+            versions.push((name.to_owned(), version.to_owned()));
+        }
+    }
+    Ok(versions)
+}
+
 /// Waits for a node that is ready.
 async fn wait_for_node(client: &Client) -> Result<Vec<LabelledNode>, Failure> {
     let request = api::WatchRequest { kind: "nodes".into(), ..api::WatchRequest::default() };

@@ -22,7 +22,7 @@ fn two_trainings_of_a_script_keep_their_own_checkpoints_across_a_restart() {
     project.write("run.sh", "set -e; python3 train.py a 6; python3 train.py b 6");
     let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
     assert_eq!(progress(&outcome), ONE_KILL_IN_THE_SECOND, "{outcome:#?}");
-    contains(&outcome.stdout, "`train.py b 6` is another training than `train.py a 6`");
+    contains(&outcome.stdout, "`train.py b 6` is a new training of the job");
 
     let listing = project.instance.muster(&["checkpoints", "ls", "run"]).ok().stderr;
     contains(&listing, "the job's training `train.py a 6` has the steps 2, 4, 6");
@@ -140,4 +140,14 @@ fn each_training_has_its_own_uploads_and_is_fetched_from_them() {
     let first = storage.join(&names(&storage)[0]);
     let from_upload = project.train(&format!("--resume {}", first.display()), "a 8").ok();
     assert_eq!(progress(&from_upload)[0], "a starts after 6 from [a]", "{from_upload:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_command_that_runs_twice_has_two_trainings_also_after_a_restart() {
+    let project = Project::new();
+    let script = "set -e; [ $MUSTER_GENERATION != 1 ]; python3 train.py a 2; python3 train.py a 2";
+    project.write("run.sh", script);
+    let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
+    assert_eq!(progress(&outcome)[2], "a starts after 0 from []", "{outcome:#?}");
 }

@@ -15,7 +15,7 @@ use super::earlier_run::{PROGRAM_KIND, still_running};
 use super::existing::fetch_existing;
 use super::{notes, rerun};
 use crate::args::Global;
-use crate::cluster::folder;
+use crate::cluster::{folder, nodes};
 use crate::commands::checkpoints::saved::{SavedCheckpoint, Unusable, subfolders};
 use crate::exit::Failure;
 use crate::jobs::{reopen, training};
@@ -213,6 +213,7 @@ impl SavedRun {
         explicit_name: Option<&str>,
     ) -> Result<api::Ref, Failure> {
         self.latest().check_owner(&global.namespace)?;
+        check_versions(client).await?;
         let source = self.stopped_job(client, global).await?;
         let mut chosen = Vec::new();
         for checkpoints in &self.trainings {
@@ -239,6 +240,22 @@ impl SavedRun {
         }
         Ok(job)
     }
+}
+
+/// An older agent's module would ignore the checkpoint, and start from the beginning.
+async fn check_versions(client: &Client) -> Result<(), Failure> {
+    let mut versions = vec![("the coordinator".to_owned(), client.status().await?.version)];
+    versions.extend(nodes::versions(client).await?);
+
+    let is_old =
+        |version: &str| ["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(old));
+    let Some((name, version)) = versions.iter().find(|(_, version)| is_old(version)) else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!(
+        "--resume: {name} has version {version}, and starting a new job from a checkpoint folder \
+         needs 0.4; upgrade it first"
+    )))
 }
 
 fn newest_complete(checkpoints: &[SavedCheckpoint]) -> Result<&SavedCheckpoint, Failure> {

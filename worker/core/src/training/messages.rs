@@ -18,9 +18,9 @@ pub struct Select {
     pub local_size: u32,
     /// How long it waits for the other processes.
     pub timeout: Millis,
-    /// Whether a launcher has started it again after a failure.
+    /// How often its launcher has restarted the processes after a failure.
     #[serde(default)]
-    pub is_retry: bool,
+    pub restarts: u32,
     /// Whether it needs the folder of rank 0, because its own may differ.
     #[serde(default)]
     pub needs_folder: bool,

@@ -25,6 +25,7 @@ pub(super) struct Sequence {
 #[derive(Debug, Clone)]
 struct Member {
     identity: TrainingIdentity,
+    restarts: u32,
     state: MemberState,
 }
 
@@ -57,7 +58,7 @@ impl Member {
         }
         wanted.command_digest == self.identity.command_digest
             && wanted.variables_digest == self.identity.variables_digest
-            && (select.is_retry || self.state != MemberState::Finished)
+            && (select.restarts > self.restarts || self.state != MemberState::Finished)
     }
 }
 
@@ -141,8 +142,8 @@ impl Trainers {
                 continue;
             };
             if matches!(reply, Reply::Selected { .. }) {
-                let Select { identity, local_size, .. } = waiting.select;
-                let member = Member { identity, state: MemberState::Running };
+                let Select { identity, local_size, restarts, .. } = waiting.select;
+                let member = Member { identity, restarts, state: MemberState::Running };
                 self.sequence.members.insert(local_rank, member);
                 self.sequence.local_size = local_size;
             }
@@ -192,9 +193,11 @@ impl Trainers {
         sequence.members.clear();
         for (local_rank, waiting) in &mut sequence.waiting {
             waiting.is_for_next_round = false;
-            let identity = waiting.select.identity.clone();
-            sequence.members.insert(*local_rank, Member { identity, state: MemberState::Absent });
-            sequence.local_size = waiting.select.local_size;
+            let Select { identity, restarts, local_size, .. } = waiting.select.clone();
+            sequence
+                .members
+                .insert(*local_rank, Member { identity, restarts, state: MemberState::Absent });
+            sequence.local_size = local_size;
         }
         self.report.next = self.claim();
     }

@@ -202,7 +202,7 @@ fn select(trainers: &mut Trainers, local_rank: u32, command: &str) -> Vec<Reply>
         local_rank,
         local_size: 2,
         timeout: Millis(1000),
-        is_retry: false,
+        restarts: 0,
         needs_folder: false,
         identity: TrainingIdentity { command_digest: command.into(), ..Default::default() },
     };
