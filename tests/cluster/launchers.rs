@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use muster_tests::{Instance, Outcome, TeamCluster, until};
+use muster_tests::{Instance, Outcome, TeamCluster, free_port, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A command with two ranks of `rank.py`.
@@ -223,6 +223,24 @@ fn a_save_under_torchrun_may_take_longer_than_torchrun_waits() {
     run.wait_for_ranks(2);
     instance.muster(&["suspend", "train"]).ok();
     run.expect_saves("Suspended", 2);
+}
+
+#[test]
+#[ignore = "long: needs PyTorch and the libraries around it"]
+fn a_script_may_call_torchrun_repeatedly_and_with_its_own_rendezvous() {
+    let instance = Instance::up();
+    let train = "--nproc-per-node 2 --no-python sh -c 'echo trained with $WORLD_SIZE'";
+    let port = free_port();
+    for (name, nodes, script, output, times) in [
+        ("standalone", "1", format!("torchrun --standalone {train}"), "with 2", 2),
+        ("twice", "1", format!("set -e\ntorchrun {train}\ntorchrun {train}"), "with 2", 4),
+        ("default", "2", format!("torchrun {train}"), "with 4", 4),
+        ("own", "2", format!("torchrun --rdzv-endpoint localhost:{port} {train}"), "with 4", 4),
+    ] {
+        let options = ["--image", "python", "--packages", TeamCluster::PACKAGES, "--nodes", nodes];
+        Run::start(&instance, name, &options, &script).expect("Succeeded", 0);
+        instance.wait_for_logs(name, &format!("trained {output}"), times);
+    }
 }
 
 #[test]

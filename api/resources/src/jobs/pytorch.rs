@@ -102,8 +102,7 @@ impl Kind for PyTorchJob {
                 .any(|replica_spec| matches!(replica_spec.pod.options().lighthouse(), Ok(Some(_)))),
         };
 
-        let rendezvous =
-            rendezvous::plan(job, elastic.as_ref(), &replica_specs, has_store, findings);
+        let rendezvous = rendezvous::plan(job, &plan, &replica_specs, findings);
         let mut env = env::variables(&plan, rendezvous);
         if !findings.is_on_kubernetes() {
             env::remove_unwanted(&mut env, &job.metadata);

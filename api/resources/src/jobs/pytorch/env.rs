@@ -29,17 +29,23 @@ pub(super) struct EnvPlan<'p> {
     pub(super) has_lighthouse: bool,
 }
 
+impl EnvPlan<'_> {
+    /// Whether the gang is a single process, which may spawn its own ranks and rendezvous however
+    /// it likes.
+    pub(super) fn is_alone(&self) -> bool {
+        self.total == 1
+            && !self.has_lighthouse
+            && self.launch.processes() == 1
+            && self.elastic.is_none_or(|elastic| elastic.max == 1)
+    }
+}
+
 /// Returns the variables. They are the same for every role; per-rank values are template holes.
 pub(super) fn variables(plan: &EnvPlan<'_>, rendezvous: Plan) -> Vec<EnvTemplate> {
     let hole = Template::hole;
     let text = |value: &dyn ToString| Template::text(value.to_string());
     let is_launcher = matches!(plan.launch, Launch::Launcher { .. });
-
-    // A single-process gang may spawn its own ranks and rendezvous however it likes.
-    let is_alone = plan.total == 1
-        && !plan.has_lighthouse
-        && plan.launch.processes() == 1
-        && plan.elastic.is_none_or(|elastic| elastic.max == 1);
+    let is_alone = plan.is_alone();
 
     // A launcher binds the port itself; any other program finds the gang's store there.
     let port = if is_launcher || is_alone { Variable::FreePort } else { Variable::StorePort };

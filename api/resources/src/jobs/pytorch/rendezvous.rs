@@ -6,6 +6,8 @@
 use muster_model::{EnvTemplate, JobName, Part, Template, Variable};
 
 use super::elastic::Elastic;
+use super::env::EnvPlan;
+use super::launch::Launch;
 use super::{MASTER, PORT, WORKER, inspect};
 use crate::jobs::kind::Job;
 use crate::jobs::roles::ReplicaSpec;
@@ -16,6 +18,9 @@ use crate::parse::findings::Findings;
 pub(super) enum Plan {
     /// Use the gang's store, with extra settings and an optional rendezvous id.
     Store { conf: Vec<(String, String)>, id: Option<String> },
+    /// Let each torchrun open a store on a free port. A store serves only one of them, because
+    /// torchrun closes the rendezvous when it ends.
+    Private,
     /// Use the settings that upstream derives from the elastic policy.
     Upstream {
         backend: String,
@@ -30,19 +35,24 @@ pub(super) enum Plan {
 /// Chooses the rendezvous for the whole gang.
 pub(super) fn plan(
     job: &Job<'_>,
-    elastic: Option<&Elastic<'_>>,
+    gang: &EnvPlan<'_>,
     replica_specs: &[ReplicaSpec<'_>],
-    has_store: bool,
     findings: &mut Findings,
 ) -> Plan {
+    let EnvPlan { elastic, has_store, launch, .. } = *gang;
     let id = elastic.and_then(|elastic| elastic.id).map(str::to_owned);
     let own = |pair: &(&str, &str)| (pair.0.to_owned(), pair.1.to_owned());
     let mut conf: Vec<_> =
         elastic.map_or(&[][..], |elastic| &elastic.conf).iter().map(own).collect();
 
     let chosen = !has_store || inspect(replica_specs).any(|found| found.own_rendezvous);
+    // A script file may call torchrun several times, and with any options.
+    let is_opaque = !matches!(launch, Launch::Launcher { .. }) && !findings.is_on_kubernetes();
     match elastic {
         None if chosen => Plan::UserDefined,
+        None if is_opaque && gang.is_alone() => Plan::Private,
+        // Without `is_host`, torchrun hosts an endpoint of its own, and joins one that is in use.
+        None if is_opaque => Plan::Store { conf, id },
         Some(elastic) if chosen || elastic.chooses_rendezvous() => Plan::Upstream {
             backend: elastic.backend.unwrap_or("c10d").to_owned(),
             endpoint: endpoint(job, elastic, replica_specs),
@@ -58,6 +68,7 @@ pub(super) fn plan(
                     "is_host is false for all: Muster hosts the rendezvous",
                 );
             }
+            conf.push(("is_host".to_owned(), "false".to_owned()));
             Plan::Store { conf, id }
         }
     }
@@ -92,6 +103,7 @@ impl Plan {
     pub(super) fn variables(self) -> Vec<(&'static str, Template)> {
         let (backend, endpoint, mut conf, id) = match self {
             Self::UserDefined => return Vec::new(),
+            Self::Private => ("c10d".to_owned(), Template::text("localhost:0"), Vec::new(), None),
             Self::Upstream { backend, endpoint, conf, id } => {
                 (backend, endpoint, conf, id.map(Template::text))
             }
@@ -107,8 +119,6 @@ impl Plan {
                     Part::Hole(Variable::Generation),
                 ]);
                 let id = id.map_or(own_id, Template::text);
-                let host = ("is_host".to_owned(), "false".to_owned());
-                let conf = conf.into_iter().chain([host]).collect();
                 ("c10d".to_owned(), endpoint, conf, Some(id))
             }
         };

@@ -66,7 +66,6 @@ fn a_script_finds_the_store_on_the_master_port() {
     PET_NNODES=3
     PET_RDZV_BACKEND=c10d
     PET_RDZV_ENDPOINT=<LeaderHost>:<StorePort>
-    PET_RDZV_CONF=is_host=false
     PET_RDZV_ID=<uid>-g<Generation>
     TORCHELASTIC_USE_AGENT_STORE=True
     NODE_RANK=<Rank>
@@ -141,6 +140,7 @@ fn a_launcher_gets_a_free_port_and_the_store_as_rendezvous() {
     - OMP_NUM_THREADS?=<Threads>
     + MASTER_PORT=<FreePort>
     + PET_MASTER_PORT=<FreePort>
+    + PET_RDZV_CONF=is_host=false
     ");
     // One role that starts a launcher decides for all: ranks must agree on the port.
     let one_launcher = with(job(), &[("C.command", json!(["sh", "-c", "torchrun train.py"]))]);
@@ -404,6 +404,14 @@ fn variables_of_the_manifest_that_lose_are_named() {
     spec.pytorchReplicaSpecs.Master.template.spec.containers[0].env[0] (and in 1 more place): this value is ignored, because Muster sets RANK for this kind of job
     spec.pytorchReplicaSpecs.Worker.template.spec.containers[0].env[4]: this value is ignored, because Muster sets MASTER_ADDR for this kind of job
     ");
+}
+
+#[test]
+fn each_torchrun_in_the_script_of_a_single_process_opens_its_own_store() {
+    let variables =
+        env(&with(workers(), &[("spec.pytorchReplicaSpecs.Worker.replicas", 1.into())]));
+    let rendezvous: Vec<&str> = variables.lines().filter(|line| line.contains("RDZV")).collect();
+    assert_eq!(rendezvous, ["PET_RDZV_BACKEND=c10d", "PET_RDZV_ENDPOINT=localhost:0"]);
 }
 
 #[test]
