@@ -21,7 +21,7 @@ from .connections import (
 )
 from .dependencies import Dependencies
 from .guard import Guard, held_resource
-from .late_variables import UseRecorder, late_names
+from .late_variables import UseRecorder, late_names, set_late_values
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -85,8 +85,7 @@ class Standby:
         self._shim.close()
         process.set_title(command_line)
         write(OOM_SCORE_FILE, oom_score)
-        for name in self._late_names:
-            os.environ[name] = request["variables"][name]
+        set_late_values(self._late_names, request["variables"])
         for capture, stream in zip(captures, streams):
             replace_capture(capture, stream)
 
@@ -114,7 +113,7 @@ class Standby:
             except BaseException as error:
                 self._give_up("unusable", f"`import {module}` raises {error!r}")
             if names := recorder.used_names():
-                reason = f"`import {module}` uses {min(names)}, which torchrun sets at each start"
+                reason = f"`import {module}` uses {min(names)}, which is not known before a restart"
                 self._give_up("unusable", reason)
             if problem := held_resource():
                 self._give_up("unusable", f"`import {module}` {problem}")
@@ -153,9 +152,8 @@ class Standby:
                 return f"{name} is not the same as in the previous start"
 
         variables = request["variables"]
-        for name in sorted(variables.keys() | self._variables.keys()):
-            is_late = name in self._late_names and name in variables
-            if not is_late and variables.get(name) != self._variables.get(name):
+        for name in sorted((variables.keys() | self._variables.keys()) - set(self._late_names)):
+            if variables.get(name) != self._variables.get(name):
                 return f"the variable {name} has a value that could not be foreseen"
         return None
 

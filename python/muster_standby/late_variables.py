@@ -1,4 +1,4 @@
-"""The variables that torchrun invents for each start, and that a standby therefore gets late.
+"""The variables that are not known before a restart, and that a standby therefore gets late.
 
 A standby is only used if its imports did nothing with them. Copying the whole environment and
 dropping the copy, as tqdm and fsspec do, does not count.
@@ -17,12 +17,14 @@ if TYPE_CHECKING:
 
 # torchrun always sets this variable, and Muster never does.
 TORCHRUN_VARIABLE = "TORCHELASTIC_ERROR_FILE"
-LATE_VARIABLES = [
+TORCHRUN_VARIABLES = [
     TORCHRUN_VARIABLE,
     "TORCHELASTIC_RUN_ID",
     "TORCHELASTIC_RESTART_COUNT",
     "MASTER_PORT",
 ]
+# A restart has these if the job has a checkpoint by then.
+CHECKPOINT_VARIABLES = ["MUSTER_RESUME_DIR", "MUSTER_RESUME_STEP"]
 # No import can reach the running generation through this port.
 PLACEHOLDER = "0"
 STRING_OPERATORS = ["add", "contains", "eq", "format", "getitem", "iter", "len", "mod", "ne", "str"]
@@ -30,8 +32,8 @@ STRING_OPERATORS = ["add", "contains", "eq", "format", "getitem", "iter", "len",
 
 def late_names(variables: Mapping[str, str]) -> list[str]:
     if TORCHRUN_VARIABLE not in variables:
-        return []
-    return [name for name in LATE_VARIABLES if name in variables]
+        return CHECKPOINT_VARIABLES
+    return CHECKPOINT_VARIABLES + [name for name in TORCHRUN_VARIABLES if name in variables]
 
 
 def with_placeholders(variables: dict[str, str]) -> dict[str, str]:
@@ -96,9 +98,8 @@ class UseRecorder:
             for name in self._original_iter(variables):
                 yield ListedName(name) if isinstance(name, str) and name in self._names else name
 
-        if self._names:
-            self._type.__getitem__ = getitem
-            self._type.__iter__ = iterate
+        self._type.__getitem__ = getitem
+        self._type.__iter__ = iterate
 
     def __exit__(self, *_: object) -> None:
         self._type.__getitem__ = self._original_getitem
@@ -120,3 +121,19 @@ class UseRecorder:
         kept = {name for name, reference in self._handed_out if reference() is not None}
         changed = {name for name in self._names if os.environ.get(name) != PLACEHOLDER}
         return self._used | kept | changed
+
+
+def set_late_values(names: list[str], variables: dict[str, str]) -> None:
+    """Replaces the placeholders with the values that a cold start has in `variables`."""
+    for name in names:
+        if name in variables:
+            os.environ[name] = variables[name]
+        else:
+            del os.environ[name]
+
+    # Restore the order of a cold start, in which the variables that imports have set come last.
+    entries: dict[bytes, bytes] = vars(os.environ)["_data"]
+    inherited = [os.fsencode(name) for name in variables if name in os.environ]
+    added = [name for name in entries if os.fsdecode(name) not in variables]
+    for key in inherited + added:
+        entries[key] = entries.pop(key)

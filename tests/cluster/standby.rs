@@ -156,6 +156,12 @@ fn a_warm_restart_equals_a_cold_one() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn a_warm_restart_from_a_checkpoint_equals_a_cold_one() {
+    compare_with_cold_restart(&format!("--time 1h --signal USR1 {TWO_RANKS} checkpoints"), 2);
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn a_warm_restart_behind_a_shell_script_equals_a_cold_one() {
     compare_with_cold_restart("-- sh run.sh", 1);
 }

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import slow_package
 
+import muster
+
 modules = sorted(sys.modules)
 generation = os.environ["MUSTER_GENERATION"]
 rank = os.environ["RANK"]
@@ -34,8 +36,14 @@ seen = {
     "package": [slow_package.RANK, slow_package.THREAD.is_alive(), os.listdir(slow_package.FOLDER)],
 }
 text = json.dumps(seen)
-for name in ["MUSTER_JOB_UID", "MUSTER_REPLICA_TOKEN", "TORCHELASTIC_ERROR_FILE"]:
+for name in [
+    "MUSTER_JOB_UID",
+    "MUSTER_REPLICA_TOKEN",
+    "TORCHELASTIC_ERROR_FILE",
+    "MUSTER_SIGNAL_TIME",
+]:
     text = text.replace(os.environ.get(name, name), name)
+text = text.replace(os.environ["MUSTER_JOB_UID"][:8], "UID")
 text = re.sub(r'(?<=[":])\d{5}"', 'PORT"', text)
 
 report = {
@@ -47,6 +55,10 @@ report = {
     "seen": json.loads(text),
 }
 print("through a copy of standard error", file=slow_package.LOG)
+if "checkpoints" in sys.argv:
+    muster.init()
+    with muster.checkpoint(int(generation)) as checkpoint:
+        checkpoint.path(f"rank-{rank}").write_text(generation)
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(print("stopped in generation", generation)))
 Path(f"new-{rank}").write_text(json.dumps(report))
 Path(f"new-{rank}").rename(f"seen-{generation}-{rank}")

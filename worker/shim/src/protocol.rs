@@ -7,7 +7,8 @@
 //! variants are only ever added, and each side ignores unknown ones.
 
 use muster_model::{
-    Exit, GenerationContext, Metric, Millis, Progress, StepOutputs, TrainingOrder, TrainingReport,
+    EnvTemplate, Exit, GenerationContext, Metric, Millis, Progress, StepOutputs, TrainingOrder,
+    TrainingReport,
 };
 use serde::{Deserialize, Serialize};
 
@@ -42,8 +43,9 @@ pub enum Order {
     Training(Box<TrainingOrder>),
     /// For a standby: start an interpreter for each Python process of the forecast.
     Preload(Box<Forecast>),
-    /// For a standby: become the replica of your generation.
-    Claim,
+    /// For a standby: become the replica of your generation, whose role has these variables. They
+    /// name the latest checkpoint, which was not known earlier.
+    Claim(Vec<EnvTemplate>),
 }
 
 /// The end of a lease, by the machine's boot clock (`CLOCK_BOOTTIME`).
@@ -143,8 +145,6 @@ mod tests {
             peers: Vec::new(),
         });
         assert_eq!(read::<Order>(&line(&start)), Some(start));
-
-        assert_eq!(read::<Order>(&line(&Order::Claim)), Some(Order::Claim));
 
         let lease = Order::Lease(Some(LeaseDeadline {
             stop: Millis(7),

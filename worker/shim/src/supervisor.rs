@@ -422,7 +422,7 @@ impl Supervisor {
                 self.save_and_stop(grace);
             }
             Order::Preload(forecast) => self.preload(&forecast),
-            Order::Claim => self.claim(),
+            Order::Claim(variables) => self.claim(variables),
             Order::Training(order) => {
                 // The watcher's node may have left the gang. The leader ignores its reports from
                 // now on.

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use muster_model::{ExitStatus, GenerationContext, Millis};
+use muster_model::{EnvTemplate, ExitStatus, GenerationContext, Millis};
 
 use super::{Phase, Supervisor};
 use crate::failure::Failure;
@@ -188,11 +188,12 @@ impl Supervisor {
     }
 
     /// Turns the standby into the replica of its generation.
-    pub(super) fn claim(&mut self) {
+    pub(super) fn claim(&mut self, variables: Vec<EnvTemplate>) {
         if !self.launch.is_standby || !matches!(self.phase, Phase::Preparing { .. }) {
             return;
         }
         self.launch.is_standby = false;
+        self.launch.spec.role.env = variables;
         self.watch = Watch::new(&self.launch.spec);
         match LogFile::open(&self.launch.log.file, self.launch.log.limit) {
             Ok(log) => self.output = Output::new(log),

@@ -184,7 +184,7 @@ pub(super) async fn claim(shared: &Shared, wanted: Wanted<'_>) -> Option<Started
         return None;
     }
 
-    prepared.shim.link.send(&Order::Claim).await;
+    prepared.shim.link.send(&Order::Claim(wanted.spec.role.env.clone())).await;
     Some(prepared.shim)
 }
 
@@ -201,6 +201,8 @@ async fn take_over(
     }
     // Only the agent uses this field, to fetch images and folders.
     launch.spec.fetch_from.clone_from(&spec.fetch_from);
+    // Each Python compares its variables with those of its standby interpreter.
+    launch.spec.role.env.clone_from(&spec.role.env);
     if launch.spec != *spec {
         return Err(Some("the job or its gang has changed"));
     }
