@@ -167,7 +167,7 @@ async fn run(
         if let Ok(Some(error)) = copying.await {
             warn!(replica = %key.0, %error, "the files of a job are not set aside");
             if follower.is_live(key) {
-                let text = format!("the copies of the job's files have failed: {error}");
+                let text = format!("not all files that the job wrote are set aside: {error}");
                 follower.emit(key, EventKind::Notice { text }).await;
             }
         }

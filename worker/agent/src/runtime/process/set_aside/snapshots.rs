@@ -10,9 +10,11 @@
 //! A snapshot never shares a file with the folder, where it could be overwritten in place. It
 //! shares unchanged files with the previous snapshot, by hard links.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
+};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -28,7 +30,9 @@ use crate::runtime::process::sweep::remove_directory;
 pub(super) const ROOT: &str = ".muster-saved";
 pub(super) const LOCK_FILE: &str = "lock";
 const LIST_FILE: &str = "snapshots.json";
-const STAGING_DIR: &str = "incomplete";
+pub(super) const STAGING_DIR: &str = "incomplete";
+/// Flags with which an open neither follows a link nor waits for the other end of a pipe.
+const NO_LINKS_OR_PIPES: i32 = OFlags::NOFOLLOW.union(OFlags::NONBLOCK).bits().cast_signed();
 /// Limit for the snapshots of one job.
 const MAX_SNAPSHOTS: usize = 3;
 /// A smaller file is copied at once.
@@ -188,15 +192,19 @@ pub(super) struct Unfinished<'a> {
 }
 
 impl Unfinished<'_> {
-    /// Blocks.
+    /// Publishes the snapshot even if a copy fails, because the program may already have
+    /// overwritten the originals of the others. Blocks.
     pub(super) fn finish(mut self) -> Result<(), Error> {
+        let mut result = Ok(());
         for copy in self.deferred {
-            let copied = copy.write().and_then(|()| copy.check_unchanged());
-            copied
-                .inspect_err(|_| self.snapshots.discard_staging())
-                .map_err(Error::at(&copy.target))?;
+            if let Err(error) = copy.write().and_then(|()| copy.check_unchanged()) {
+                let _ = fs::remove_file(&copy.target);
+                result = result.and(Err(Error::at(&copy.target)(error)));
+            }
         }
-        self.snapshots.commit(self.snapshot).map_err(Error::at(&self.snapshots.directory()))
+
+        self.snapshots.commit(self.snapshot).map_err(Error::at(&self.snapshots.directory()))?;
+        result
     }
 }
 
@@ -210,17 +218,20 @@ struct FileCopy {
 
 impl FileCopy {
     fn open(source: &Path, target: PathBuf, file: &WrittenFile) -> io::Result<Option<Self>> {
-        // The entry may have been replaced by a link or a pipe since it was found.
-        let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-        let source = if_accessible(OpenOptions::new().read(true).custom_flags(flags).open(source))?;
+        // The entry may have been replaced since it was found.
+        let source = OpenOptions::new().read(true).custom_flags(NO_LINKS_OR_PIPES).open(source);
+        let source = if_accessible(source)?;
         Ok(source.map(|source| Self { source, target, modified: file.modified }))
     }
 
     /// The kernel shares the blocks instead where the file system can.
     fn write(&self) -> io::Result<()> {
-        let mode = self.source.metadata()?.mode() & 0o777;
+        let original = self.source.metadata()?;
+        let mode = original.mode() & 0o707;
         let mut target =
             OpenOptions::new().write(true).create_new(true).mode(mode).open(&self.target)?;
+        let _ = share_with_group(&target, &original);
+
         io::copy(&mut &self.source, &mut target)?;
         target.set_modified(self.modified)
     }
@@ -240,21 +251,33 @@ fn name(before: Generation) -> String {
 /// Creates a job's directory, and returns its locked file.
 fn create_locked(folder: &Path, directory: &Path) -> io::Result<File> {
     let root = folder.join(ROOT);
-    match fs::create_dir(&root) {
-        Ok(()) => {
-            // Everybody who can write to the folder may run jobs in it.
-            fs::set_permissions(&root, fs::metadata(folder)?.permissions())?;
-            fs::write(root.join(".gitignore"), "*\n")?;
-        }
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        Err(error) => return Err(error),
+    if create_directory(&root)? {
+        // Everybody who can write to the folder may run jobs in it.
+        fs::set_permissions(&root, fs::metadata(folder)?.permissions())?;
+        fs::write(root.join(".gitignore"), "*\n")?;
     }
 
-    fs::create_dir_all(directory)?;
-    let lock = File::options().create(true).append(true).open(directory.join(LOCK_FILE))?;
+    create_directory(directory)?;
+    let mut options = File::options();
+    options.create(true).append(true).custom_flags(NO_LINKS_OR_PIPES);
+    let lock = options.open(directory.join(LOCK_FILE))?;
     lock.lock()?;
     lock.set_modified(SystemTime::now())?;
     Ok(lock)
+}
+
+/// Returns whether the directory is new. A link is refused, because snapshots would be written and
+/// deleted wherever it leads.
+fn create_directory(path: &Path) -> io::Result<bool> {
+    match fs::create_dir(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        Err(_) if fs::symlink_metadata(path)?.is_dir() => Ok(false),
+        Err(_) => Err(io::Error::new(
+            ErrorKind::NotADirectory,
+            format!("{} is a link or a file; remove it", path.display()),
+        )),
+    }
 }
 
 /// Deletes the snapshots of the jobs that have not restarted for long. Those of other users stay.
@@ -282,6 +305,19 @@ fn create_parents(source: &Path, target: &Path) -> io::Result<()> {
         return Ok(());
     }
     create_parents(source, target)?;
-    let mode = if_accessible(fs::metadata(source))?.map_or(0, |source| source.mode());
-    DirBuilder::new().mode(mode & 0o777 | 0o700).create(target)
+
+    let original = if_accessible(fs::metadata(source))?;
+    let mode = original.as_ref().map_or(0, Metadata::mode);
+    DirBuilder::new().mode(mode & 0o007 | 0o700).create(target)?;
+    if let Some(original) = original {
+        let _ = File::open(target).and_then(|copy| share_with_group(&copy, &original));
+    }
+    Ok(())
+}
+
+/// Lets the original's group read a copy. A new file has another group, which must get no access.
+fn share_with_group(copy: &File, original: &Metadata) -> io::Result<()> {
+    fchown(copy, None, Some(original.gid()))?;
+    let mode = copy.metadata()?.mode() | original.mode() & 0o050;
+    copy.set_permissions(Permissions::from_mode(mode))
 }

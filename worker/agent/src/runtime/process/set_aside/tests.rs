@@ -1,15 +1,20 @@
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{
+    MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, symlink,
+};
 
-use muster_tests::until;
+use muster_tests::{skip, until};
 use rustix::fs::OFlags;
+use rustix::process::{Uid, geteuid};
+use rustix::thread::set_thread_res_uid;
 use tempfile::TempDir;
 
-use super::snapshots::{LOCK_FILE, MIN_DEFERRED_BYTES, ROOT};
+use super::snapshots::{LOCK_FILE, MIN_DEFERRED_BYTES, ROOT, STAGING_DIR};
 use super::written::DATA_SET_ENTRIES;
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
+const OTHER_ID: u32 = 54_321;
 
 /// The folder of a job that first started an hour ago.
 struct Folder {
@@ -178,4 +183,105 @@ fn files_that_would_fill_the_disk_are_not_copied() {
     sparse.set_len(disk.f_blocks * disk.f_frsize).unwrap();
 
     assert!(matches!(folder.restart("train", 2), Err(Error::TooLarge { .. })));
+}
+
+#[test]
+fn a_failed_deferred_copy_does_not_cost_the_other_copies() {
+    let folder = Folder::new();
+    folder.write("small.pt", "250");
+    folder.write("large.pt", &"w".repeat(MIN_DEFERRED_BYTES as usize));
+    let task = folder.task("train", 2);
+    let (outcome, unfinished) = until("the file is leased", || {
+        let _ = fs::remove_dir_all(folder.path(ROOT));
+        let (outcome, unfinished) = task.begin().unwrap();
+        Some((outcome, unfinished?))
+    });
+
+    folder.write("small.pt", "50");
+    // A copy fails if its target exists.
+    folder.write(&format!("{ROOT}/train/{STAGING_DIR}/large.pt"), "a part");
+    assert!(matches!(unfinished.finish(), Err(Error::Io { .. })));
+
+    let snapshot = folder.path(outcome.snapshot.unwrap());
+    assert_eq!(fs::read_to_string(snapshot.join("small.pt")).unwrap(), "250");
+    assert!(!snapshot.join("large.pt").exists());
+}
+
+#[test]
+fn nothing_is_written_or_deleted_through_a_link() {
+    let job = Path::new(ROOT).join("train");
+    for (link, target) in [(ROOT.into(), ""), (job.clone(), ""), (job.join(LOCK_FILE), "new")] {
+        let elsewhere = Folder::new();
+        elsewhere.write("database/lock", "");
+        elsewhere.set_modified("database/lock", UNIX_EPOCH);
+        let folder = Folder::new();
+        folder.write("ckpt.pt", "250");
+        let link = folder.path(link);
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        symlink(elsewhere.directory.path().join(target), &link).unwrap();
+
+        assert!(matches!(folder.restart("train", 2), Err(Error::Io { .. })), "{link:?}");
+        assert!(elsewhere.path("database/lock").exists(), "{link:?}");
+        assert_eq!(fs::read_dir(elsewhere.directory.path()).unwrap().count(), 1, "{link:?}");
+    }
+}
+
+#[test]
+fn the_files_of_the_kernel_are_not_searched() {
+    let root = Path::new("/");
+    let search = Search { folder: root, since: UNIX_EPOCH, sent: None, excluded: root };
+    let is_skipped = |name: &str| {
+        let mut entries = fs::read_dir(root).unwrap().map(Result::unwrap);
+        search.is_skipped(&entries.find(|entry| entry.file_name() == name).unwrap())
+    };
+
+    assert!(is_skipped("proc"));
+    assert!(!is_skipped("etc"));
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn files_that_the_job_cannot_have_written_do_not_prevent_its_restart() {
+    if !geteuid().is_root() {
+        return skip!(Machine, "needs root");
+    }
+    let folder = Folder::new();
+    folder.write("edited.py", "");
+    fs::set_permissions(folder.path("edited.py"), Permissions::from_mode(0o644)).unwrap();
+    fs::set_permissions(folder.path("."), Permissions::from_mode(0o755)).unwrap();
+    let restart_as_other_user = || {
+        let restart = || {
+            set_thread_res_uid(None::<Uid>, Uid::from_raw(OTHER_ID), None::<Uid>).unwrap();
+            folder.restart("train", 2).unwrap()
+        };
+        std::thread::scope(|scope| scope.spawn(restart).join().unwrap())
+    };
+    assert_eq!(restart_as_other_user().snapshot, None);
+
+    chown(folder.path("."), Some(OTHER_ID), None).unwrap();
+    folder.write("shared.pt", "250");
+    fs::set_permissions(folder.path("shared.pt"), Permissions::from_mode(0o666)).unwrap();
+    assert_eq!(restart_as_other_user().files, [Path::new("shared.pt")]);
+}
+
+#[test]
+#[ignore = "verify: needs root"]
+fn a_copy_is_readable_only_by_the_group_of_its_original() {
+    if !geteuid().is_root() {
+        return skip!(Machine, "needs root");
+    }
+    let folder = Folder::new();
+    folder.write("out/ckpt.pt", "250");
+    let modes = [("out", 0o750), ("out/ckpt.pt", 0o640)];
+    for (name, mode) in modes {
+        chown(folder.path(name), None, Some(OTHER_ID)).unwrap();
+        fs::set_permissions(folder.path(name), Permissions::from_mode(mode)).unwrap();
+    }
+
+    let snapshot = folder.snapshot(2);
+
+    for (name, mode) in modes {
+        let copy = fs::metadata(snapshot.join(name)).unwrap();
+        assert_eq!((copy.gid(), copy.mode() & 0o777), (OTHER_ID, mode), "{name}");
+    }
 }

@@ -1,13 +1,16 @@
 //! Finds the files of a folder that have been modified since a job first started.
 
 use std::collections::VecDeque;
-use std::fs::{self, DirEntry};
+use std::fs::{self, DirEntry, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_folders::List;
+use rustix::fs::{Access, AtFlags, CWD};
+use rustix::io::Errno;
 
 use super::Error;
 
@@ -17,6 +20,8 @@ const MAX_ENTRIES: usize = 500_000;
 pub(super) const DATA_SET_ENTRIES: usize = 500;
 /// Directories that tools fill.
 const SKIPPED_NAMES: [&str; 2] = ["__pycache__", "node_modules"];
+/// The kernel's files always look new. A job may be submitted from `/`.
+const SKIPPED_PATHS: [&str; 2] = ["/proc", "/sys"];
 /// Entries that mark a directory as an environment or a cache.
 const SKIPPED_MARKERS: [&str; 3] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG"];
 
@@ -68,7 +73,11 @@ impl Search<'_> {
                 let modified = metadata.modified().map_err(Error::at(&entry.path()))?;
                 if metadata.is_dir() && !self.is_skipped(&entry) {
                     directories.push_back(path);
-                } else if metadata.is_file() && modified >= self.since && !self.was_sent(&path) {
+                } else if metadata.is_file()
+                    && modified >= self.since
+                    && could_have_written(&entry.path(), &metadata)
+                    && !self.was_sent(&path)
+                {
                     found.files.push(WrittenFile { path, size: metadata.len(), modified });
                 }
             }
@@ -95,16 +104,26 @@ impl Search<'_> {
         Ok(entries)
     }
 
-    fn is_skipped(&self, directory: &DirEntry) -> bool {
+    pub(super) fn is_skipped(&self, directory: &DirEntry) -> bool {
         let name = directory.file_name();
         name.as_bytes().starts_with(b".")
             || SKIPPED_NAMES.iter().any(|skipped| name == *skipped)
+            || SKIPPED_PATHS.iter().any(|skipped| directory.path() == Path::new(skipped))
             || directory.path() == self.excluded
     }
 
     fn was_sent(&self, path: &Path) -> bool {
         self.sent.is_some_and(|sent| sent.has(path, &self.folder.join(path)))
     }
+}
+
+/// Whether this thread, which has the job's rights, owns a file or may write to it.
+fn could_have_written(path: &Path, metadata: &Metadata) -> bool {
+    if metadata.uid() == rustix::process::geteuid().as_raw() {
+        return true;
+    }
+    let access = rustix::fs::accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS);
+    !matches!(access, Err(Errno::ACCESS | Errno::ROFS))
 }
 
 /// Returns `None` for an entry that has just been deleted or that the job cannot read. A shared
