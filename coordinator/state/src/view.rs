@@ -72,10 +72,11 @@ impl State {
         let Some((job, gang)) = self.job(id).zip(self.gang(id)) else { return BTreeSet::new() };
         let references = job.gang.roles.iter().flat_map(|role| role.pod.references());
         let objects = references.map(|found| found.source.key(&job.key.namespace));
-        // The scheduler sets a nomination aside while one of its nodes is unusable.
+        // The scheduler sets a nomination aside while one of its nodes is unusable. Any of a job's
+        // trainings may have checkpoints on the nodes' own disks.
         let depends_on_nodes = gang.is_under_repair()
             || gang.nomination.is_some()
-            || self.tables().trainings.get(&id).is_some_and(|training| training.settings.replicate);
+            || self.tables().trainings.get(&id).is_some();
         objects.map(ViewInput::Object).chain(depends_on_nodes.then_some(ViewInput::Nodes)).collect()
     }
 

@@ -1,5 +1,5 @@
 //! Limits the restarts of a gang that is killed again and again without progress. Lost nodes and
-//! failed starts say nothing about the program, and have no limit.
+//! failed starts say nothing about the program, so only a kill can end a job.
 
 use muster_model::{Cause, ExitStatus, JobId, Millis};
 
