@@ -181,9 +181,7 @@ def checkpoint(step: int) -> Iterator[NewCheckpoint]:
     A second block at the same step creates a newer checkpoint, which also has the files of the
     first that it did not write again.
     """
-    session = _require_session()
-    session.should_save = False
-    yield from session.saver.save(_validate_step(step))
+    yield from _require_session().save(_validate_step(step))
 
 
 def pin(step: int, name: str = DEFAULT_PIN) -> None:

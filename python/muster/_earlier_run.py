@@ -17,9 +17,13 @@ from ._shards import Checkpoint, verify
 _VARIABLE = "MUSTER_RESUME_FROM"
 
 
+def has_earlier_run() -> bool:
+    return _VARIABLE in os.environ
+
+
 def inherited_checkpoint(description: Message, ranks: Ranks) -> Checkpoint | None:
     """Returns the checkpoint that `muster run --resume` has given to this training, verified."""
-    if _VARIABLE not in os.environ:
+    if not has_earlier_run():
         return None
     try:
         sources = [_Source(local_path(path)) for path in json.loads(os.environ[_VARIABLE])]

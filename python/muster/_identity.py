@@ -20,7 +20,7 @@ _VOLATILE_VARIABLE = re.compile(
     r"|(LOCAL_)?(RANK|WORLD_SIZE)|_|PWD|OLDPWD|SHLVL|HOSTNAME"
 )
 _RANK_OPTION = re.compile(r"--local[-_]rank=\d+")
-_SECRET_NAME = r"[\w.+-]*(?:token|secret|password|api[-_]?key)"
+_SECRET_NAME = r"[\w.+-]*(?:token|secret|password|(?:api|access|secret|private)[-_]?key)"
 _SECRET_OPTION = re.compile(rf"--?{_SECRET_NAME}", re.IGNORECASE)
 _SECRET_VALUE = re.compile(rf"({_SECRET_NAME}=|--?{_SECRET_NAME} +|://[^/:@ ]+:)[^ @]+", re.I)
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import atexit
+import functools
 import os
 import sys
+import threading
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from ._connection import Connection, Error, Message
 from ._folders import Folders
@@ -16,7 +18,7 @@ from ._ranks import Ranks
 
 # As long as the shim waits beyond `timeout` for the ranks to verify a checkpoint.
 _EXTRA_WAIT_MILLISECONDS = 60_000
-_exit = sys.exit
+_is_watching_exit = False
 _has_failed = False
 
 
@@ -30,6 +32,9 @@ class Selection:
         """The command and the variables in the job's manifest."""
         self.others: list[str] = []
         """The commands of some other trainings of the job that have checkpoints."""
+        self.error_unless_trained: str | None = None
+        """Fails the process at its exit. A step or a checkpoint clears it."""
+        self._pid = os.getpid()
         self._ranks, self._requested = ranks, folder
         self._recorded: str | None = None
         self._has_checkpoints = False
@@ -55,7 +60,7 @@ class Selection:
         if reply["reply"] == "selected":
             self.number, self.job, self.others = reply["number"], reply["job"], reply["others"]
             self._recorded, self._has_checkpoints = reply["folder"], reply["has_checkpoints"]
-            sys.exit = _exit_and_record_failure
+            _watch_exit()
             atexit.register(self._report_end)
 
     def close(self) -> None:
@@ -83,7 +88,7 @@ class Selection:
 
         is_visible = Folders(recorded).has_checkpoints()
         # With an upload, each node may have a folder of its own, into which it fetches the files.
-        is_usable = has_moved and is_visible if has_upload else has_moved or is_visible
+        is_usable = (has_moved and is_visible) if has_upload else (has_moved or is_visible)
         if not (is_in_copy or is_usable) or recorded.resolve() == own.resolve():
             return own
         self._ranks.warn(
@@ -93,13 +98,40 @@ class Selection:
         return recorded
 
     def _report_end(self) -> None:
-        if not _has_failed and not hasattr(sys, "last_value"):
-            with suppress(OSError):
-                self._connection.send({"finished": {}})
+        if _has_failed or hasattr(sys, "last_value") or os.getpid() != self._pid:
+            return
+
+        if self.error_unless_trained:
+            # An exit handler has no other way to change the exit code.
+            try:
+                sys.stdout.flush()
+                self._ranks.warn(f"error: {self.error_unless_trained}")
+            finally:
+                os._exit(1)
+
+        with suppress(OSError):
+            self._connection.send({"finished": {}})
 
 
-def _exit_and_record_failure(status: str | int | None = None, /) -> NoReturn:
-    """Replaces `sys.exit`, because an exit handler cannot see the exit code."""
-    global _has_failed
-    _has_failed = bool(status)
-    _exit(status)
+def _watch_exit() -> None:
+    """Wraps `sys.exit`, because an exit handler cannot see the exit code."""
+    global _is_watching_exit
+    if _is_watching_exit:
+        return
+    _is_watching_exit = True
+    # Libraries such as wandb wrap it, too.
+    previous = sys.exit
+
+    @functools.wraps(previous)
+    def exit_and_record_failure(*arguments: Any, **options: Any) -> NoReturn:
+        global _has_failed
+        try:
+            previous(*arguments, **options)
+        except SystemExit as request:
+            # In another thread, it ends only that thread.
+            if threading.current_thread() is threading.main_thread():
+                code = request.code
+                _has_failed = code is not None and not (isinstance(code, int) and code == 0)
+            raise
+
+    sys.exit = exit_and_record_failure

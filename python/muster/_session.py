@@ -5,19 +5,21 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
 from . import _process_groups
 from ._connection import Connection, Error, Interrupted, Message
 from ._copier import Copier, needs_replication
-from ._description import describe_training
+from ._description import describe_training, read_description
 from ._diagnosis import report, report_exceptions, serve_stacks
-from ._earlier_run import inherited_checkpoint, world_size_warning
+from ._earlier_run import has_earlier_run, inherited_checkpoint, world_size_warning
 from ._early_signal import survive_early_signal
 from ._folders import CheckpointId, Folders
 from ._mounts import is_deleted_with_pod, is_deleted_with_replica
+from ._new_checkpoint import NewCheckpoint
 from ._ranks import Ranks
 from ._record import Record
 from ._saver import Saver
@@ -120,18 +122,55 @@ class Session:
             self._last_step = resume.step
             os.environ["MUSTER_RESUME_DIR"] = str(resume.folder)
             os.environ["MUSTER_RESUME_STEP"] = str(resume.step)
+            self._warn_if_from_other_command(resume, selection)
             return resume
         os.environ.pop("MUSTER_RESUME_DIR", None)
         os.environ.pop("MUSTER_RESUME_STEP", None)
 
-        if selection.others and self._ranks.rank == 0:
-            others = ", ".join(f"`{command}`" for command in selection.others)
-            self._warn(
-                f"`{selection.identity['command']}` is a new training of the job, and starts from "
-                f"the beginning in {self._folders.root}; to share the checkpoints of {others}, "
-                "both need the same `name` in muster.init()"
-            )
+        if self._ranks.rank == 0:
+            self._announce_new_training(selection)
         return None
+
+    def _warn_if_from_other_command(self, resume: Checkpoint, selection: Selection) -> None:
+        if self._ranks.rank != 0 or selection.identity["name"]:
+            return
+
+        # The description is no part of what was verified.
+        with suppress(OSError, ValueError):
+            earlier = read_description(resume.folder)
+            command = selection.identity["command"]
+            if earlier and earlier["training"]["command"] != command:
+                self._warn(
+                    f"`{command}` continues from step {resume.step} of "
+                    f"`{earlier['training']['command']}`"
+                )
+
+    def _announce_new_training(self, selection: Selection) -> None:
+        command = selection.identity["command"]
+        if selection.others:
+            others = ", ".join(f"`{other}`" for other in selection.others)
+            self._warn(
+                f"`{command}` is a new training of the job, and starts from the beginning in "
+                f"{self._folders.root}; to share the checkpoints of {others}, both need the same "
+                "`name` in muster.init()"
+            )
+
+        # Only its end shows that a program is no training, but an evaluation of another one.
+        if (selection.others or has_earlier_run()) and not selection.identity["name"]:
+            selection.error_unless_trained = (
+                f"`{command}` got no checkpoint from muster.init() and has not trained, so its "
+                "results may come from untrained weights; to give it those of another training of "
+                "the job, pass the same `name` to muster.init() in both, or else a name of its own"
+            )
+
+    def _record_training(self) -> None:
+        if self._selection:
+            self._selection.error_unless_trained = None
+
+    def save(self, step: int) -> Iterator[NewCheckpoint]:
+        self._record_training()
+        self.should_save = False
+        return self.saver.save(step)
 
     def close(self) -> None:
         """Frees the rank, so that this process can join again."""
@@ -141,6 +180,7 @@ class Session:
     def step(self, number: int, values: dict[str, str]) -> None:
         if not self._connection:
             return
+        self._record_training()
         if number < self._last_step and not self._has_warned_of_steps:
             self._has_warned_of_steps = True
             self._warn(

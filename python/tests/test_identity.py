@@ -14,6 +14,7 @@ from muster._identity import identify, local_path, portable_path, redact
         (["--hub_token", "abc", "--lr", "1"], ["--hub_token", "***", "--lr", "1"]),
         (["--api-key=abc", "wandb.password=abc"], ["--api-key=***", "wandb.password=***"]),
         (["-c", "python a.py --token abc --lr 1"], ["-c", "python a.py --token *** --lr 1"]),
+        (["env", "AWS_SECRET_ACCESS_KEY=abc"], ["env", "AWS_SECRET_ACCESS_KEY=***"]),
         (["https://ada:abc@host/data"], ["https://ada:***@host/data"]),
         (["--tokenizer", "gpt2", "--max_tokens=5"], ["--tokenizer", "gpt2", "--max_tokens=5"]),
     ],

@@ -11,6 +11,7 @@ mod hang;
 mod holders;
 mod interval;
 mod joining;
+mod old_agents;
 mod pins;
 mod ranks;
 mod record;
@@ -148,11 +149,11 @@ fn apply_progress(
 pub(crate) fn on_generation_preparing(draft: &mut Draft<'_>, job: JobId) {
     timeline::begin(draft, job);
     edit(draft, job, |edit| edit.begin_restore());
+    old_agents::check(draft, job);
 }
 
 /// Called when a generation's processes start.
 pub(crate) fn on_generation_opened(draft: &mut Draft<'_>, job: JobId) {
-    edit(draft, job, |edit| edit.record_kind_of_start());
     edit(draft, job, |edit| match edit.draft.expect_status(job).phase {
         JobPhase::Restarting => edit.await_replicas(),
         // The program may have been replaced while the job was suspended.

@@ -104,6 +104,7 @@ fn arguments_that_change_with_every_start_do_not_restart_the_only_training() {
     project.write("run.sh", "python3 train.py a 6 out-$MUSTER_GENERATION");
     let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
     assert_eq!(progress(&outcome)[1], "a starts after 4 from [a]", "{outcome:#?}");
+    contains(&outcome.stdout, "`train.py a 6 out-2` continues from step 4 of `train.py a 6 out-1`");
 }
 
 #[test]
@@ -150,4 +151,67 @@ fn a_command_that_runs_twice_has_two_trainings_also_after_a_restart() {
     project.write("run.sh", script);
     let outcome = project.run("--max-restarts 1", "sh run.sh").ok();
     assert_eq!(progress(&outcome)[2], "a starts after 0 from []", "{outcome:#?}");
+}
+
+const EVALUATION: &str = "
+import os, muster
+resume = muster.init(name=os.environ.get('NAME'), keep=1)
+print('evaluates step', resume and resume.step)
+";
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn an_evaluation_that_gets_no_checkpoint_fails_until_both_programs_have_a_name() {
+    let project = Project::new();
+    project.write("eval.py", EVALUATION);
+    project.write("run.sh", "set -e; python3 train.py a 6; python3 eval.py");
+    let failed = project.run("", "sh run.sh");
+    assert_eq!(failed.code, 1, "{failed:#?}");
+    contains(&failed.stdout, "`eval.py` got no checkpoint from muster.init() and has not trained");
+
+    let resumed = project.run("--resume --env NAME=model", "sh run.sh").ok();
+    assert_eq!(progress(&resumed)[0], "a starts after 6 from [a]", "{resumed:#?}");
+    contains(&resumed.stdout, "evaluates step 6");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn the_keep_of_a_program_that_only_reads_deletes_no_checkpoint() {
+    let project = Project::new();
+    project.write("eval.py", EVALUATION);
+    project.train("", "a 6").ok();
+    for _ in 0..2 {
+        contains(&project.run("--resume train", "python3 eval.py").ok().stdout, "evaluates step 6");
+    }
+    assert!(project.folder_of("train").join("step-00000004-g1").is_dir());
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_resumed_sweep_that_skips_finished_trainings_starts_the_next_from_the_beginning() {
+    let project = Project::new();
+    let script = "set -e; for s in $(cat labels); do [ ! -e done-$s ] || continue\n\
+                  [ ! -e broken-$s ]; SUFFIX=$s python3 train.py '' 2; touch done-$s; done";
+    project.write("run.sh", script);
+    project.write("labels", "a b");
+    project.write("broken-b", "");
+    assert_eq!(project.run("", "sh run.sh").code, 1);
+
+    project.remove("broken-b");
+    let second = project.run("--resume", "sh run.sh").ok();
+    assert_eq!(progress(&second)[0], "b starts after 0 from []", "{second:#?}");
+
+    project.write("labels", "a b c");
+    let third = project.run("--resume", "sh run.sh").ok();
+    assert_eq!(progress(&third)[0], "c starts after 0 from []", "{third:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn the_only_training_of_a_script_that_has_succeeded_continues_with_more_steps() {
+    let project = Project::new();
+    project.write("run.sh", "python3 train.py a $1");
+    project.run("", "sh run.sh 2").ok();
+    let resumed = project.run("--resume", "sh run.sh 4").ok();
+    assert_eq!(progress(&resumed)[0], "a starts after 2 from [a]", "{resumed:#?}");
 }

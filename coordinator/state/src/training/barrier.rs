@@ -87,6 +87,7 @@ impl Edit<'_, '_> {
         kept.push(Checkpoint { id, shards, committed, trained, damage: None, durability, pins });
         self.apply_pending_pins(id);
         self.training.apply_retention();
+        self.training.record_writer();
         self.training.barrier = None;
         self.training.closed = Some(Closed { checkpoint: id, aborted: None });
         // Keep a request for a later step: some ranks may know that step already, and saving may be

@@ -53,6 +53,9 @@ pub struct Training {
     pub(super) sequence: Option<Sequence>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) next_round: Option<NextRound>,
+    /// Why the processes of this generation must not begin to train.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) refusal: Option<String>,
 }
 
 /// The outcome of a checkpoint request.
@@ -130,10 +133,11 @@ impl Training {
         TrainingOrder {
             kept: self.kept.iter().map(|checkpoint| checkpoint.id).collect(),
             latest: self.latest().cloned(),
-            restore: match (&self.verification, self.latest()) {
-                (None, _) => Restore::Allowed,
-                (Some(_), Some(_)) => Restore::Verifying,
-                (Some(_), None) => Restore::Impossible(damage.unwrap_or_default()),
+            restore: match (&self.refusal, &self.verification, self.latest()) {
+                (Some(why), ..) => Restore::Impossible(why.clone()),
+                (None, None, _) => Restore::Allowed,
+                (None, Some(_), Some(_)) => Restore::Verifying,
+                (None, Some(_), None) => Restore::Impossible(damage.unwrap_or_default()),
             },
             open: self.barrier.as_ref().map(|open| open.checkpoint),
             closed: self.closed.clone(),

@@ -57,8 +57,11 @@ impl Edit<'_, '_> {
             self.mark_damaged("its manifests are not those that were acknowledged".into());
         } else if is_complete || seeded_bug("resume_unverified") {
             self.training.verification = None;
-            // A lower `keep` must make room before the next checkpoint is written.
-            self.training.apply_retention();
+            // A lower `keep` must make room before the next checkpoint is written. That of another
+            // program may be a default that is never used.
+            if self.training.is_run_by_writer() {
+                self.training.apply_retention();
+            }
             timeline::on_resumed(self.draft, self.job, &latest);
             let message = format!("The gang resumes from checkpoint {}.", latest.id);
             self.draft.event(self.job, Severity::Normal, "CheckpointRestored".into(), message);

@@ -4,9 +4,7 @@
 //! checkpoints of the first are set aside until a later generation runs it again.
 
 use muster_model::sequence::{CurrentTraining, TrainingClaim, TrainingIdentity};
-use muster_model::{
-    Checkpoint, Generation, JobPhase, Rank, Severity, TrainingReport, TrainingSettings,
-};
+use muster_model::{Checkpoint, Generation, Rank, Severity, TrainingReport, TrainingSettings};
 use serde::{Deserialize, Serialize};
 
 use super::ranks::Ranks;
@@ -25,8 +23,6 @@ pub(super) struct Sequence {
     others: Vec<OtherTraining>,
     /// The highest number so far.
     count: u32,
-    /// Whether this generation follows a failure, so that nobody has edited the job before it.
-    is_restart: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +32,9 @@ struct Entry {
     claim: TrainingClaim,
     /// The generation that ran it last.
     generation: Generation,
+    /// The program that has committed its latest checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    writer: Option<String>,
 }
 
 /// A training of a job other than the current one.
@@ -71,6 +70,19 @@ impl Training {
 
     pub(super) fn has_several(&self) -> bool {
         self.sequence.as_ref().is_some_and(|sequence| sequence.count > 1)
+    }
+
+    pub(super) fn record_writer(&mut self) {
+        if let Some(Sequence { current, .. }) = &mut self.sequence {
+            current.writer = Some(current.claim.identity.program.clone());
+        }
+    }
+
+    /// Whether the running program has written the latest checkpoint, unlike an evaluation.
+    pub(super) fn is_run_by_writer(&self) -> bool {
+        self.sequence.as_ref().is_some_and(|Sequence { current, .. }| {
+            current.writer.as_ref() == Some(&current.claim.identity.program)
+        })
     }
 
     pub(crate) fn current(&self) -> CurrentTraining {
@@ -122,13 +134,6 @@ impl Edit<'_, '_> {
         (current.generation == self.generation()).then_some(current.claim.round)
     }
 
-    pub(super) fn record_kind_of_start(&mut self) {
-        let phase = self.draft.expect_status(self.job).phase;
-        if let Some(sequence) = &mut self.training.sequence {
-            sequence.is_restart = phase == JobPhase::Restarting;
-        }
-    }
-
     /// Records the claim of a report. Returns whether the report describes the current training.
     pub(super) fn on_claimed(&mut self, rank: Rank, report: &TrainingReport) -> bool {
         let Some(claim) = &report.claim else { return false };
@@ -141,6 +146,8 @@ impl Edit<'_, '_> {
                 self.continue_current(claim);
             }
             if let Some(sequence) = &mut self.training.sequence {
+                // Several programs with one name may follow each other within a round.
+                sequence.current.claim.identity.program.clone_from(&claim.identity.program);
                 sequence.current.claim.has_finished = claim.has_finished;
             }
         }
@@ -197,13 +204,13 @@ impl Edit<'_, '_> {
             |entry: &&Entry| entry.claim.identity.command_digest == wanted.command_digest;
         let has_variables =
             |entry: &&Entry| entry.claim.identity.variables_digest == wanted.variables_digest;
+        let identical = unnamed().filter(has_command).find(has_variables);
         let found = if wanted.name.is_some() {
-            all().find(|entry| entry.claim.identity.name == wanted.name)
+            all().find(|entry| entry.claim.identity.name == wanted.name).or(identical)
         } else {
-            let is_in_place = |entry: &&Entry| {
-                entry.claim.round == claim.round && self.is_edit_of(&entry.claim, wanted)
-            };
-            let identical = unnamed().filter(has_command).find(has_variables);
+            // In the place of a finished training, a sweep that skips it runs another one.
+            let is_in_place =
+                |entry: &&Entry| entry.claim.round == claim.round && !entry.claim.has_finished;
             identical.or_else(|| unnamed().filter(has_command).find(is_in_place))
         };
         if let Some(entry) = found {
@@ -218,21 +225,34 @@ impl Edit<'_, '_> {
             _ => return None,
         };
         let is_candidate = unnamed().any(|entry| entry.number == only.number);
-        (is_candidate && only.claim.round == claim.round && self.is_edit_of(&only.claim, wanted))
+        (is_candidate && only.claim.round == claim.round && self.is_edit_of(only, wanted))
             .then_some(only.number)
     }
 
-    /// Whether another command is a new version of a training. After a finished training, it may
-    /// instead be the next one of a script that skips finished stages.
-    fn is_edit_of(&self, earlier: &TrainingClaim, wanted: &TrainingIdentity) -> bool {
-        let is_restart = self.training.sequence.as_ref().is_some_and(|all| all.is_restart);
-        let container = self.draft.expect_job(self.job).gang.roles[0].pod.main_container();
-        let mut words = container.command.iter().chain(&container.args);
-        let is_command_of_job = words.any(|word| word.rsplit('/').next() == Some(&wanted.program));
+    /// Whether another command is a new version of a training. If the training has finished and its
+    /// job has not, the command may instead be the next one of a script that skips finished stages.
+    fn is_edit_of(&self, earlier: &Entry, wanted: &TrainingIdentity) -> bool {
+        !earlier.claim.has_finished
+            || self.is_command_of_job(&wanted.program)
+            || (earlier.claim.identity.program == wanted.program
+                && timeline::has_succeeded(self.draft, self.job, earlier.generation))
+    }
 
-        is_command_of_job
-            || !earlier.has_finished
-            || (!is_restart && earlier.identity.program == wanted.program)
+    /// Whether the job's command names this program as a file or a module, and not within a script.
+    fn is_command_of_job(&self, program: &str) -> bool {
+        let container = self.draft.expect_job(self.job).gang.roles[0].pod.main_container();
+        let mut previous = "";
+        for word in container.command.iter().chain(&container.args) {
+            let is_file = !word.contains(' ') && word.rsplit('/').next() == Some(program);
+            let is_module = previous == "-m"
+                && (program == "__main__.py"
+                    || word.rsplit('.').next() == program.strip_suffix(".py"));
+            if is_file || is_module {
+                return true;
+            }
+            previous = word;
+        }
+        false
     }
 
     /// Records that this generation runs the current training.
@@ -240,7 +260,8 @@ impl Edit<'_, '_> {
         let generation = self.generation();
         let training = &mut self.training;
         let CurrentTraining { number, folder, .. } = training.current();
-        let mut current = Entry { number, claim: claim.clone(), generation };
+        let writer = training.sequence.as_ref().and_then(|all| all.current.writer.clone());
+        let mut current = Entry { number, claim: claim.clone(), generation, writer };
         if !training.kept.is_empty()
             && let Some(folder) = folder
         {
@@ -250,8 +271,7 @@ impl Edit<'_, '_> {
         if let Some(sequence) = &mut training.sequence {
             sequence.current = current;
         } else {
-            training.sequence =
-                Some(Sequence { current, others: Vec::new(), count: 1, is_restart: false });
+            training.sequence = Some(Sequence { current, others: Vec::new(), count: 1 });
         }
     }
 
@@ -280,7 +300,8 @@ impl Edit<'_, '_> {
             training.kept = incoming.kept;
         } else {
             sequence.count += 1;
-            sequence.current = Entry { number: sequence.count, claim: claim.clone(), generation };
+            sequence.current =
+                Entry { number: sequence.count, claim: claim.clone(), generation, writer: None };
         }
 
         let mut message = format!(

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_model::{
-    Cause, Checkpoint, Curves, Fault, Fence, JobId, JobPhase, Millis, Rank, ReplicaId, Timestamp,
-    TrainingReport, TrainingStep, supersedes,
+    Cause, Checkpoint, Curves, Fault, Fence, Generation, JobId, JobPhase, Millis, Rank, ReplicaId,
+    Timestamp, TrainingReport, TrainingStep, supersedes,
 };
 use serde::{Deserialize, Serialize};
 
@@ -252,6 +252,12 @@ pub(crate) fn end_span(draft: &mut Draft<'_>, job: JobId) {
 
 pub(super) fn spans<'d>(draft: &'d Draft<'_>, job: JobId) -> &'d [Span] {
     draft.timeline(job).map_or(&[], |timeline| &timeline.spans)
+}
+
+/// Whether the job has succeeded in this generation.
+pub(super) fn has_succeeded(draft: &Draft<'_>, job: JobId, generation: Generation) -> bool {
+    let span = spans(draft, job).iter().find(|span| span.fence.generation == generation);
+    span.and_then(|span| span.end.as_ref()).is_some_and(|end| end.reason == Ending::Succeeded)
 }
 
 /// The first error of the current generation.

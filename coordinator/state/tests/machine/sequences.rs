@@ -1,11 +1,15 @@
 //! Jobs that run several trainings in turn.
 
 use muster_model::sequence::{TrainingClaim, TrainingIdentity};
-use muster_model::{Ack, CheckpointId, Generation, JobId, Shards, TrainingReport, TrainingStep};
-use muster_state::{Reported, Training};
+use muster_model::{
+    Ack, CheckpointId, EnvSource, EnvVar, Generation, JobId, Millis, Rank, ReplicaId, Restore,
+    Shards, TrainingReport, TrainingStep,
+};
+use muster_state::{Apply, Body, Reported, Training};
 
 use crate::checkpoints::{report_from, running};
-use crate::world::World;
+use crate::owners::announce;
+use crate::world::{Shape, World, key};
 
 fn claim(round: u32) -> Option<TrainingClaim> {
     let command = format!("train {round}");
@@ -66,4 +70,44 @@ fn claims_are_not_stored_while_a_member_is_too_old() {
     let (mut world, job) = running("0.3.0", 2);
     report(&mut world, job, &[0, 1], TrainingReport { next: claim(1), ..saved(0, 9) });
     assert_eq!(latest_step(&world, job), Some(9));
+}
+
+/// The agents of a [`World`] have the version 0.
+#[track_caller]
+fn assert_refused_for_its_agent(world: &mut World, job: JobId) {
+    world.plan();
+    world.settle();
+    let (_, order) = world.state.order(ReplicaId { job, rank: Rank(0) }).expect("it is placed");
+    let restore = order.training.expect("it runs").restore;
+    assert!(
+        matches!(&restore, Restore::Impossible(why) if why.contains("needs 0.4")),
+        "{restore:?}"
+    );
+}
+
+#[test]
+fn a_job_from_the_checkpoint_of_another_does_not_train_on_an_old_agent() {
+    let mut world = World::with_nodes(&[1]);
+    announce(&mut world, "0.4.0").unwrap();
+    let Body::Apply(mut manifests) = world.create("ddp", &Shape::ddp(0)) else { unreachable!() };
+    let Apply::Create(create) = &mut manifests[0] else { unreachable!() };
+    let source = EnvSource::Value(r#"["/shared/step-00000004-g1"]"#.into());
+    let variable = EnvVar { name: "MUSTER_RESUME_FROM".into(), source };
+    create.gang.roles[0].pod.containers[0].env.push(variable);
+    world.command(Body::Apply(manifests)).into_result().unwrap();
+
+    let job = world.state.job_id(&key("ddp")).unwrap();
+    assert_refused_for_its_agent(&mut world, job);
+}
+
+#[test]
+fn a_job_with_several_trainings_does_not_resume_on_an_old_agent() {
+    let (mut world, job) = running("0.4.0", 2);
+    report(&mut world, job, &[0, 1], TrainingReport { next: claim(1), ..saved(0, 9) });
+    world.suspend("ddp", true).unwrap();
+    world.settle();
+    world.advance(Millis(1000));
+    world.suspend("ddp", false).unwrap();
+
+    assert_refused_for_its_agent(&mut world, job);
 }

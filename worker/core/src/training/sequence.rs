@@ -111,7 +111,9 @@ impl Trainers {
             && member.state == MemberState::Running
         {
             member.state = MemberState::Finishing;
+            // A program that is told to stop may exit without an error before its last step.
             if local_rank == 0
+                && !self.is_stopping
                 && let Some(claim) = &mut self.report.claim
             {
                 claim.has_finished = true;
@@ -255,7 +257,8 @@ impl Trainers {
         }
 
         let why = "not all processes of the job have begun this training in time; every replica \
-            has to run the same trainings in the same order, and call muster.init() in each process";
+            has to run the same trainings in the same order, and call muster.init() in each \
+            process";
         (*until <= now).then(|| Reply::Refused { why: why.into() })
     }
 
@@ -274,8 +277,12 @@ impl Trainers {
         // The folder in the first claim has to be that of the first process.
         let is_first_known = self.sequence.members.contains_key(&0);
         if self.current_training().is_some() && !self.sequence.is_changing {
-            self.report.claim = if is_first_known { self.claim() } else { None };
-            self.report.next.take_if(|_| is_first_known);
+            if is_first_known {
+                self.report.claim = self.claim();
+                self.report.next = None;
+            } else {
+                self.report.claim = None;
+            }
         }
     }
 }

@@ -251,3 +251,21 @@ fn a_second_training_waits_for_all_processes_and_for_the_coordinator() {
     let replies = trainers.selection_replies(NOW);
     assert!(matches!(replies[..], [(0, Reply::Selected { number: 2, .. }), (1, _)]));
 }
+
+#[test]
+fn a_training_that_exits_after_a_stop_order_has_not_finished() {
+    for is_stopped in [false, true] {
+        let current =
+            CurrentTraining { number: 1, is_presumed: true, ..CurrentTraining::default() };
+        let mut trainers = Trainers::new(Rank(0), Generation(1));
+        trainers.apply_order(TrainingOrder { current: Some(current), ..TrainingOrder::default() });
+        select(&mut trainers, 0, "first");
+        join(&mut trainers, 0);
+        if is_stopped {
+            trainers.stop();
+        }
+
+        trainers.finish(0);
+        assert_eq!(trainers.report.claim.map(|claim| claim.has_finished), Some(!is_stopped));
+    }
+}
