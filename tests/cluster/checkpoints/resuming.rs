@@ -135,6 +135,9 @@ for step in range(resume.step + 1 if resume else 1, int(sys.argv[1]) + 1):
     let resumed = project.run_with(&["--resume", "-e", "SEED=2"], &["5"]).ok();
     contains(&resumed.stderr, "train ran with other values of SEED");
     contains(&resumed.stderr, "kept, with the pin resumed-5");
+
+    let unchanged = project.run_with(&["--resume", "-e", "SEED=2"], &["5"]).ok();
+    contains(&unchanged.stderr, "kept, with the pin resumed-5");
 }
 
 #[test]

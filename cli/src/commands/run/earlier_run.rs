@@ -162,15 +162,15 @@ impl EarlierRun {
         JobOptions::of(&self.manifest).sent_folder().is_some()
     }
 
-    /// Warns if the run continues with other arguments or variables, and pins the latest
-    /// checkpoint, which those of the new configuration would displace.
+    /// Warns if the run continues with other arguments or variables. Pins the latest checkpoint if
+    /// it is the result of the old configuration or of a finished run, which `keep` would delete.
     pub(super) async fn announce_change(&self, client: &Client, new: &Configuration) {
-        if self.configuration == *new {
+        let name = &self.job.name;
+        if self.configuration != *new {
+            self.configuration.warn_of_differences(name, new);
+        } else if self.summary.phase() != Some(JobPhase::Succeeded) {
             return;
         }
-
-        let name = &self.job.name;
-        self.configuration.warn_of_differences(name, new);
 
         let Some(Checkpoint { name: checkpoint, step, .. }) = &self.latest else { return };
         let pin = format!("resumed-{step}");
