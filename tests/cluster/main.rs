@@ -28,6 +28,7 @@ mod launchers;
 mod lifecycle;
 mod machines;
 mod many;
+mod many_pods;
 mod members;
 mod models;
 mod node_checks;

@@ -41,5 +41,5 @@ pub use resource::{ResourceInfo, Subresource, Verb};
 pub use selector::{FieldSelector, LabelSelector, SelectorError, selects};
 pub use status::{ApiStatus, Cause, Details, StatusReason};
 pub use strategic::strategic_patch;
-pub use table::{Column, Include, render_table};
+pub use table::{Column, Include, render_row, render_table};
 pub use time::{age, parse_time, rfc3339};

@@ -92,24 +92,8 @@ impl Column {
 /// Renders objects of one resource as a `Table`, at a time in Unix seconds. The caller fills in the
 /// list's metadata.
 pub fn render_table(columns: &[Column], objects: &[&Value], now: u64, include: Include) -> Value {
-    let rows = objects.iter().map(|object| {
-        let cells: Vec<Value> = columns.iter().map(|column| column.cell(object, now)).collect();
-        let mut row = json!({"cells": cells});
-        match include {
-            Include::None => {}
-            Include::Object => row["object"] = (*object).clone(),
-            Include::Metadata => {
-                row["object"] = json!({
-                    "kind": "PartialObjectMetadata",
-                    "apiVersion": "meta.k8s.io/v1",
-                    "metadata": object["metadata"],
-                });
-            }
-        }
-        row
-    });
-
-    let rows: Vec<Value> = rows.collect();
+    let rows: Vec<Value> =
+        objects.iter().map(|object| render_row(columns, object, now, include)).collect();
     let definitions = columns.iter().map(|column| {
         json!({
             "name": column.name,
@@ -127,6 +111,24 @@ pub fn render_table(columns: &[Column], objects: &[&Value], now: u64, include: I
         "columnDefinitions": definitions.collect::<Vec<_>>(),
         "rows": rows,
     })
+}
+
+/// Renders one row of [`render_table`].
+pub fn render_row(columns: &[Column], object: &Value, now: u64, include: Include) -> Value {
+    let cells: Vec<Value> = columns.iter().map(|column| column.cell(object, now)).collect();
+    let mut row = json!({"cells": cells});
+    match include {
+        Include::None => {}
+        Include::Object => row["object"] = object.clone(),
+        Include::Metadata => {
+            row["object"] = json!({
+                "kind": "PartialObjectMetadata",
+                "apiVersion": "meta.k8s.io/v1",
+                "metadata": object["metadata"],
+            });
+        }
+    }
+    row
 }
 
 #[cfg(test)]

@@ -23,16 +23,16 @@ pub use access::{
 pub use grpc_status::{leader_of, stable_code, status_of, with_code};
 pub use node_changes::{validate_labels, validate_taints};
 pub use objects::{
-    LeaderView, gang_phase, has_pods, job_event, job_object, job_ref, job_summary,
+    LeaderView, PodTemplates, gang_phase, has_pods, job_event, job_object, job_ref, job_summary,
     jobs_behind_name, node_object, node_ref, object_event, object_key, objects_of, pod_name,
     replica_pod, replica_summaries, stored_object, waiting_event,
 };
 pub use pending::{PendingReasons, Reader, outlook_text, wait_text};
 pub use random::name_suffix;
 pub use rest::{
-    Feed, ObjectChange, ObjectUpdate, ObjectWatch, ReceivedRequest, RestContext, authenticate,
-    body, compression, forward, require, respond, response, serve, serve_forwarded_exec, user,
-    with_middleware, write_error_status,
+    CachedObject, Feed, ObjectChange, ObjectUpdate, ObjectWatch, ReceivedRequest, RestContext,
+    authenticate, body, compression, forward, require, respond, response, serve,
+    serve_forwarded_exec, user, with_middleware, write_error_status,
 };
 pub use write::{
     Change, Deletion, MUSTER_MANAGER, Outcome, Patch, Propagation, Refusal, UnknownFields, Write,

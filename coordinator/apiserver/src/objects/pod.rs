@@ -1,5 +1,7 @@
 //! Renders a replica as the pod that a Kubernetes operator would have created for it.
 
+use std::collections::BTreeMap;
+
 use muster_kinds::{replica_labels, rfc3339};
 use muster_model::annotations::{ATTEMPT, GENERATION, RANK, ROLE_INDEX};
 use muster_model::{
@@ -10,9 +12,13 @@ use muster_proto::v1 as wire;
 use muster_state::{IndexPhase, Job, Replica, State};
 use serde_json::{Value, json};
 
+use super::pod_template::{PodTemplate, PodTemplates};
 use super::version::with_version;
 
 use crate::pending::{PendingReasons, pending_message};
+
+/// Every pod of a waiting job repeats the reason, so pods show only this many characters of it.
+const MAX_MESSAGE_CHARS: usize = 1024;
 
 /// Returns the wire reference to a replica's pod.
 fn pod_ref(job: &Job, replica: &Replica, id: ReplicaId) -> wire::Ref {
@@ -60,8 +66,13 @@ pub fn has_pods(job: &Job) -> bool {
 /// Renders the pod of a replica for any API. A replica that has not been placed yet is a
 /// pending pod.
 pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<Value> {
+    PodTemplates::default().pod(state, waits, id)
+}
+
+/// Renders the fields of a replica's pod that are not in its [`PodTemplate`].
+pub(crate) fn own_fields(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<Value> {
     let job = state.job(id.job).filter(|job| has_pods(job))?;
-    let pod = pod_object(state, id).or_else(|| {
+    let pod = placed_pod(state, id).or_else(|| {
         let gang = state.gang(id.job).filter(|gang| gang.phase == GangPhase::Waiting)?;
         let pending = waits.get(id.job);
         let priority = pending.as_ref().map_or(0, |pending| pending.priority);
@@ -69,6 +80,7 @@ pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Opti
             Some(pending) => (pending_message(state, job, &pending), pending.cause),
             None => (Wait::NotTriedYet.to_string(), Wait::NotTriedYet),
         };
+        let message: String = message.chars().take(MAX_MESSAGE_CHARS).collect();
         let mut pod = pending_pod(job, id, gang.attempt, &wait, &message)?;
         pod["spec"]["priority"] = priority.into();
         Some(pod)
@@ -77,7 +89,14 @@ pub fn replica_pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Opti
     Some(with_version(pod?, tables.replicas.version(&id).max(tables.gangs.version(&id.job))))
 }
 
-/// Renders the pod of a rank that is waiting to be placed, with the reason.
+/// Returns the labels that a rank has in addition to those of its role's template.
+fn own_labels(job: &Job, role: &RoleSpec, rank: Rank) -> BTreeMap<String, String> {
+    let mut labels = replica_labels(&job.key, &job.gang, rank);
+    labels.retain(|name, value| role.pod.labels.get(name) != Some(value));
+    labels
+}
+
+/// Renders the own fields of a pod that is waiting to be placed, with the reason.
 fn pending_pod(
     job: &Job,
     id: ReplicaId,
@@ -91,15 +110,13 @@ fn pending_pod(
         return None;
     }
 
-    let mut annotations = job.gang.role(role).pod.annotations.clone();
-    annotations.insert(RANK.into(), id.rank.to_string());
     let metadata = json!({
         "name": pod_name(job, id.rank),
         "namespace": job.key.namespace,
         "uid": pod_uid(job, id.rank, attempt.next()),
         "creationTimestamp": rfc3339(job.created),
-        "labels": replica_labels(&job.key, &job.gang, id.rank),
-        "annotations": annotations,
+        "labels": own_labels(job, job.gang.role(role), id.rank),
+        "annotations": {RANK: id.rank.to_string()},
         "ownerReferences": owner_references(job),
     });
 
@@ -130,7 +147,7 @@ fn pending_pod(
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": metadata,
-        "spec": spec(job.gang.role(role), job),
+        "spec": {},
         "status": {
             "phase": "Pending",
             "containerStatuses": statuses,
@@ -149,7 +166,7 @@ fn pending_pod(
 }
 
 /// Renders the pod spec of a role.
-fn spec(role: &RoleSpec, job: &Job) -> Value {
+pub(super) fn spec(role: &RoleSpec, job: &Job) -> Value {
     let gang = &job.gang;
     let containers = |specs: &[ContainerSpec]| specs.iter().map(container).collect::<Vec<_>>();
     let pod = &role.pod;
@@ -287,20 +304,26 @@ pub(super) fn is_ready(role: &RoleSpec, replica: &Replica) -> Option<bool> {
 /// Renders the pod of a placed replica. Returns `None` if the replica does not exist.
 pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let job = state.job(id.job)?;
+    let role = job.gang.role(state.replica(id)?.role);
+    Some(PodTemplate::of(job, role).complete(placed_pod(state, id)?))
+}
+
+/// Renders the own fields of the pod of a placed replica.
+fn placed_pod(state: &State, id: ReplicaId) -> Option<Value> {
+    let job = state.job(id.job)?;
     let gang = state.gang(id.job)?;
     let replica = state.replica(id)?;
     let role = job.gang.role(replica.role);
     let index = job.gang.place(id.rank).map_or(0, |(_, index)| index);
     let reference = pod_ref(job, replica, id);
-    let labels = replica_labels(&job.key, &job.gang, id.rank);
+    let labels = own_labels(job, role, id.rank);
 
-    let mut annotations = role.pod.annotations.clone();
-    annotations.extend([
-        (ATTEMPT.into(), replica.fence.attempt.to_string()),
-        (GENERATION.into(), replica.fence.generation.to_string()),
-        (RANK.into(), id.rank.to_string()),
-        (ROLE_INDEX.into(), index.to_string()),
-    ]);
+    let annotations = json!({
+        ATTEMPT: replica.fence.attempt.to_string(),
+        GENERATION: replica.fence.generation.to_string(),
+        RANK: id.rank.to_string(),
+        ROLE_INDEX: index.to_string(),
+    });
 
     let node = state.node(replica.node);
     let phase = match &replica.phase {
@@ -313,9 +336,10 @@ pub(super) fn pod_object(state: &State, id: ReplicaId) -> Option<Value> {
     let stopping = matches!(gang.phase, GangPhase::Stopping { .. })
         || matches!(replica.index_phase(), Some(IndexPhase::Stopping { .. }));
     let placed = replica.index.as_ref().map(|index| index.since);
-    let mut spec = spec(role, job);
-    spec["priority"] = gang.admission.as_ref().map_or(0, |admission| admission.priority).into();
-    spec["nodeName"] = node.map(|node| node.name.as_str()).into();
+    let spec = json!({
+        "priority": gang.admission.as_ref().map_or(0, |admission| admission.priority),
+        "nodeName": node.map(|node| node.name.as_str()),
+    });
 
     let is_ready = is_ready(role, replica) == Some(true);
     let running_since = match &replica.phase {

@@ -10,10 +10,10 @@ use muster_kinds::{Resource, Source};
 use muster_model::{JobId, Uid};
 use muster_state::State;
 
-use super::history::{Entry, Key};
+use super::history::{CachedEntry, Key};
 use super::read::Filter;
 use super::render::{self, RenderedObject};
-use crate::objects::jobs_behind_name;
+use crate::objects::{PodTemplates, jobs_behind_name};
 use crate::pending::PendingReasons;
 
 /// The archived jobs of one state.
@@ -29,7 +29,7 @@ pub(super) struct Query<'q> {
 }
 
 impl Archive {
-    pub(super) fn get(&self, key: &Key) -> Option<Entry> {
+    pub(super) fn get(&self, key: &Key) -> Option<CachedEntry> {
         let (resource, namespace, name) = key;
         if !self.may_have(*resource) {
             return None;
@@ -67,7 +67,7 @@ impl Archive {
     }
 
     /// Returns the objects of one job that match a query.
-    pub(super) fn matching(&self, query: Query<'_>, id: JobId) -> Vec<(Key, Entry)> {
+    pub(super) fn matching(&self, query: Query<'_>, id: JobId) -> Vec<(Key, CachedEntry)> {
         let mut entries = self.render(query.resource, id);
         entries.retain(|(key, entry)| {
             query.namespace.is_none_or(|namespace| key.1 == namespace)
@@ -99,7 +99,7 @@ impl Archive {
     }
 
     /// Renders the objects that an archived job has of a resource.
-    fn render(&self, resource: Resource, id: JobId) -> Vec<(Key, Entry)> {
+    fn render(&self, resource: Resource, id: JobId) -> Vec<(Key, CachedEntry)> {
         if !self.0.is_archived(id) {
             return Vec::new();
         }
@@ -109,7 +109,10 @@ impl Archive {
         let objects: Vec<RenderedObject> = match resource.source() {
             Source::Pods if !render::is_pod(state, id) => {
                 let replicas = state.replicas_of(id).map(|(replica, _)| replica);
-                replicas.filter_map(|replica| render::pod(state, waits, replica)).collect()
+                let templates = &mut PodTemplates::default();
+                replicas
+                    .filter_map(|replica| render::pod(state, waits, templates, replica))
+                    .collect()
             }
             Source::Events => {
                 let events = state.events_of(id);
@@ -120,7 +123,7 @@ impl Archive {
         };
         let objects = objects.into_iter().filter(|rendered| rendered.key.0 == resource);
         objects
-            .map(|rendered| (rendered.key, Entry::new(rendered.object, rendered.replica)))
+            .map(|rendered| (rendered.key, CachedEntry::new(rendered.object, rendered.replica)))
             .collect()
     }
 }

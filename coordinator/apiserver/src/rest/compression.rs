@@ -1,11 +1,12 @@
 //! Compresses large responses for clients that accept gzip. Watches and logs are not compressed,
 //! because each chunk must arrive immediately.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 
-use axum::body::{HttpBody as _, to_bytes};
+use axum::body::{Body, HttpBody as _, to_bytes};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, header};
 use muster_apimachinery::{ApiStatus, StatusReason};
 
@@ -13,6 +14,10 @@ use super::response::HttpResponse;
 
 /// Smaller responses of an API are not worth compressing. `kube-apiserver` uses the same threshold.
 pub(super) const MIN_API_BYTES: u64 = 128 * 1024;
+
+/// Marks a streamed response that is long, and whose chunks may be delayed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Compressible;
 
 /// Returns whether `Accept-Encoding` lists gzip with a non-zero weight.
 pub fn is_accepted(headers: &HeaderMap) -> bool {
@@ -29,22 +34,44 @@ pub fn is_accepted(headers: &HeaderMap) -> bool {
 /// # Errors
 /// If its body cannot be read.
 pub async fn gzip(response: HttpResponse, min_bytes: u64) -> Result<HttpResponse, ApiStatus> {
-    if response.body().size_hint().exact().is_none_or(|size| size < min_bytes) {
+    let is_stream = response.extensions().get::<Compressible>().is_some();
+    if !is_stream && response.body().size_hint().exact().is_none_or(|size| size < min_bytes) {
         return Ok(response);
     }
+
     let (mut head, body) = response.into_parts();
+    head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    head.headers.append(header::VARY, header::ACCEPT_ENCODING.into());
+    if is_stream {
+        return Ok(HttpResponse::from_parts(head, gzip_stream(body)));
+    }
+
     let bytes = to_bytes(body, usize::MAX).await.map_err(compression_error)?;
     let compressed = tokio::task::spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(&bytes)?;
         encoder.finish()
     });
-    head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    head.headers.append(header::VARY, header::ACCEPT_ENCODING.into());
     Ok(HttpResponse::from_parts(
         head,
         compressed.await.map_err(compression_error)?.map_err(compression_error)?.into(),
     ))
+}
+
+fn gzip_stream(body: Body) -> Body {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    // `None` marks the end.
+    let chunks = body.into_data_stream().map(Some).chain(stream::iter([None]));
+    Body::from_stream(chunks.map(move |chunk| {
+        match chunk {
+            Some(chunk) => {
+                let chunk = chunk.map_err(io::Error::other)?;
+                tokio::task::block_in_place(|| encoder.write_all(&chunk))?;
+            }
+            None => encoder.try_finish()?,
+        }
+        Ok::<_, io::Error>(std::mem::take(encoder.get_mut()))
+    }))
 }
 
 fn compression_error(error: impl std::fmt::Display) -> ApiStatus {

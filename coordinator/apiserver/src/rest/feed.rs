@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use super::archive::Archive;
 use super::history::{History, Key};
 use super::render::{self, PodInputs, RenderedObject};
-use crate::objects::implied_namespace;
+use crate::objects::{PodTemplates, implied_namespace};
 use crate::pending::PendingReasons;
 use crate::queues::{Overview, is_config};
 use muster_driver::{Driver, DriverError};
@@ -34,12 +34,19 @@ pub struct Feed {
     history: Mutex<Option<History>>,
     /// Notified when a reader is waiting, which starts the feed.
     reader_waiting: Notify,
-    /// The inputs with which each job's pods were last rendered. See [`render::pod_inputs`].
-    pod_inputs: Arc<Mutex<BTreeMap<JobId, PodInputs>>>,
+    pods: Arc<Mutex<RenderedPods>>,
     /// The usage of the queues in the state that was last rendered.
     queues: Arc<Mutex<Overview>>,
     /// Incremented after each update of the history, to wake up readers.
     updates: watch::Sender<u64>,
+}
+
+/// What the pods of each job were last rendered from.
+#[derive(Debug, Default)]
+struct RenderedPods {
+    /// See [`render::pod_inputs`].
+    inputs: BTreeMap<JobId, PodInputs>,
+    templates: PodTemplates,
 }
 
 /// The record from which an object is rendered.
@@ -96,7 +103,7 @@ impl Feed {
             cluster,
             history: Mutex::new(None),
             reader_waiting: Notify::new(),
-            pod_inputs: Arc::default(),
+            pods: Arc::default(),
             queues: Arc::default(),
             updates,
         }
@@ -138,7 +145,7 @@ impl Feed {
     async fn follow(&self, job_updates: &Arc<Inbox<BTreeSet<JobId>>>) -> Result<(), DriverError> {
         let mut keys = KeysByOrigin::default();
         let mut states = self.driver.states();
-        self.pod_inputs.lock().clear();
+        *self.pods.lock() = RenderedPods::default();
         let initial = self.render(self.driver.snapshot().await?, None, BTreeSet::new()).await?;
         let mut previous = Arc::clone(&initial.state);
         let mut history = History::new(previous.applied().0);
@@ -175,7 +182,7 @@ impl Feed {
         updated_jobs: BTreeSet<JobId>,
     ) -> Result<RenderBatch, DriverError> {
         let waits = Arc::clone(&self.waits);
-        let pod_inputs = Arc::clone(&self.pod_inputs);
+        let pods = Arc::clone(&self.pods);
         let queues = Arc::clone(&self.queues);
         let is_inline = updated_jobs.is_empty()
             && older.as_ref().is_some_and(|older| is_small_change(older, &state));
@@ -190,8 +197,7 @@ impl Feed {
                 Some((*id, render::job(older, *id)?))
             });
             let previously_archived = previously_archived.collect();
-            let (rendered, namespaces) =
-                render(&state, &waits, &queues, changed, &mut pod_inputs.lock());
+            let (rendered, namespaces) = render(&state, &waits, &queues, changed, &mut pods.lock());
             RenderBatch { state, rendered, namespaces, previously_archived }
         };
         if is_inline {
@@ -258,7 +264,7 @@ impl Feed {
             // An explicitly created namespace is already in the history.
             if history.get(&key).is_none() {
                 let object = implied_namespace(resource, &key.2, &self.cluster);
-                history.put(key, object, None);
+                history.put(key, object.into(), None);
             }
         }
     }
@@ -438,7 +444,7 @@ fn render(
     waits: &PendingReasons,
     queues: &Overview,
     changed: ChangedRecords,
-    pod_inputs: &mut BTreeMap<JobId, PodInputs>,
+    pods: &mut RenderedPods,
 ) -> (Vec<(Origin, Option<RenderedObject>)>, BTreeSet<String>) {
     let ChangedRecords {
         is_initial,
@@ -466,14 +472,15 @@ fn render(
         let inputs = if is_recent { render::pod_inputs(state, waits, id) } else { None };
         if let Some((job, inputs)) = object.as_ref().zip(inputs) {
             namespaces.insert(job.key.1.clone());
-            if pod_inputs.get(&id) != Some(&inputs) {
+            if pods.inputs.get(&id) != Some(&inputs) {
                 // If the gang has shrunk, its former pods must be removed too.
-                let size = pod_inputs.get(&id).map_or(0, |old| old.size).max(inputs.size);
+                let size = pods.inputs.get(&id).map_or(0, |old| old.size).max(inputs.size);
                 replicas.extend((0..size).map(|rank| ReplicaId { job: id, rank: Rank(rank) }));
-                pod_inputs.insert(id, inputs);
+                pods.inputs.insert(id, inputs);
             }
         } else {
-            pod_inputs.remove(&id);
+            pods.inputs.remove(&id);
+            pods.templates.remove(id);
         }
 
         rendered.push((Origin::Job(id), object));
@@ -483,7 +490,8 @@ fn render(
     }
 
     for id in replicas {
-        let pod = (!state.is_archived(id.job)).then(|| render::pod(state, waits, id));
+        let pod = (!state.is_archived(id.job))
+            .then(|| render::pod(state, waits, &mut pods.templates, id));
         rendered.push((Origin::Pod(id), pod.flatten()));
     }
 
@@ -496,8 +504,8 @@ fn render(
 
     for key in objects {
         let mut object = render::object(state, &key).or_else(|| render::shipped(&key));
-        if let Some(rendered) = &mut object {
-            queues.add_status(&key, &mut rendered.object);
+        if let Some(value) = object.as_mut().and_then(|rendered| rendered.object.as_whole_mut()) {
+            queues.add_status(&key, value);
         }
         if object.is_some() && !key.namespace.is_empty() {
             namespaces.insert(key.namespace.clone());

@@ -14,7 +14,8 @@ use muster_model::ReplicaId;
 use serde_json::Value;
 
 use super::archive::Archive;
-use crate::objects::{VERSIONS_PER_INDEX, set_version};
+use super::cached::CachedObject;
+use crate::objects::VERSIONS_PER_INDEX;
 
 /// Maximum number of changes retained for resuming watches.
 const MAX_RETAINED_CHANGES: usize = 50_000;
@@ -26,26 +27,34 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The resource, namespace (empty if cluster-scoped) and name of an object.
 pub(super) type Key = (Resource, String, String);
 
-/// The current version of an object.
+/// The current version of an object, rendered in full.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
-    pub(super) version: u64,
     pub(super) object: Arc<Value>,
     /// The replica, if the object is a replica's pod.
     pub(super) replica: Option<ReplicaId>,
 }
 
-impl Entry {
+/// The current version of an object, as lists and watches hold it.
+#[derive(Debug, Clone)]
+pub(super) struct CachedEntry {
+    pub(super) version: u64,
+    pub(super) object: CachedObject,
+    /// The replica, if the object is a replica's pod.
+    pub(super) replica: Option<ReplicaId>,
+}
+
+impl CachedEntry {
     /// Creates the entry of an object at the version that the object shows.
-    pub(super) fn new(object: Value, replica: Option<ReplicaId>) -> Self {
-        Self { version: shown_version(&object), object: Arc::new(object), replica }
+    pub(super) fn new(object: CachedObject, replica: Option<ReplicaId>) -> Self {
+        Self { version: object.version(), object, replica }
     }
 }
 
 /// How the history keeps an entry.
 #[derive(Debug)]
 enum StoredEntry {
-    Parsed(Entry),
+    Cached(CachedEntry),
     /// An event, or an object that has ended. Those accumulate and are rarely read, and JSON takes
     /// a tenth of the memory.
     Text {
@@ -55,28 +64,27 @@ enum StoredEntry {
 }
 
 impl StoredEntry {
-    fn new(entry: Entry) -> Self {
-        let has_ended = entry.object["status"]["completionTime"].is_string();
-        if entry.replica.is_some() || !has_ended && entry.object["kind"] != "Event" {
-            return Self::Parsed(entry);
+    fn new(entry: CachedEntry) -> Self {
+        let is_rarely_read = |object: &&Value| {
+            object["status"]["completionTime"].is_string() || object["kind"] == "Event"
+        };
+        match entry.object.as_whole().filter(is_rarely_read) {
+            Some(object) => {
+                Self::Text { version: entry.version, json: object.to_string().as_str().into() }
+            }
+            None => Self::Cached(entry),
         }
-        Self::Text { version: entry.version, json: entry.object.to_string().as_str().into() }
     }
 
-    fn entry(&self) -> Entry {
+    fn entry(&self) -> CachedEntry {
         match self {
-            Self::Parsed(entry) => entry.clone(),
+            Self::Cached(entry) => entry.clone(),
             Self::Text { version, json } => {
-                let object = Arc::new(serde_json::from_str(json).unwrap_or_default());
-                Entry { version: *version, object, replica: None }
+                let object: Value = serde_json::from_str(json).unwrap_or_default();
+                CachedEntry { version: *version, object: object.into(), replica: None }
             }
         }
     }
-}
-
-fn shown_version(object: &Value) -> u64 {
-    let version = object["metadata"]["resourceVersion"].as_str();
-    version.and_then(|version| version.parse().ok()).unwrap_or(1)
 }
 
 /// The creation, modification or deletion of an object.
@@ -85,9 +93,9 @@ pub(super) struct Change {
     pub(super) version: u64,
     pub(super) resource: Resource,
     /// The previous object, or `None` if the object was created.
-    pub(super) before: Option<Arc<Value>>,
+    pub(super) before: Option<CachedObject>,
     /// The new object. For a deletion, the last object with the version of the deletion.
-    pub(super) object: Arc<Value>,
+    pub(super) object: CachedObject,
     pub(super) is_deleted: bool,
     /// The approximate memory that the change retains.
     bytes: usize,
@@ -144,13 +152,13 @@ impl History {
     }
 
     /// Inserts an existing object at its own version, without recording a change.
-    pub(super) fn load(&mut self, key: Key, mut object: Value, replica: Option<ReplicaId>) {
-        let version = shown_version(&object).clamp(1, self.version);
-        set_version(&mut object, version);
-        self.insert(key, Entry { version, object: Arc::new(object), replica });
+    pub(super) fn load(&mut self, key: Key, mut object: CachedObject, replica: Option<ReplicaId>) {
+        let version = object.version().clamp(1, self.version);
+        object.set_version(version);
+        self.insert(key, CachedEntry { version, object, replica });
     }
 
-    fn insert(&mut self, key: Key, entry: Entry) {
+    fn insert(&mut self, key: Key, entry: CachedEntry) {
         let collection = (key.0, key.1.clone());
         if self.objects.insert(key, StoredEntry::new(entry)).is_none() {
             *self.counts.entry(collection).or_default() += 1;
@@ -158,31 +166,30 @@ impl History {
     }
 
     /// Stores an object, and records a change unless it equals the previous version.
-    pub(super) fn put(&mut self, key: Key, mut object: Value, replica: Option<ReplicaId>) {
+    pub(super) fn put(&mut self, key: Key, mut object: CachedObject, replica: Option<ReplicaId>) {
         let mut before = None;
         if let Some(old) = self.get(&key) {
-            set_version(&mut object, old.version);
-            if *old.object == object {
+            object.set_version(old.version);
+            if old.object == object {
                 return;
             }
             // A different uid means that the previous object was deleted.
-            if old.object["metadata"]["uid"] == object["metadata"]["uid"] {
+            if old.object.uid() == object.uid() {
                 before = Some(old.object);
             } else {
                 self.remove(&key);
             }
         }
         let version = self.next_version();
-        set_version(&mut object, version);
-        let object = Arc::new(object);
+        object.set_version(version);
         let resource = key.0;
-        let entry = Entry { version, object: Arc::clone(&object), replica };
+        let entry = CachedEntry { version, object: object.clone(), replica };
         self.insert(key, entry);
         self.push(Change { version, resource, before, object, is_deleted: false, bytes: 0 });
     }
 
     /// Removes an object without recording a change.
-    pub(super) fn unload(&mut self, key: &Key) -> Option<Entry> {
+    pub(super) fn unload(&mut self, key: &Key) -> Option<CachedEntry> {
         let entry = self.objects.remove(key)?.entry();
         let collection = (key.0, key.1.clone());
         if let Some(count @ 2..) = self.counts.remove(&collection) {
@@ -195,11 +202,10 @@ impl History {
     pub(super) fn remove(&mut self, key: &Key) {
         let Some(entry) = self.unload(key) else { return };
         let version = self.next_version();
-        let mut last = (*entry.object).clone();
-        set_version(&mut last, version);
+        let mut object = entry.object.clone();
+        object.set_version(version);
         let before = Some(entry.object);
         let resource = key.0;
-        let object = Arc::new(last);
         self.push(Change { version, resource, before, object, is_deleted: true, bytes: 0 });
     }
 
@@ -210,7 +216,7 @@ impl History {
 
     fn push(&mut self, change: Change) {
         // `before` is shared with the previous change, so it is not counted again.
-        let bytes = estimated_size(&change.object);
+        let bytes = change.object.estimated_size();
         self.bytes += bytes;
         self.changes.push_back(Arc::new(Change { bytes, ..change }));
         while self.changes.len() > MAX_RETAINED_CHANGES || self.bytes > self.max_bytes {
@@ -220,13 +226,14 @@ impl History {
         }
     }
 
-    pub(super) fn get(&self, key: &Key) -> Option<Entry> {
+    pub(super) fn get(&self, key: &Key) -> Option<CachedEntry> {
         self.objects.get(key).map(StoredEntry::entry)
     }
 
     /// Like [`Self::get`], but also finds the objects of archived jobs.
     pub(super) fn find(&self, key: &Key) -> Option<Entry> {
-        self.get(key).or_else(|| self.archive.get(key))
+        let entry = self.get(key).or_else(|| self.archive.get(key))?;
+        Some(Entry { object: entry.object.value(), replica: entry.replica })
     }
 
     /// Lists the objects of a resource in one namespace or in all, sorted by namespace and name.
@@ -234,7 +241,7 @@ impl History {
         &'h self,
         resource: Resource,
         namespace: Option<&'h str>,
-    ) -> impl Iterator<Item = (&'h Key, Entry)> {
+    ) -> impl Iterator<Item = (&'h Key, CachedEntry)> {
         self.list_after(resource, namespace, None, None)
     }
 
@@ -246,7 +253,7 @@ impl History {
         namespace: Option<&'h str>,
         name: Option<&'h str>,
         after: Option<Key>,
-    ) -> impl Iterator<Item = (&'h Key, Entry)> {
+    ) -> impl Iterator<Item = (&'h Key, CachedEntry)> {
         let name = if namespace.is_some() { name } else { None };
         let first = (
             resource,
@@ -305,28 +312,6 @@ impl History {
     }
 }
 
-/// Estimates the memory that a value uses.
-fn estimated_size(value: &Value) -> usize {
-    /// A map's entry with its key and hash, and its place in the hash table.
-    const FIELD_BYTES: usize = size_of::<Value>() + size_of::<String>() + 24;
-    /// What the allocator adds to an allocation, on average.
-    const ALLOCATION_BYTES: usize = 16;
-    let text = |text: &String| text.capacity() + ALLOCATION_BYTES;
-    match value {
-        Value::String(value) => text(value),
-        Value::Array(items) => {
-            items.capacity() * size_of::<Value>() + items.iter().map(estimated_size).sum::<usize>()
-        }
-        Value::Object(fields) => {
-            // Maps grow by doubling.
-            let table = fields.len().next_power_of_two().max(4) * FIELD_BYTES;
-            let contents = fields.iter().map(|(name, value)| text(name) + estimated_size(value));
-            table + contents.sum::<usize>()
-        }
-        _ => 0,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -341,8 +326,8 @@ mod tests {
         (config_maps(), "default".into(), name.into())
     }
 
-    fn object(uid: &str, value: u32) -> Value {
-        json!({"metadata": {"name": "a", "uid": uid}, "value": value})
+    fn object(uid: &str, value: u32) -> CachedObject {
+        json!({"metadata": {"name": "a", "uid": uid}, "value": value}).into()
     }
 
     #[test]
@@ -377,7 +362,8 @@ mod tests {
         assert_eq!(kinds, [(false, false), (true, true), (false, false), (true, true)]);
         assert!(changes.windows(2).all(|pair| pair[0].version < pair[1].version));
         for change in changes {
-            assert_eq!(change.object["metadata"]["resourceVersion"], change.version.to_string());
+            let shown = &change.object.value()["metadata"]["resourceVersion"];
+            assert_eq!(*shown, change.version.to_string());
         }
     }
 
@@ -410,8 +396,8 @@ mod tests {
         let start = history.version();
         let ended =
             json!({"metadata": {"uid": "u"}, "status": {"completionTime": "2026-01-01T00:00:00Z"}});
-        history.put(key("a"), ended.clone(), None);
-        history.put(key("a"), ended, None);
+        history.put(key("a"), ended.clone().into(), None);
+        history.put(key("a"), ended.into(), None);
         assert!(matches!(history.objects[&key("a")], StoredEntry::Text { .. }));
         let (changes, _) = history.since(config_maps(), start, 100).unwrap();
         assert_eq!(changes.len(), 1);
@@ -439,7 +425,7 @@ mod tests {
         for value in 0..9 {
             let metadata = json!({"name": "a", "uid": "u"});
             let object = json!({"metadata": metadata, "value": value, "data": large});
-            history.put(key("a"), object, None);
+            history.put(key("a"), object.into(), None);
         }
         assert!(history.bytes <= 12_000 && history.changes.len() == 2, "{}", history.bytes);
     }

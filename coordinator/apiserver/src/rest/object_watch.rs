@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use muster_driver::DriverError;
 use muster_kinds::Resource;
-use serde_json::Value;
 use tokio::sync::watch;
 
+use super::cached::CachedObject;
 use super::feed::Feed;
 
 /// Maximum number of changes in one update.
@@ -26,7 +26,7 @@ pub struct ObjectWatch {
 #[derive(Debug, Clone)]
 pub enum ObjectUpdate {
     /// All current objects. Objects that are not listed have been deleted.
-    Snapshot(Vec<Arc<Value>>),
+    Snapshot(Vec<CachedObject>),
     /// Creations, modifications and deletions, in order.
     Changes(Vec<ObjectChange>),
 }
@@ -35,7 +35,7 @@ pub enum ObjectUpdate {
 #[derive(Debug, Clone)]
 pub struct ObjectChange {
     /// The object, or its last version if it was deleted.
-    pub object: Arc<Value>,
+    pub object: CachedObject,
     pub is_deleted: bool,
 }
 
@@ -69,7 +69,7 @@ impl ObjectWatch {
                     self.version = Some(reached);
                     if !changes.is_empty() {
                         let to_object_change = |change: Arc<super::history::Change>| ObjectChange {
-                            object: Arc::clone(&change.object),
+                            object: change.object.clone(),
                             is_deleted: change.is_deleted,
                         };
                         return Ok(ObjectUpdate::Changes(

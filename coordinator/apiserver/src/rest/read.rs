@@ -13,9 +13,11 @@ use muster_state::Index;
 use serde_json::{Value, json};
 
 use super::archive::{self, Archive};
+use super::cached::CachedObject;
 use super::context::{ResourceRequest, RestContext};
 use super::feed::run_blocking_if_large;
-use super::history::{Entry, History, Key};
+use super::history::{CachedEntry, Entry, History, Key};
+use super::list_body::ListBody;
 use super::render;
 use super::response::{self, HttpResponse, driver_status};
 use crate::access::Caller;
@@ -87,8 +89,8 @@ impl Filter {
         self.fields.get("metadata.name")
     }
 
-    pub(super) fn matches(&self, object: &Value) -> bool {
-        self.labels.matches(object) && self.fields.matches(object)
+    pub(super) fn matches(&self, object: &CachedObject) -> bool {
+        object.matches_labels(&self.labels) && object.matches_fields(&self.fields)
     }
 }
 
@@ -142,50 +144,9 @@ impl OutputFormat {
             }
         }
     }
-
-    /// Renders a list as JSON. Objects are serialized without being copied, because there may
-    /// be many.
-    fn list(
-        self,
-        resource: Resource,
-        objects: &[Arc<Value>],
-        list_metadata: Value,
-    ) -> HttpResponse {
-        let info = resource.info();
-        let (kind, version) = match self {
-            Self::Full => (info.list_kind(), info.api_version()),
-            Self::Metadata => ("PartialObjectMetadataList".into(), "meta.k8s.io/v1".into()),
-            Self::Table(include) => {
-                let objects: Vec<&Value> = objects.iter().map(|object| &**object).collect();
-                let mut table = render_table(resource.columns(), &objects, now_secs(), include);
-                table["metadata"] = list_metadata;
-                return response::json(200, &table);
-            }
-        };
-
-        let mut text =
-            json!({"kind": kind, "apiVersion": version, "metadata": list_metadata}).to_string();
-        text.pop();
-        text.push_str(",\"items\":[");
-
-        let mut bytes = text.into_bytes();
-        for (index, object) in objects.iter().enumerate() {
-            if index > 0 {
-                bytes.push(b',');
-            }
-            let written = match self {
-                Self::Full => serde_json::to_writer(&mut bytes, &**object),
-                _ => serde_json::to_writer(&mut bytes, &metadata(object)),
-            };
-            written.expect("writing JSON with string keys to memory cannot fail");
-        }
-
-        bytes.extend_from_slice(b"]}");
-        response::bytes(200, "application/json", bytes)
-    }
 }
 
-fn metadata(object: &Value) -> Value {
+pub(super) fn metadata(object: &Value) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
         "apiVersion": "meta.k8s.io/v1",
@@ -193,7 +154,7 @@ fn metadata(object: &Value) -> Value {
     })
 }
 
-fn now_secs() -> u64 {
+pub(super) fn now_secs() -> u64 {
     Clock.now().0 / 1000
 }
 
@@ -258,7 +219,7 @@ pub(super) async fn target_object(
 pub(super) async fn matching_entries(
     context: &RestContext,
     request: &ResourceRequest,
-) -> Result<Vec<(Key, Entry)>, ApiStatus> {
+) -> Result<Vec<(Key, CachedEntry)>, ApiStatus> {
     let filter = Filter::of_request(request)?;
     let target = &request.target;
     let namespace = target.namespace.as_ref().map(|namespace| namespace.as_str());
@@ -279,10 +240,9 @@ pub(super) async fn matching_entries(
 /// Builds the response to a collection deletion, which lists the deleted objects.
 pub(super) fn deleted_list_response(
     resource: Resource,
-    objects: impl Iterator<Item = Arc<Value>>,
+    objects: Vec<CachedObject>,
 ) -> HttpResponse {
-    let objects: Vec<Arc<Value>> = objects.collect();
-    OutputFormat::Full.list(resource, &objects, json!({}))
+    ListBody::new(OutputFormat::Full, resource, objects, json!({})).into_response()
 }
 
 pub(super) async fn get(
@@ -299,7 +259,7 @@ pub(super) async fn get(
 
 /// One page of a list. `next` is the key after which the next page starts.
 struct Page {
-    objects: Vec<Arc<Value>>,
+    objects: Vec<CachedObject>,
     next: Option<Key>,
     /// The number of objects in all pages, ignoring selectors. It is not known if some are
     /// archived.
@@ -462,7 +422,7 @@ pub(super) async fn list(
 
     Ok(run_blocking_if_large(page.objects.len(), || {
         let objects = visible(&request.caller, request, page.objects);
-        format.list(request.target.resource, &objects, list_metadata)
+        ListBody::new(format, request.target.resource, objects, list_metadata).into_response()
     }))
 }
 
@@ -470,12 +430,13 @@ pub(super) async fn list(
 fn visible(
     caller: &Caller,
     request: &ResourceRequest,
-    objects: Vec<Arc<Value>>,
-) -> Vec<Arc<Value>> {
+    objects: Vec<CachedObject>,
+) -> Vec<CachedObject> {
     if request.target.source() != Source::Namespaces {
         return objects;
     }
-    let is_visible = |object: &Arc<Value>| {
+    let is_visible = |object: &CachedObject| {
+        let object = object.value();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let namespace = muster_model::Namespace::new(name).ok();
         caller.require(muster_model::AccessRole::Viewer, namespace.as_ref(), "get").is_ok()

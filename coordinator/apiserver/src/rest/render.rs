@@ -6,10 +6,11 @@ use muster_model::{EventId, GangPhase, JobId, NodeId, ObjectKey, Rank, ReplicaId
 use muster_state::{Job, State};
 use serde_json::Value;
 
+use super::cached::CachedObject;
 use super::history::Key;
 use crate::objects::{
-    job_event, managed_object, node_object, pod_name, replica_pod, shipped_object, shipped_objects,
-    stored_object, waiting_event,
+    PodTemplates, job_event, managed_object, node_object, own_fields, pod_name, shipped_object,
+    shipped_objects, stored_object, waiting_event,
 };
 use crate::pending::{PendingReasons, pending_message};
 use crate::queues::workload_object;
@@ -17,7 +18,7 @@ use crate::queues::workload_object;
 /// A rendered object and its key in the history.
 pub(super) struct RenderedObject {
     pub(super) key: Key,
-    pub(super) object: Value,
+    pub(super) object: CachedObject,
     pub(super) replica: Option<ReplicaId>,
 }
 
@@ -48,7 +49,7 @@ pub(super) fn job(state: &State, id: JobId) -> Option<RenderedObject> {
     let job = state.job(id)?;
     let object = managed_object(state, id)?;
     let key = job_key(job, &object);
-    Some(RenderedObject { key, object, replica: None })
+    Some(RenderedObject { key, object: object.into(), replica: None })
 }
 
 /// Returns whether a job is a standalone pod.
@@ -76,10 +77,16 @@ pub(super) fn pod_inputs(state: &State, waits: &PendingReasons, id: JobId) -> Op
 }
 
 /// Renders the pod of a replica, which is pending until the replica is placed.
-pub(super) fn pod(state: &State, waits: &PendingReasons, id: ReplicaId) -> Option<RenderedObject> {
+pub(super) fn pod(
+    state: &State,
+    waits: &PendingReasons,
+    templates: &mut PodTemplates,
+    id: ReplicaId,
+) -> Option<RenderedObject> {
     let job = state.job(id.job)?;
     let key = pod_key(job, id.rank);
-    let object = replica_pod(state, waits, id)?;
+    let own = own_fields(state, waits, id)?;
+    let object = CachedObject::pod(templates.template(state, id)?, own);
     Some(RenderedObject { key, object, replica: Some(id) })
 }
 
@@ -90,7 +97,7 @@ pub(super) fn pod_key(job: &Job, rank: Rank) -> Key {
 pub(super) fn node(state: &State, id: NodeId) -> Option<RenderedObject> {
     Some(RenderedObject {
         key: (core("Node"), String::new(), state.node(id)?.name.to_string()),
-        object: node_object(state, id)?,
+        object: node_object(state, id)?.into(),
         replica: None,
     })
 }
@@ -107,7 +114,7 @@ fn keyed_event(object: Value) -> Option<RenderedObject> {
 fn keyed(resource: Resource, object: Value) -> Option<RenderedObject> {
     let text = |field: &str| object["metadata"][field].as_str().map(str::to_owned);
     let key = (resource, text("namespace")?, text("name")?);
-    Some(RenderedObject { key, object, replica: None })
+    Some(RenderedObject { key, object: object.into(), replica: None })
 }
 
 pub(super) fn event(state: &State, id: (JobId, EventId)) -> Option<RenderedObject> {
@@ -128,7 +135,7 @@ pub(super) fn object(state: &State, key: &ObjectKey) -> Option<RenderedObject> {
     let resource = Resource::stored_as(&key.resource)?;
     Some(RenderedObject {
         key: (resource, key.namespace.clone(), key.name.clone()),
-        object: stored_object(state, resource, key)?,
+        object: stored_object(state, resource, key)?.into(),
         replica: None,
     })
 }
@@ -140,7 +147,11 @@ pub(super) fn shipped(key: &ObjectKey) -> Option<RenderedObject> {
     if !key.namespace.is_empty() {
         return None;
     }
-    Some(RenderedObject { key: (resource, String::new(), key.name.clone()), object, replica: None })
+    Some(RenderedObject {
+        key: (resource, String::new(), key.name.clone()),
+        object: object.into(),
+        replica: None,
+    })
 }
 
 /// Renders all built-in objects: the runtimes for TrainJobs and the roles for bindings.
@@ -148,7 +159,11 @@ pub(super) fn all_shipped() -> impl Iterator<Item = RenderedObject> {
     Resource::all().flat_map(|resource| {
         shipped_objects(resource).into_iter().map(move |object| {
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            RenderedObject { key: (resource, String::new(), name), object, replica: None }
+            RenderedObject {
+                key: (resource, String::new(), name),
+                object: object.into(),
+                replica: None,
+            }
         })
     })
 }

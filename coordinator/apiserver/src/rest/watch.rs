@@ -4,7 +4,6 @@
 //! behind, its position expires and it receives a 410 error, after which the client lists again.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -19,6 +18,7 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::cached::CachedObject;
 use super::context::{ResourceRequest, RestContext};
 use super::history::Change;
 use super::read::{Filter, OutputFormat, bad_request, requested_version, version_too_large};
@@ -212,7 +212,7 @@ impl Watch {
                 None,
             );
             let matching = entries.filter(|(_, entry)| self.matches(&entry.object));
-            let mut found: Vec<(u64, Arc<Value>)> =
+            let mut found: Vec<(u64, CachedObject)> =
                 matching.map(|(_, entry)| (entry.version, entry.object)).collect();
             found.sort_by_key(|(version, _)| *version);
             (found, history.version(), history.archive.clone())
@@ -236,10 +236,9 @@ impl Watch {
         Ok(())
     }
 
-    fn matches(&self, object: &Value) -> bool {
+    fn matches(&self, object: &CachedObject) -> bool {
         let namespace = self.request.target.namespace.as_ref();
-        let is_in_namespace =
-            namespace.is_none_or(|name| object["metadata"]["namespace"] == name.as_str());
+        let is_in_namespace = namespace.is_none_or(|name| object.namespace() == name.as_str());
         is_in_namespace && self.filter.matches(object)
     }
 
@@ -257,7 +256,8 @@ impl Watch {
         self.event(kind, &change.object).await
     }
 
-    async fn event(&mut self, kind: &str, object: &Value) -> Result<(), Closed> {
+    async fn event(&mut self, kind: &str, object: &CachedObject) -> Result<(), Closed> {
+        let object = &*object.value();
         if self.format == OutputFormat::Full {
             // Avoid a copy, because every watcher receives each change.
             return self.send(kind, object).await;

@@ -366,7 +366,7 @@ pub(super) async fn delete_all(
         if entry.replica.is_some() {
             continue;
         }
-        let uid = Some(Uid(uid(&entry.object).to_owned()));
+        let uid = Some(Uid(entry.object.uid().to_owned()));
         let deletion = Deletion { namespace, uid, ..deletion(request, &name)? };
         match context.writer.delete(None, &deletion).await {
             Ok(_) => deleted.push(entry.object),
@@ -380,7 +380,7 @@ pub(super) async fn delete_all(
             Err(error) => return Err(write_error_status(info, &name, error)),
         }
     }
-    Ok(deleted_list_response(request.target.resource, deleted.into_iter()))
+    Ok(deleted_list_response(request.target.resource, deleted))
 }
 
 /// Returns a more helpful error if a write failed with `NotFound` because its target is the pod of

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::changes::Changes;
-use super::objects::{ObjectType, split_list};
+use super::objects::ObjectType;
 use super::{
     apply, check_nodes, delete, explain, files, ledger, logs, metrics, nodes, pipelines, programs,
     stacks, training, usage, watch,
@@ -61,7 +61,7 @@ impl Api {
 
 #[tonic::async_trait]
 impl wire::muster_server::Muster for Api {
-    type ListAllStream = tokio_stream::Iter<std::vec::IntoIter<Result<wire::ListReply, Status>>>;
+    type ListAllStream = futures_util::stream::BoxStream<'static, Result<wire::ListReply, Status>>;
     type WatchStream = ReceiverStream<Result<wire::WatchEvent, Status>>;
     type LogsStream = ReceiverStream<Result<wire::LogChunk, Status>>;
     type ExecStream = ExecOutputs;
@@ -102,16 +102,18 @@ impl wire::muster_server::Muster for Api {
         let caller = caller(&request)?;
         let request = request.into_inner();
         authorize_list(&caller, "list", &request.kind, &request.namespace)?;
-        self.context.list(request).await.map(Response::new)
+        self.context.list(request).await?.into_reply().map(Response::new)
     }
 
     async fn list_all(
         &self,
         request: Request<wire::ListRequest>,
     ) -> Result<Response<Self::ListAllStream>, Status> {
-        let reply = self.list(request).await?.into_inner();
-        let chunks: Vec<_> = split_list(reply).into_iter().map(Ok).collect();
-        Ok(Response::new(tokio_stream::iter(chunks)))
+        let caller = caller(&request)?;
+        let request = request.into_inner();
+        authorize_list(&caller, "list", &request.kind, &request.namespace)?;
+        let chunks = self.context.list(request).await?.into_chunks();
+        Ok(Response::new(Box::pin(tokio_stream::iter(chunks.map(Ok)))))
     }
 
     async fn watch(

@@ -16,6 +16,7 @@ mod narrow_watch;
 mod nodes;
 mod objects;
 mod pipelines;
+mod pod_list;
 mod programs;
 mod selection;
 mod stacks;

@@ -17,12 +17,13 @@ use muster_model::{
     ErrorCode, JobId, JobKey, JobKind, JobName, Namespace, NodeId, Reason, ReplicaId,
 };
 use muster_proto::v1 as wire;
-use muster_state::{Job, State};
+use muster_state::State;
 use serde_json::Value;
 use tonic::{Code, Status};
 
 use super::api::ApiContext;
 use super::apply;
+use super::pod_list::PodList;
 use super::selection::{Selection, job_reference};
 
 /// Says what to do about a name that no job has.
@@ -151,15 +152,6 @@ impl ApiContext {
         })
     }
 
-    /// Returns the pods of a job in rank order. A standalone pod is its own only pod.
-    fn pods(&self, state: &State, id: JobId, job: &Job) -> Vec<wire::Object> {
-        if job.gang.is_own_replica() {
-            return self.job(state, id).into_iter().collect();
-        }
-        let pod = |rank| replica_pod(state, &self.pending_reasons, ReplicaId { job: id, rank });
-        job.gang.ranks().filter_map(|(rank, ..)| Some(to_wire(&pod(rank)?))).collect()
-    }
-
     /// Finds a pod by name: either a standalone pod or the pod of a replica.
     fn pod(&self, state: &State, namespace: &Namespace, name: &str) -> Option<wire::Object> {
         let kind = JobKind("Pod".to_owned());
@@ -235,17 +227,35 @@ impl ApiContext {
     }
 
     /// Returns the objects that match a request.
-    pub(super) async fn list(&self, request: wire::ListRequest) -> Result<wire::ListReply, Status> {
+    pub(super) async fn list(&self, request: wire::ListRequest) -> Result<Listing, Status> {
         let selector = LabelSelector::parse(&request.selector).map_err(|error| {
             with_code(Code::InvalidArgument, ErrorCode::INVALID_MANIFEST, error.to_string())
         })?;
         let object_type = ObjectType::named(&request.kind)?;
-        let context = self.clone();
-        self.render(move |state| context.select(state, object_type, &request, selector)).await
+        self.list_type(object_type, request, selector).await
     }
 
     /// Returns the objects of a type that match a request with this label selector.
-    pub(super) fn select(
+    pub(super) async fn list_type(
+        &self,
+        object_type: ObjectType,
+        request: wire::ListRequest,
+        selector: LabelSelector,
+    ) -> Result<Listing, Status> {
+        if let ObjectType::One(resource) = object_type
+            && resource.source() == Source::Pods
+        {
+            let pods = PodList::open(self, resource, request, selector).await?;
+            return Ok(Listing::Pods(Box::new(pods)));
+        }
+
+        let context = self.clone();
+        let select = move |state: &State| context.select(state, object_type, &request, selector);
+        self.render(select).await.map(Listing::Whole)
+    }
+
+    /// Renders the list of a type other than pods.
+    fn select(
         &self,
         state: &State,
         object_type: ObjectType,
@@ -283,7 +293,7 @@ impl ApiContext {
         wire::ListReply { items, resource_version, omitted: Some(jobs.omitted) }
     }
 
-    /// Returns the objects of a resource other than a job kind that are in the request's namespace.
+    /// Returns the objects of a resource, other than jobs and pods, in the request's namespace.
     fn items(
         &self,
         state: &State,
@@ -292,21 +302,7 @@ impl ApiContext {
         selection: &Selection<'_>,
     ) -> Vec<wire::Object> {
         match resource.source() {
-            Source::Jobs => Vec::new(),
-            Source::Pods => {
-                let mut jobs = selection.parents(state);
-                // A standalone pod is a job, and is listed even if it is archived.
-                let archive = state.tables().archive.iter();
-                let pods = archive.filter(|(_, job)| job.key.kind.0 == resource.info().kind);
-                jobs.extend(
-                    pods.filter(|(_, job)| selection.is_in_scope(&job.key)).map(|(id, _)| *id),
-                );
-                let pods_of = |id| {
-                    let state = &state.clone();
-                    state.job(id).map(|job| self.pods(state, id, job)).unwrap_or_default()
-                };
-                jobs.into_iter().flat_map(pods_of).collect()
-            }
+            Source::Jobs | Source::Pods => Vec::new(),
             Source::Workloads => selection
                 .parents(state)
                 .into_iter()
@@ -408,10 +404,36 @@ impl ApiContext {
 }
 
 /// The approximate size of one message of a list.
-const LIST_CHUNK_BYTES: usize = 1 << 20;
+pub(super) const LIST_CHUNK_BYTES: usize = 1 << 20;
+
+/// The result of a list request.
+pub(super) enum Listing {
+    Whole(wire::ListReply),
+    /// Pods, which are rendered as they are sent.
+    Pods(Box<PodList>),
+}
+
+/// The messages of a list.
+pub(super) type ListChunks = Box<dyn Iterator<Item = wire::ListReply> + Send>;
+
+impl Listing {
+    pub(super) fn into_reply(self) -> Result<wire::ListReply, Status> {
+        match self {
+            Self::Whole(reply) => Ok(reply),
+            Self::Pods(pods) => pods.into_reply(),
+        }
+    }
+
+    pub(super) fn into_chunks(self) -> ListChunks {
+        match self {
+            Self::Whole(reply) => Box::new(split_list(reply).into_iter()),
+            Self::Pods(pods) => pods,
+        }
+    }
+}
 
 /// Splits a list into messages of about [`LIST_CHUNK_BYTES`].
-pub(super) fn split_list(reply: wire::ListReply) -> Vec<wire::ListReply> {
+fn split_list(reply: wire::ListReply) -> Vec<wire::ListReply> {
     let wire::ListReply { items, resource_version, omitted } = reply;
     let empty = || wire::ListReply { items: Vec::new(), resource_version, omitted };
     let mut chunks = vec![empty()];

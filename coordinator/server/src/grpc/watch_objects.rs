@@ -2,123 +2,202 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use muster_apiserver::{ObjectUpdate, ObjectWatch, status_of};
+use muster_apiserver::{CachedObject, ObjectUpdate, ObjectWatch, status_of};
 use muster_kinds::Resource;
 use muster_proto::v1 as wire;
 use muster_proto::v1::watch_event::Type;
-use muster_state::State;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tonic::Status;
 
 use super::api::ApiContext;
 use super::narrow_watch::NarrowWatch;
-use super::objects::{self, to_wire};
+use super::objects::{ObjectType, to_wire};
 use super::watch::Events;
 
-/// The objects that have been sent to a watcher, by namespace and name.
-type SentObjects = BTreeMap<(String, String), wire::Object>;
+/// The namespace and name of an object.
+type ObjectKey = (String, String);
 
 /// Sends the current objects to a watcher, and then every change.
 pub(super) async fn run(
     context: ApiContext,
     resource: Resource,
-    request: wire::WatchRequest,
+    mut request: wire::WatchRequest,
     events: Events,
 ) -> Result<Infallible, Status> {
-    let list = wire::ListRequest {
-        namespace: if resource.info().namespaced {
-            request.namespace.clone()
-        } else {
-            String::new()
-        },
-        ..wire::ListRequest::default()
-    };
+    let narrow = NarrowWatch::open(&context, resource, &request).await?;
+    if !resource.info().namespaced {
+        request.namespace.clear();
+    }
+    let mut watcher = Watcher { request, events: events.clone(), sent: BTreeMap::new() };
 
-    let is_wanted = |object: &wire::Object| {
-        let reference = object.r#ref.as_ref();
-        reference.is_some_and(|reference| {
-            (list.namespace.is_empty() || reference.namespace == list.namespace)
-                && (request.name.is_empty() || reference.name == request.name)
-        }) && (request.job_uid.is_empty() || is_about(object, &request.job_uid))
+    let follow = async {
+        match narrow {
+            Some(narrow) => watcher.follow_narrow(narrow).await,
+            None => watcher.follow_feed(context, resource).await,
+        }
     };
+    // Detect a disconnected watcher even while nothing changes.
+    tokio::select! {
+        ended = follow => ended,
+        () = events.closed() => Err(Status::cancelled("the watcher is gone")),
+    }
+}
 
-    let send = async |kind: Type, object: Option<wire::Object>| {
-        let event = wire::WatchEvent { r#type: kind.into(), object };
-        events.send(Ok(event)).await.map_err(|_| Status::cancelled("the watcher is gone"))
-    };
-    let mut sent = SentObjects::new();
+struct Watcher {
+    request: wire::WatchRequest,
+    events: Events,
+    sent: BTreeMap<ObjectKey, SentObject>,
+}
 
-    let mut narrow = NarrowWatch::open(&context, resource, &request).await?;
-    let items = if let Some(narrow) = &mut narrow {
-        narrow.list().await?
-    } else {
-        // List from the state, so that a client that only checks whether an object is gone does not
-        // start the feed.
-        let owned_context = context.clone();
-        let wanted = list.clone();
-        let select = move |state: &State| {
-            let object_type = objects::ObjectType::One(resource);
-            owned_context.select(state, object_type, &wanted, Default::default()).items
-        };
-        context.render(select).await?
-    };
+/// What is remembered of an object that a watcher has.
+enum SentObject {
+    Whole(wire::Object),
+    /// A job may have gigabytes of pods, so they are not kept.
+    Pod {
+        reference: wire::Ref,
+        digest: u64,
+    },
+}
 
-    for object in items.into_iter().filter(is_wanted) {
-        sent.insert(object_key(&object), object.clone());
-        send(Type::Added, Some(object)).await?;
+impl Watcher {
+    async fn follow_narrow(&mut self, mut narrow: NarrowWatch) -> Result<Infallible, Status> {
+        self.send_differences(narrow.list().await?.into_iter()).await?;
+        self.send(Type::Synced, None).await?;
+        loop {
+            self.send_differences(narrow.next().await?.into_iter()).await?;
+        }
     }
 
-    send(Type::Synced, None).await?;
-    let mut watch = ObjectWatch::new(context.feed, resource);
-    loop {
-        let next = async {
-            if let Some(narrow) = &mut narrow {
-                return Ok::<_, Status>(differences(&sent, narrow.next().await?));
+    async fn follow_feed(
+        &mut self,
+        context: ApiContext,
+        resource: Resource,
+    ) -> Result<Infallible, Status> {
+        // List from the state, so that a client that only checks whether an object is gone does not
+        // start the feed.
+        let namespace = self.request.namespace.clone();
+        let list = wire::ListRequest { namespace: namespace.clone(), ..Default::default() };
+        let listing = context.list_type(ObjectType::One(resource), list, Default::default());
+        let chunks = listing.await?.into_chunks();
+        for chunk in chunks {
+            for object in chunk.items {
+                self.send_current(object).await?;
             }
-            Ok(match watch.next().await.map_err(|error| status_of(&error))? {
-                ObjectUpdate::Changes(found) => found
-                    .iter()
-                    .map(|change| (to_wire(&change.object), change.is_deleted))
-                    .collect(),
-                ObjectUpdate::Snapshot(objects) => {
-                    differences(&sent, objects.iter().map(|object| to_wire(object)).collect())
-                }
-            })
-        };
+        }
+        self.send(Type::Synced, None).await?;
 
-        // Detect a disconnected watcher even while nothing changes.
-        let changes = tokio::select! {
-            changes = next => changes?,
-            () = events.closed() => return Err(Status::cancelled("the watcher is gone")),
-        };
-        for (object, is_gone) in changes.into_iter().filter(|(object, _)| is_wanted(object)) {
-            let key = object_key(&object);
-            let kind = match (is_gone, sent.contains_key(&key)) {
-                (true, true) => Type::Deleted,
-                (true, false) => continue,
-                (false, true) => Type::Modified,
-                (false, false) => Type::Added,
-            };
-            if is_gone {
-                sent.remove(&key);
-            } else {
-                sent.insert(key, object.clone());
+        let is_in_scope =
+            |object: &CachedObject| namespace.is_empty() || object.namespace() == namespace;
+        let mut watch = ObjectWatch::new(context.feed, resource);
+        loop {
+            match watch.next().await.map_err(|error| status_of(&error))? {
+                ObjectUpdate::Changes(mut changes) => {
+                    changes.retain(|change| is_in_scope(&change.object));
+                    for change in changes {
+                        let object = to_wire(&change.object.value());
+                        if change.is_deleted {
+                            self.send_deletion(object).await?;
+                        } else {
+                            self.send_current(object).await?;
+                        }
+                    }
+                }
+                ObjectUpdate::Snapshot(mut objects) => {
+                    objects.retain(is_in_scope);
+                    self.send_differences(objects.into_iter().map(render)).await?;
+                }
             }
-            send(kind, Some(object)).await?;
+        }
+    }
+
+    /// Sends how the current objects differ from those that were sent.
+    async fn send_differences(
+        &mut self,
+        current: impl Iterator<Item = wire::Object>,
+    ) -> Result<(), Status> {
+        let mut gone: BTreeSet<ObjectKey> = self.sent.keys().cloned().collect();
+        for object in current {
+            let key = object_key(&object);
+            gone.remove(&key);
+            if !self.sent.get(&key).is_some_and(|sent| sent.is_same(&object)) {
+                self.send_current(object).await?;
+            }
+            tokio::task::consume_budget().await;
+        }
+
+        for key in gone {
+            let last = self.sent.remove(&key).map(SentObject::into_object);
+            self.send(Type::Deleted, last).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_current(&mut self, object: wire::Object) -> Result<(), Status> {
+        if !self.is_wanted(&object) {
+            return Ok(());
+        }
+        let previous = self.sent.insert(object_key(&object), SentObject::of(&object));
+        let kind = if previous.is_some() { Type::Modified } else { Type::Added };
+        self.send(kind, Some(object)).await
+    }
+
+    async fn send_deletion(&mut self, object: wire::Object) -> Result<(), Status> {
+        if !self.is_wanted(&object) || self.sent.remove(&object_key(&object)).is_none() {
+            return Ok(());
+        }
+        self.send(Type::Deleted, Some(object)).await
+    }
+
+    async fn send(&self, kind: Type, object: Option<wire::Object>) -> Result<(), Status> {
+        let event = wire::WatchEvent { r#type: kind.into(), object };
+        self.events.send(Ok(event)).await.map_err(|_| Status::cancelled("the watcher is gone"))
+    }
+
+    fn is_wanted(&self, object: &wire::Object) -> bool {
+        let wire::WatchRequest { namespace, name, job_uid, .. } = &self.request;
+        object.r#ref.as_ref().is_some_and(|reference| {
+            (namespace.is_empty() || reference.namespace == *namespace)
+                && (name.is_empty() || reference.name == *name)
+        }) && (job_uid.is_empty() || is_about(object, job_uid))
+    }
+}
+
+impl SentObject {
+    fn of(object: &wire::Object) -> Self {
+        match &object.r#ref {
+            Some(reference) if reference.kind == "Pod" => {
+                Self::Pod { reference: reference.clone(), digest: digest(&object.json) }
+            }
+            _ => Self::Whole(object.clone()),
+        }
+    }
+
+    /// Returns whether an object equals this one apart from its resource version.
+    fn is_same(&self, object: &wire::Object) -> bool {
+        match self {
+            Self::Whole(sent) => {
+                sent.json == object.json
+                    || without_version(&sent.json) == without_version(&object.json)
+            }
+            Self::Pod { digest: sent, .. } => *sent == digest(&object.json),
+        }
+    }
+
+    fn into_object(self) -> wire::Object {
+        match self {
+            Self::Whole(object) => object,
+            Self::Pod { reference: wire::Ref { namespace, name, uid, .. }, .. } => {
+                let metadata = json!({"name": name, "namespace": namespace, "uid": uid});
+                to_wire(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}))
+            }
         }
     }
 }
 
-/// Returns the objects that differ from those that were sent, each with whether it is gone.
-fn differences(sent: &SentObjects, current: Vec<wire::Object>) -> Vec<(wire::Object, bool)> {
-    let keys: BTreeSet<_> = current.iter().map(object_key).collect();
-    let gone = sent.iter().filter(|(key, _)| !keys.contains(key));
-    let has_changed = |object: &wire::Object| {
-        sent.get(&object_key(object)).is_none_or(|old| !is_same(&old.json, &object.json))
-    };
-    let changed = current.into_iter().filter(has_changed).map(|object| (object, false));
-    gone.map(|(_, object)| (object.clone(), true)).chain(changed).collect()
+fn render(object: CachedObject) -> wire::Object {
+    to_wire(&object.value())
 }
 
 /// Returns whether an event refers to the object with this uid.
@@ -127,17 +206,19 @@ fn is_about(event: &wire::Object, uid: &str) -> bool {
     event["involvedObject"]["uid"] == uid
 }
 
-/// Returns whether two JSON objects are equal apart from their resource version.
-fn is_same(left: &[u8], right: &[u8]) -> bool {
-    let without_version = |text| {
-        let mut object: Value = serde_json::from_slice(text).unwrap_or_default();
-        object["metadata"]["resourceVersion"].take();
-        object
-    };
-    left == right || without_version(left) == without_version(right)
+fn without_version(json: &[u8]) -> Value {
+    let mut object: Value = serde_json::from_slice(json).unwrap_or_default();
+    object["metadata"]["resourceVersion"].take();
+    object
 }
 
-fn object_key(object: &wire::Object) -> (String, String) {
+fn digest(json: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    without_version(json).hash(&mut hasher);
+    hasher.finish()
+}
+
+fn object_key(object: &wire::Object) -> ObjectKey {
     let reference = object.r#ref.clone().unwrap_or_default();
     (reference.namespace, reference.name)
 }
