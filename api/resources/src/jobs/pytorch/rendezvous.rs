@@ -10,6 +10,7 @@ use super::env::EnvPlan;
 use super::launch::Launch;
 use super::{MASTER, PORT, WORKER, inspect};
 use crate::jobs::kind::Job;
+use crate::jobs::launcher::Launcher;
 use crate::jobs::roles::ReplicaSpec;
 use crate::parse::findings::Findings;
 
@@ -18,9 +19,10 @@ use crate::parse::findings::Findings;
 pub(super) enum Plan {
     /// Use the gang's store, with extra settings and an optional rendezvous id.
     Store { conf: Vec<(String, String)>, id: Option<String> },
-    /// Let each torchrun open a store on a free port. A store serves only one of them, because
-    /// torchrun closes the rendezvous when it ends.
-    Private,
+    /// Let each launcher open its own store on the free port of `host`. The gang's store serves
+    /// only one torchrun, which closes the rendezvous when it ends. The port must be known in
+    /// advance, because accelerate's `static` backend passes it on to the ranks.
+    Private { host: Part },
     /// Use the settings that upstream derives from the elastic policy.
     Upstream {
         backend: String,
@@ -48,9 +50,15 @@ pub(super) fn plan(
     let chosen = !has_store || inspect(replica_specs).any(|found| found.own_rendezvous);
     // A script file may call torchrun several times, and with any options.
     let is_opaque = !matches!(launch, Launch::Launcher { .. }) && !findings.is_on_kubernetes();
+    // accelerate keeps the endpoint, but replaces the backend with one that has to bind it.
+    let is_accelerate =
+        inspect(replica_specs).any(|found| found.launcher == Some(Launcher::Accelerate));
     match elastic {
         None if chosen => Plan::UserDefined,
-        None if is_opaque && gang.is_alone() => Plan::Private,
+        None if (is_opaque || is_accelerate) && gang.is_alone() => {
+            Plan::Private { host: Part::Text("localhost".into()) }
+        }
+        None if is_accelerate => Plan::Private { host: Part::Hole(Variable::LeaderHost) },
         // Without `is_host`, torchrun hosts an endpoint of its own, and joins one that is in use.
         None if is_opaque => Plan::Store { conf, id },
         Some(elastic) if chosen || elastic.chooses_rendezvous() => Plan::Upstream {
@@ -101,23 +109,22 @@ fn endpoint(job: &Job<'_>, elastic: &Elastic<'_>, replica_specs: &[ReplicaSpec<'
 impl Plan {
     /// The variables that torchrun reads.
     pub(super) fn variables(self) -> Vec<(&'static str, Template)> {
+        let address = |host, port| Template(vec![host, Part::Text(":".into()), Part::Hole(port)]);
+        let own_id = Template(vec![
+            Part::Hole(Variable::JobUid),
+            Part::Text("-g".into()),
+            Part::Hole(Variable::Generation),
+        ]);
         let (backend, endpoint, mut conf, id) = match self {
             Self::UserDefined => return Vec::new(),
-            Self::Private => ("c10d".to_owned(), Template::text("localhost:0"), Vec::new(), None),
+            Self::Private { host } => {
+                ("c10d".to_owned(), address(host, Variable::FreePort), Vec::new(), Some(own_id))
+            }
             Self::Upstream { backend, endpoint, conf, id } => {
                 (backend, endpoint, conf, id.map(Template::text))
             }
             Self::Store { conf, id } => {
-                let endpoint = Template(vec![
-                    Part::Hole(Variable::LeaderHost),
-                    Part::Text(":".into()),
-                    Part::Hole(Variable::StorePort),
-                ]);
-                let own_id = Template(vec![
-                    Part::Hole(Variable::JobUid),
-                    Part::Text("-g".into()),
-                    Part::Hole(Variable::Generation),
-                ]);
+                let endpoint = address(Part::Hole(Variable::LeaderHost), Variable::StorePort);
                 let id = id.map_or(own_id, Template::text);
                 ("c10d".to_owned(), endpoint, conf, Some(id))
             }

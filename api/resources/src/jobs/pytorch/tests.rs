@@ -411,7 +411,24 @@ fn each_torchrun_in_the_script_of_a_single_process_opens_its_own_store() {
     let variables =
         env(&with(workers(), &[("spec.pytorchReplicaSpecs.Worker.replicas", 1.into())]));
     let rendezvous: Vec<&str> = variables.lines().filter(|line| line.contains("RDZV")).collect();
-    assert_eq!(rendezvous, ["PET_RDZV_BACKEND=c10d", "PET_RDZV_ENDPOINT=localhost:0"]);
+    insta::assert_snapshot!(rendezvous.join("\n"), @"
+    PET_RDZV_BACKEND=c10d
+    PET_RDZV_ENDPOINT=localhost:<FreePort>
+    PET_RDZV_ID=<uid>-g<Generation>
+    ");
+}
+
+#[test]
+fn accelerate_gets_an_endpoint_that_it_can_bind() {
+    for (replicas, host) in [(1, "localhost"), (2, "<LeaderHost>")] {
+        let changes = [
+            ("C.command", json!(["accelerate", "launch", "train.py"])),
+            ("spec.pytorchReplicaSpecs.Worker.replicas", json!(replicas)),
+        ];
+        let variables = env(&with(workers(), &changes));
+        assert!(variables.contains(&format!("PET_RDZV_ENDPOINT={host}:<FreePort>")), "{variables}");
+        assert!(!variables.contains("is_host"), "{variables}");
+    }
 }
 
 #[test]
