@@ -153,10 +153,33 @@ fn a_killed_rank_is_blamed_even_if_another_replica_fails_before_its_launcher() {
 #[test]
 fn ranks_behind_a_launcher_finish_their_save_when_they_are_stopped() {
     let instance = Instance::up();
-    let run = Run::start(&instance, "stopped", &[], &format!("{LAUNCH} | cat"));
+    for (name, options) in [("stopped", &[][..]), ("threads", &["--env", "EXITS_SLOWLY=1"])] {
+        let run = Run::start(&instance, name, options, &format!("{LAUNCH} | cat"));
+        run.wait_for_ranks(2);
+        instance.muster(&["suspend", name]).ok();
+        run.expect_saves("Suspended", 2);
+    }
+}
+
+#[test]
+fn a_stop_signal_does_not_wait_for_children_that_it_will_not_end() {
+    let instance = Instance::up();
+    // The helper has the variables of a rank, ignores the signal, and exits with its parent.
+    let script = "exec python3 -c 'import os, runpy, signal, subprocess\n\
+                  os.environ[\"WORLD_SIZE\"] = \"2\"\n\
+                  signal.signal(signal.SIGTERM, signal.SIG_IGN)\n\
+                  helper = subprocess.Popen(\"cat\", stdin=subprocess.PIPE)\n\
+                  runpy.run_path(\"rank.py\")'";
+    let run = Run::start(&instance, "helper", &["--env", "SAVE_SECONDS=0"], script);
+    run.wait_for_ranks(1);
+    instance.muster(&["suspend", "helper"]).ok();
+    run.expect_saves("Suspended", 1);
+
+    // Only the launcher is an orphan, and it reports its signal with an error.
+    let run = Run::start(&instance, "orphan", &[], &format!("setsid {LAUNCH} &\nwait"));
     run.wait_for_ranks(2);
-    instance.muster(&["suspend", "stopped"]).ok();
-    run.expect_saves("Suspended", 2);
+    instance.muster(&["suspend", "orphan"]).ok();
+    instance.wait_for_logs("orphan", "RuntimeError: Connection reset", 1);
 }
 
 #[test]
@@ -193,6 +216,7 @@ fn real_launchers_restart_after_a_kill_and_fail_after_an_error() {
         ("torchrun", 2, "torchrun --nproc-per-node 2 torch_rank.py"),
         ("module", 2, "exec python -m torch.distributed.run --nproc-per-node 2 torch_rank.py"),
         ("accelerate", 1, "accelerate launch --num_processes 1 torch_rank.py"),
+        ("multi-gpu", 2, "accelerate launch --multi_gpu --num_processes 2 torch_rank.py"),
         ("spawn", 2, "python torch_rank.py spawn"),
         (
             "lightning",

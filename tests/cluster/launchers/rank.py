@@ -4,9 +4,11 @@ It fails once the file `fail-RANK` exists. On SIGTERM or SIGUSR1 it saves and ex
 longer in rank 0.
 """
 
+import ctypes
 import os
 import signal
 import sys
+import threading
 import time
 
 rank = int(os.environ.get("OMPI_COMM_WORLD_RANK", os.environ["RANK"]))
@@ -23,6 +25,10 @@ def save(number, _):
     # This fails if the reader of the output has died.
     print("saved", flush=True)
     note("complete")
+    if rank and "EXITS_SLOWLY" in os.environ:
+        # The main thread ends first, as when another one has much memory to release.
+        threading.Timer(0.25, os._exit, [128 + number]).start()
+        ctypes.CDLL(None).pthread_exit(None)
     sys.exit(128 + number)
 
 

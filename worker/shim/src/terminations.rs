@@ -45,9 +45,13 @@ impl Terminations {
     ) {
         for process in all.iter().rev() {
             let pid = process.pid.as_raw_pid();
+            let gets_signal = |other: &Process| {
+                wanted(other).is_some() || self.signalled.contains(&other.pid.as_raw_pid())
+            };
             if !self.signalled.contains(&pid)
                 && let Some(signal) = wanted(process)
-                && let Some(deferred) = Deferred::plan(*process, signal, all, ranks, &self.deferred)
+                && let Some(deferred) =
+                    Deferred::plan(*process, signal, all, ranks, &self.deferred, gets_signal)
             {
                 self.signalled.insert(pid);
                 self.deferred.push(deferred);

@@ -37,10 +37,19 @@ pub(crate) fn is_in_torch_group(process: &Process) -> bool {
 
 /// Whether a process has a handler for a signal, or blocks it to receive it in another way.
 pub(crate) fn handles(process: &Process, signal: Signal) -> bool {
+    is_in_mask(process, signal, &["SigCgt:", "SigBlk:"])
+}
+
+pub(crate) fn ignores(process: &Process, signal: Signal) -> bool {
+    is_in_mask(process, signal, &["SigIgn:"])
+}
+
+/// Whether any of these fields of a process's status has the signal.
+fn is_in_mask(process: &Process, signal: Signal, fields: &[&str]) -> bool {
     let path = format!("/proc/{}/status", process.pid.as_raw_pid());
     let status = fs::read(path).unwrap_or_default();
     String::from_utf8_lossy(&status).lines().any(|line| {
-        let mask = line.strip_prefix("SigCgt:").or_else(|| line.strip_prefix("SigBlk:"));
+        let mask = fields.iter().find_map(|field| line.strip_prefix(field));
         let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
         mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
     })

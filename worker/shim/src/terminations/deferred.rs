@@ -5,7 +5,7 @@
 
 use rustix::process::{Signal, kill_process};
 
-use crate::machine::inspection::{handles, is_uv};
+use crate::machine::inspection::{handles, ignores, is_uv};
 use crate::machine::processes::Process;
 use crate::ranks::Ranks;
 use crate::recipients::is_dedicated_launcher;
@@ -20,19 +20,24 @@ pub(super) struct Deferred {
     awaits_ranks: bool,
     /// Whether the process is their parent, and has not been paused yet.
     may_pause: bool,
+    /// Whether one of them has exited. Its status is known only later, when its last thread has.
+    has_seen_exit: bool,
 }
 
 impl Deferred {
     /// Returns `None` if the process should get the signal now. `others` must include the deferred
-    /// signals of its descendants.
+    /// signals of its descendants. `gets_signal` tells which other processes the shim signals.
     pub(super) fn plan(
         process: Process,
         signal: Signal,
         all: &[Process],
         ranks: &Ranks,
         others: &[Self],
+        gets_signal: impl Fn(&Process) -> bool,
     ) -> Option<Self> {
-        let children = || process.children(all).copied();
+        // Any other child waits for its parent, as the resource tracker of multiprocessing does.
+        let will_exit = |child: &Process| gets_signal(child) && !ignores(child, signal);
+        let children = || process.children(all).copied().filter(will_exit);
         let is_handled = handles(&process, signal);
         let is_launcher = is_dedicated_launcher(&process, all, ranks)
             || (ranks.is_pure_launcher(&process) && !is_handled);
@@ -52,7 +57,14 @@ impl Deferred {
             Vec::new()
         };
 
-        let deferred = Self { process, signal, awaited, awaits_ranks, may_pause: is_launcher };
+        let deferred = Self {
+            process,
+            signal,
+            awaited,
+            awaits_ranks,
+            may_pause: is_launcher,
+            has_seen_exit: false,
+        };
         (!deferred.awaited.is_empty()).then_some(deferred)
     }
 
@@ -64,6 +76,7 @@ impl Deferred {
 
         let count = self.awaited.len();
         self.awaited.retain(Process::is_alive);
+        self.has_seen_exit |= self.awaited.len() < count;
         if self.awaited.is_empty() {
             let _ = kill_process(self.process.pid, self.signal);
             let _ = kill_process(self.process.pid, Signal::CONT);
@@ -72,7 +85,7 @@ impl Deferred {
 
         // The launcher would answer the failure of one rank by terminating those that still save.
         // Until then it keeps running, because it may serve their store.
-        if self.may_pause && self.awaited.len() < count && ranks.first_failure().is_some() {
+        if self.may_pause && self.has_seen_exit && ranks.first_failure().is_some() {
             self.may_pause = false;
             let _ = kill_process(self.process.pid, Signal::STOP);
         }
