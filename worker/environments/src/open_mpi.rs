@@ -69,4 +69,13 @@ mod tests {
             assert_eq!(String::from_utf8(output.unwrap().stdout).unwrap().trim_end(), expected);
         }
     }
+
+    #[test]
+    fn the_variables_of_the_job_reach_the_launcher_unchanged() {
+        let names = ["name", "values", "word"];
+        let mut command = Command::new("sh");
+        command.args(["-c", &wrapper(Path::new("printenv")), "mpirun"]).args(names);
+        let output = command.envs(names.map(|name| (name, "own"))).output().unwrap();
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), "own\nown\nown\n");
+    }
 }
