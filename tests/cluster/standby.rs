@@ -173,6 +173,13 @@ fn a_warm_restart_behind_a_launcher_equals_a_cold_one() {
 }
 
 #[test]
+#[ignore = "verify: needs uv"]
+fn a_warm_restart_under_uv_equals_a_cold_one() {
+    let command = "uv run --no-project --python ../venv/bin/python probe.py";
+    compare_with_cold_restart(&format!("--image python --packages openmpi,uv -- {command}"), 1);
+}
+
+#[test]
 #[ignore = "verify: starts daemons"]
 fn a_restart_is_cold_if_anything_that_the_imports_read_has_changed() {
     let project = Project::create();
