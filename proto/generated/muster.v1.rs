@@ -1697,6 +1697,9 @@ pub struct StatusReply {
     /// The coordinator was built without optimization, as by `cargo run`.
     #[prost(bool, tag = "12")]
     pub unoptimized: bool,
+    /// How far this member's clock is ahead of cluster time. Set only if it is so far off that it is ignored.
+    #[prost(sint64, optional, tag = "13")]
+    pub clock_offset_ms: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowPipelineRunRequest {
@@ -6475,6 +6478,9 @@ pub struct PeerMessages {
     /// Whether the sender's disk is too full for writes. Set in every message.
     #[prost(bool, tag = "4")]
     pub disk_full: bool,
+    /// The sender's cluster time, once it has known a leader. Unset before version 0.4.
+    #[prost(uint64, optional, tag = "6")]
+    pub cluster_time_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeliverReply {}
@@ -7258,6 +7264,18 @@ pub struct RemoveMemberRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveMemberReply {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetTimeRequest {
+    /// Reset the time even though jobs are running.
+    #[prost(bool, tag = "1")]
+    pub force: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetTimeReply {
+    /// How far cluster time has moved forwards. 0 if it agreed with the clock.
+    #[prost(sint64, tag = "1")]
+    pub moved_ms: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeaderRequest {
     /// 0: the most up-to-date voter.
     #[prost(uint64, tag = "1")]
@@ -7424,6 +7442,28 @@ pub mod members_client {
                 .insert(GrpcMethod::new("muster.v1.Members", "TransferLeader"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sets cluster time to the leader's clock, if they are far apart.
+        pub async fn reset_time(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetTimeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResetTimeReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/muster.v1.Members/ResetTime",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("muster.v1.Members", "ResetTime"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Streams the current state as a file that `muster restore` reads.
         pub async fn backup(
             &mut self,
@@ -7485,6 +7525,11 @@ pub mod members_server {
             tonic::Response<super::TransferLeaderReply>,
             tonic::Status,
         >;
+        /// Sets cluster time to the leader's clock, if they are far apart.
+        async fn reset_time(
+            &self,
+            request: tonic::Request<super::ResetTimeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResetTimeReply>, tonic::Status>;
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupPiece, tonic::Status>,
@@ -7693,6 +7738,49 @@ pub mod members_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeaderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/muster.v1.Members/ResetTime" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetTimeSvc<T: Members>(pub Arc<T>);
+                    impl<T: Members> tonic::server::UnaryService<super::ResetTimeRequest>
+                    for ResetTimeSvc<T> {
+                        type Response = super::ResetTimeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResetTimeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Members>::reset_time(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetTimeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

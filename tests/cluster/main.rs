@@ -4,6 +4,7 @@ mod bad_input;
 mod beside_kubernetes;
 mod chaos;
 mod checkpoints;
+mod clocks;
 mod cluster_objects;
 mod command_line;
 mod connections;

@@ -134,15 +134,15 @@ fn with_a_slow_disk(machines: &mut Machines, member: usize) {
     fs::remove_file(&slow).expect("it exists");
 }
 
-/// Returns the time 50 minutes from now, formatted as in objects.
-fn in_almost_an_hour() -> String {
-    let arguments = ["-u", "-d", "+50 minutes", "+%Y-%m-%dT%H:%M:%SZ"];
+/// Returns the time three minutes from now, formatted as in objects.
+fn in_three_minutes() -> String {
+    let arguments = ["-u", "-d", "+3 minutes", "+%Y-%m-%dT%H:%M:%SZ"];
     let output = Command::new("date").args(arguments).output().expect("date runs");
     String::from_utf8(output.stdout).expect("it is text").trim().to_owned()
 }
 
-/// The leader's clock jumps an hour ahead and is then corrected. Timers must not wait for that
-/// hour.
+/// The leader's clock jumps four minutes ahead, which cluster time follows, and is then corrected.
+/// Timers must not wait for the clock to catch up.
 fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
     let Some(library) = faketime() else {
         skip!(
@@ -167,17 +167,17 @@ fn while_a_clock_is_set(machines: &mut Machines, member: usize) {
     ];
     machines.launch_with(member, &environment);
     machines.transfer_leadership(member);
-    set("+3600", &clock);
+    set("+240", &clock);
 
     let mut count = 0;
-    until("the cluster's time is an hour ahead", || {
+    until("the cluster's time is four minutes ahead", || {
         machines.transfer_leadership(member);
         count += 1;
         let name = format!("ahead-{count}");
         apply_with_retry(machines, &noop_job(&name));
         let job = machines.muster(&["get", "pytorchjob", &name, "-o", "json"]).ok().json();
         let created = job["metadata"]["creationTimestamp"].as_str().expect("a time").to_owned();
-        (created > in_almost_an_hour()).then_some(())
+        (created > in_three_minutes()).then_some(())
     });
 
     set("+0", &clock);

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use muster_consensus::{Boot, Config, MemberId, Membership, Node, SnapshotOutcome, StepError};
-use muster_coordinator_core::{MAX_ENTRY_BYTES, Member, Parts};
-use muster_model::{RequestId, Timestamp};
+use muster_coordinator_core::{ClockReading, MAX_ENTRY_BYTES, Member, Parts};
+use muster_model::{Millis, RequestId, Timestamp};
 use muster_state::{Body, Changes, Index, Policy, State};
 
 use crate::disk::Disk;
@@ -24,6 +24,7 @@ pub(crate) const CONSENSUS_TICK: Span = Span::millis(40);
 const ELECTION_AND_HEARTBEAT_TICKS: (u32, u32) = (10, 2);
 /// The offset of all clocks, since a real clock does not start at zero.
 const CLOCK_EPOCH_MILLIS: i64 = 1_000_000_000;
+const DAY_MILLIS: i64 = 86_400_000;
 
 pub(crate) type Core = Member<Reply, Query>;
 
@@ -57,6 +58,8 @@ pub(crate) struct Coordinator {
     pub(crate) busy_until: SimTime,
     /// How far its clock is from the true time, in milliseconds.
     pub(crate) clock: i64,
+    /// A further error of its wall clock, too large to be followed. A restart corrects it.
+    large_step: i64,
     /// It has left the cluster and is never started again.
     pub(crate) retired: bool,
     /// The last leader that it knew of.
@@ -99,6 +102,7 @@ impl Coordinator {
             wakes: false,
             busy_until: SimTime::default(),
             clock: 0,
+            large_step: 0,
             retired: false,
             leader: None,
         }
@@ -125,6 +129,7 @@ impl Coordinator {
         self.machine.writing = None;
         let node = Node::new(config, boot).map_err(|error| broken(error.to_string()))?;
         let policy = Policy::default();
+        self.large_step = 0;
         self.core = Some(Member::new(Parts { node, state, applied, policy }));
         self.incarnation += 1;
         Ok(())
@@ -143,7 +148,15 @@ impl Coordinator {
         self.leader = None;
     }
 
-    /// Returns the reading of its local clock.
+    /// Sets the wall clock of a running member a year ahead or ten days back, or corrects it.
+    pub(crate) fn toggle_large_step(&mut self, is_forwards: bool) {
+        let has_read_clock = self.core.as_ref().is_some_and(|core| core.now() > Timestamp(0));
+        let days = if is_forwards { 365 } else { -10 };
+        self.large_step =
+            if has_read_clock && self.large_step == 0 { days * DAY_MILLIS } else { 0 };
+    }
+
+    /// Returns the reading of its local clock, without a large step.
     pub(crate) fn clock_at(&self, now: SimTime) -> Timestamp {
         let shown = CLOCK_EPOCH_MILLIS + now.as_millis() as i64 + self.clock;
         Timestamp(shown.max(0) as u64)
@@ -156,7 +169,9 @@ impl Coordinator {
         now: SimTime,
         batch_size: usize,
     ) -> Result<Vec<(Span, Output)>, Violation> {
-        let clock = self.clock_at(now);
+        let plausible = self.clock_at(now);
+        let wall = Timestamp(plausible.0.saturating_add_signed(self.large_step));
+        let clock = ClockReading { wall, uptime: Millis(now.as_millis()) };
         let Self { id, core, machine, inbox, .. } = self;
         let Some(core) = core else { return Ok(Vec::new()) };
         machine.disk.settle(now);
@@ -172,13 +187,18 @@ impl Coordinator {
                 break;
             }
         }
+
+        if core.now().0.abs_diff(plausible.0) > DAY_MILLIS.unsigned_abs() {
+            let what = format!("member {id} has followed a large step of its clock");
+            return Err(Violation::safety("cluster time follows elapsed time", what));
+        }
         Ok(std::mem::take(&mut machine.outputs))
     }
 }
 
 fn round(
     id: u64,
-    clock: Timestamp,
+    clock: ClockReading,
     core: &mut Core,
     machine: &mut Machine,
 ) -> Result<(), Violation> {
@@ -188,7 +208,7 @@ fn round(
 
 fn apply_input(
     id: u64,
-    clock: Timestamp,
+    clock: ClockReading,
     core: &mut Core,
     machine: &mut Machine,
     input: Input,

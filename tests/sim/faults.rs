@@ -79,6 +79,9 @@ impl World {
             self.note(TraceEvent::Fault(format!("the clock of member {id} steps by {step} ms")));
             if let Some(member) = self.members.get_mut(&id) {
                 member.clock += step;
+                if step % 5 == 0 {
+                    member.toggle_large_step(step > 0);
+                }
             }
         }
 

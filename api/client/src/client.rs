@@ -586,6 +586,15 @@ impl Client {
         call!(self, members_service, remove_member, request).map(|_| ())
     }
 
+    /// Sets cluster time to the leader's clock. Returns the step in milliseconds.
+    ///
+    /// # Errors
+    /// If the call fails, or jobs are running and `force` is not set.
+    pub async fn reset_time(&self, force: bool) -> Result<i64, Error> {
+        let request = api::ResetTimeRequest { force };
+        call!(self, members_service, reset_time, request).map(|reply| reply.moved_ms)
+    }
+
     /// Transfers leadership to member `to`, or to the most up-to-date member if `to` is 0. Returns
     /// whether that member was already the leader.
     ///

@@ -28,6 +28,12 @@ pub(crate) enum MembersCommand {
         /// The member's id, as shown by `muster members`.
         id: u64,
     },
+    /// Set cluster time to the leader's clock, after `muster status` has reported a difference.
+    ResetTime {
+        /// Do it even though jobs are running, whose run time and usage change by the step.
+        #[arg(long)]
+        force: bool,
+    },
     /// Transfer leadership to another member.
     Transfer {
         /// The new leader. [default: the most up-to-date member]
@@ -41,6 +47,15 @@ pub(super) async fn run(global: &Global, args: &Members) -> Result<ExitCode, Fai
         Some(MembersCommand::Remove { id }) => {
             client.remove_member(*id).await?;
             line(format!("member/{id} is being removed; `muster members` shows when it is gone"));
+        }
+        Some(MembersCommand::ResetTime { force }) => {
+            let moved = client.reset_time(*force).await?;
+            let step = muster_apimachinery::age(moved.unsigned_abs() / 1000);
+            match moved {
+                0 => line("cluster time already agrees with the leader's clock"),
+                1.. => line(format!("cluster time has moved forwards by {step}")),
+                _ => line(format!("cluster time has moved back by {step}")),
+            }
         }
         Some(MembersCommand::Transfer { id }) => {
             match (client.transfer_leader(id.unwrap_or(0)).await?, id) {

@@ -33,6 +33,7 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
                 "nodes": status.nodes,
                 "sessions": sessions,
                 "jobs": status.jobs,
+                "clockOffsetSeconds": status.clock_offset_ms.map(|offset| offset / 1000),
             }),
             format,
         )?,
@@ -54,8 +55,20 @@ pub(super) async fn run(global: &Global, format: Format) -> Result<ExitCode, Fai
             let connected = sessions.map(|sessions| format!(" ({sessions} connected)"));
             line(format!("nodes        {}{}", status.nodes, connected.unwrap_or_default()));
             line(format!("jobs         {}", status.jobs));
+            if let Some(offset) = status.clock_offset_ms {
+                line(clock_warning(offset));
+            }
         }
     }
 
     Ok(ExitCode::SUCCESS)
+}
+
+fn clock_warning(offset_ms: i64) -> String {
+    let size = muster_apimachinery::age(offset_ms.unsigned_abs() / 1000);
+    let direction = if offset_ms > 0 { "ahead of" } else { "behind" };
+    format!(
+        "clock        {size} {direction} cluster time, and ignored; correct it, or run `muster \
+         members reset-time` if it is right"
+    )
 }

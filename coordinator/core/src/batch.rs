@@ -32,6 +32,8 @@ pub(crate) struct QueuedCommand<R> {
 pub(crate) struct Batch<R> {
     pub(crate) changes: Changes,
     pub(crate) effects: Vec<Effect>,
+    /// The time that the last command has set.
+    pub(crate) new_time: Option<Timestamp>,
     replies: Vec<(Option<R>, Outcome)>,
 }
 
@@ -45,8 +47,12 @@ impl<R> Batch<R> {
         index: Index,
         now: Timestamp,
     ) -> Self {
-        let mut batch =
-            Self { changes: Changes::default(), effects: Vec::new(), replies: Vec::new() };
+        let mut batch = Self {
+            changes: Changes::default(),
+            effects: Vec::new(),
+            new_time: None,
+            replies: Vec::new(),
+        };
         let mut bytes = 0;
         if state.next_due().is_some_and(|due| due <= now) {
             let command = Command { request: None, at: now, body: Body::Tick };
@@ -59,6 +65,12 @@ impl<R> Batch<R> {
             let (outcome, size) = batch.add(state, policy, index, &command);
             bytes += size;
             batch.replies.push((reply, outcome));
+
+            // Further commands must be decided at the new time.
+            if let Body::SetTime(time) = command.body {
+                batch.new_time = Some(time);
+                break;
+            }
         }
         batch
     }

@@ -41,3 +41,4 @@ pub use leader::{Heartbeat, LeaderServices, SilentReplica, Task, UnreachableNode
 pub use member::{Fatal, Member, Parts, RoleView};
 pub use planner::Planner;
 pub use refused::{NoRoom, Outcome, Refused};
+pub use time::{ClockReading, MAX_CLOCK_OFFSET, are_far_apart};

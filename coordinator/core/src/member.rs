@@ -16,7 +16,7 @@ use crate::host::{Host, HostEvent};
 use crate::membership;
 use crate::reads::Reads;
 use crate::refused::Refused;
-use crate::time::Time;
+use crate::time::{ClockReading, Time, are_far_apart};
 
 /// An error that stops the member. The process must exit, because memory and disk may disagree.
 #[derive(Debug, Error)]
@@ -89,6 +89,8 @@ pub struct Member<R, W> {
     applied: Position,
     policy: Policy,
     time: Time,
+    /// Whether this member has known a leader since it started, and so has the cluster's time.
+    has_known_leader: bool,
     pub(crate) queue: VecDeque<QueuedCommand<R>>,
     reads: Reads<W>,
     in_flight: Option<InFlightEntry<R>>,
@@ -111,6 +113,7 @@ impl<R, W> Member<R, W> {
             applied,
             policy,
             time: Time::default(),
+            has_known_leader: false,
             queue: VecDeque::new(),
             reads: Reads::new(),
             in_flight: None,
@@ -142,6 +145,21 @@ impl<R, W> Member<R, W> {
     /// The message was rejected. See [`StepError`].
     pub fn step(&mut self, message: &Bytes) -> Result<(), StepError> {
         self.node.step(message)
+    }
+
+    /// Takes note of the [established time](Self::established_time) of another member. If it is
+    /// very different, this member's clock was wrong at its start, or the time has been reset.
+    pub fn hear_time(&mut self, from: MemberId, time: Timestamp, clock: ClockReading) {
+        self.advance_time(clock);
+        let is_credible = !self.has_known_leader || self.node.leadership().leader == Some(from);
+        if is_credible && are_far_apart(time, self.time.now()) {
+            self.time.set(time);
+        }
+    }
+
+    fn advance_time(&mut self, clock: ClockReading) {
+        let state_time = self.state.tables().meta.get(&()).map_or(Timestamp(0), |meta| meta.now);
+        self.time.advance(clock, state_time);
     }
 
     /// Reports that the transport could not reach a member.
@@ -200,14 +218,24 @@ impl<R, W> Member<R, W> {
         self.in_flight.as_ref().map_or(&self.state, |in_flight| &in_flight.before)
     }
 
-    /// Returns the system clock time of the next timer, if this member would act on it.
+    /// Returns the cluster time at the last clock reading.
+    pub fn now(&self) -> Timestamp {
+        self.time.now()
+    }
+
+    /// Like [`Self::now`], but `None` while this member has only its own clock to go by.
+    pub fn established_time(&self) -> Option<Timestamp> {
+        self.has_known_leader.then(|| self.now())
+    }
+
+    /// Returns the cluster time of the next timer, if this member would act on it.
     pub fn next_due(&self) -> Option<Timestamp> {
         let idle = self.in_flight.is_none() && self.leads();
         let due = self.state.next_due()?;
         if !idle {
             return None;
         }
-        Some(self.time.clock_time_at(self.disk_full_until.map_or(due, |until| due.max(until))))
+        Some(self.disk_full_until.map_or(due, |until| due.max(until)))
     }
 
     /// Whether no command or read is queued and no entry is in flight.
@@ -234,16 +262,15 @@ impl<R, W> Member<R, W> {
 }
 
 impl<R, W> Member<R, W> {
-    /// Does all work that is possible without waiting. `clock` is the system time.
+    /// Does all work that is possible without waiting.
     ///
     /// # Errors
     /// The member must stop. See [`Fatal`].
-    pub fn work<H>(&mut self, clock: Timestamp, host: &mut H) -> Result<(), Fatal<H::Error>>
+    pub fn work<H>(&mut self, clock: ClockReading, host: &mut H) -> Result<(), Fatal<H::Error>>
     where
         H: Host<Reply = R, Read = W>,
     {
-        let state_time = self.state.tables().meta.get(&()).map_or(Timestamp(0), |meta| meta.now);
-        let now = self.time.advance(clock, state_time);
+        self.advance_time(clock);
         loop {
             self.request_read_index(host);
             self.drive(host)?;
@@ -257,7 +284,7 @@ impl<R, W> Member<R, W> {
             if self.is_fully_applied() {
                 membership::reconcile(self);
             }
-            if !self.propose(now, host)? && !self.node.has_ready() {
+            if !self.propose(self.now(), host)? && !self.node.has_ready() {
                 break;
             }
         }
@@ -361,6 +388,7 @@ impl<R, W> Member<R, W> {
             term: leadership.term.0,
             leads: self.leads(),
         };
+        self.has_known_leader |= view.leader.is_some();
         if self.role != view {
             self.role = view;
             host.role_changed(view);
@@ -443,6 +471,9 @@ impl<R, W> Member<R, W> {
         match self.node.propose(data, Bytes::new()) {
             Ok(position) if position.index.0 == index.0 => {
                 host.observe(HostEvent::Proposed { commands: batch.len() });
+                if let Some(time) = batch.new_time {
+                    self.time.set(time);
+                }
                 let is_early = seeded_bug("answer_before_commit");
                 let batch = if is_early { batch.answer_now(host) } else { batch };
                 self.in_flight = Some(InFlightEntry { position, batch, before });

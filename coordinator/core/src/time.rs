@@ -1,42 +1,80 @@
-//! The time with which commands are decided.
+//! Cluster time, with which commands are decided. Deadlines, usage and retention are differences
+//! of it, so it must follow elapsed time even if the wall clock does not.
 //!
-//! The state's time never goes back. If a clock ran ahead and is then corrected, every timer would
-//! stall until the clock reached its old value, possibly for hours and even under the next leader.
-//! Instead, time continues from the state's value at half speed until the clock catches up.
+//! - A member starts from its wall clock, because nothing else knows how long it was off. It takes
+//!   the time of a running cluster instead if that is very different.
+//! - Small corrections of the clock are followed: at once if they are forwards, and by running at
+//!   half speed if they are backwards.
+//! - While the clock is further off than [`MAX_CLOCK_OFFSET`], it is ignored.
 
-use muster_model::Timestamp;
+use muster_model::{Millis, Timestamp};
 
-/// Maximum time between two clock readings. A larger step means that the clock was set.
-const MAX_CLOCK_STEP_MILLIS: u64 = 1000;
+/// The largest difference between cluster time and a wall clock that counts as a correction.
+pub const MAX_CLOCK_OFFSET: Millis = Millis(300_000);
 
-/// Derives a monotonic time from a clock that may jump.
+/// Returns whether two times differ by more than [`MAX_CLOCK_OFFSET`].
+pub fn are_far_apart(left: Timestamp, right: Timestamp) -> bool {
+    left.0.abs_diff(right.0) > MAX_CLOCK_OFFSET.0
+}
+
+/// A machine's clocks at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClockReading {
+    /// The wall clock, which may jump.
+    pub wall: Timestamp,
+    /// A monotonic clock that keeps running while the machine is suspended.
+    pub uptime: Millis,
+}
+
+/// Derives cluster time from clock readings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Time {
-    /// The last clock reading.
-    clock: Timestamp,
+    /// The uptime of the last reading.
+    uptime: Option<Millis>,
     now: Timestamp,
     /// Elapsed milliseconds that are not yet added to `now`.
     remainder: u64,
+    /// Whether the clock was far behind the state at the start, as on a machine without a battery.
+    /// Its first step past the state's time then tells how long the machine was off.
+    awaits_clock: bool,
 }
 
 impl Time {
-    /// Returns the current time, given a clock reading and the state's latest time.
-    pub(crate) fn advance(&mut self, clock: Timestamp, state_time: Timestamp) -> Timestamp {
-        let elapsed = self.remainder + clock.since(self.clock).0.min(MAX_CLOCK_STEP_MILLIS);
-        self.clock = clock;
-        self.now = self.now.max(state_time);
-        if clock >= self.now {
-            (self.now, self.remainder) = (clock, 0);
-        } else {
-            (self.now, self.remainder) = (Timestamp(self.now.0 + elapsed / 2), elapsed % 2);
-        }
+    pub(crate) fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// Returns what the clock will read at the future time `time`.
-    pub(crate) fn clock_time_at(&self, time: Timestamp) -> Timestamp {
-        let speed = if self.clock < self.now { 2 } else { 1 };
-        Timestamp(self.clock.0 + time.since(self.now).0 * speed)
+    /// Advances to a new reading, given the state's latest time.
+    pub(crate) fn advance(&mut self, reading: ClockReading, state_time: Timestamp) {
+        let ClockReading { wall, uptime } = reading;
+        let Some(previous) = self.uptime.replace(uptime) else {
+            self.now = wall.max(state_time);
+            self.awaits_clock = are_far_apart(wall, self.now);
+            return;
+        };
+
+        let elapsed = uptime.0.saturating_sub(previous.0) + std::mem::take(&mut self.remainder);
+        let expected = self.now.plus(Millis(elapsed)).max(state_time);
+        let is_first_setting = self.awaits_clock && wall > expected;
+        if are_far_apart(wall, expected) && !is_first_setting {
+            self.now = expected;
+            return;
+        }
+
+        self.awaits_clock = false;
+        if wall >= self.now {
+            self.now = wall;
+        } else {
+            self.now = self.now.plus(Millis(elapsed / 2));
+            self.remainder = elapsed % 2;
+        }
+        self.now = self.now.max(state_time);
+    }
+
+    /// Continues from another time, which may be earlier.
+    pub(crate) fn set(&mut self, time: Timestamp) {
+        self.now = time;
+        self.awaits_clock = false;
     }
 }
 
@@ -44,39 +82,74 @@ impl Time {
 mod tests {
     use super::*;
 
-    const HOUR_MILLIS: u64 = 3_600_000;
+    const MINUTE: u64 = 60_000;
+    const YEAR: u64 = 365 * 24 * 60 * MINUTE;
+    const START: u64 = 50 * YEAR;
+
+    /// Advances with a state that was last changed at [`START`].
+    fn advance(time: &mut Time, wall: u64, uptime: u64) -> u64 {
+        let reading = ClockReading { wall: Timestamp(wall), uptime: Millis(uptime) };
+        time.advance(reading, Timestamp(START));
+        time.now().0
+    }
+
+    fn started() -> Time {
+        let mut time = Time::default();
+        assert_eq!(advance(&mut time, START, 0), START);
+        time
+    }
 
     #[test]
-    fn it_is_the_clocks_time_as_long_as_that_goes_on() {
-        let mut time = Time::default();
-        for clock in [5, 5, 70, HOUR_MILLIS, HOUR_MILLIS + 1].map(Timestamp) {
-            assert_eq!(time.advance(clock, Timestamp(0)), clock);
-            assert_eq!(time.clock_time_at(Timestamp(clock.0 + 9)), Timestamp(clock.0 + 9));
+    fn time_follows_a_steady_clock_through_a_suspension_and_a_small_step_forwards() {
+        let mut time = started();
+        for uptime in [0, 70, YEAR, YEAR + 1] {
+            assert_eq!(advance(&mut time, START + uptime, uptime), START + uptime);
+        }
+        assert_eq!(advance(&mut time, START + YEAR + MINUTE, YEAR + 2), START + YEAR + MINUTE);
+    }
+
+    #[test]
+    fn after_a_small_step_back_time_runs_at_half_speed_until_the_clock_has_caught_up() {
+        let mut time = started();
+        for uptime in (0..2 * MINUTE).step_by(37) {
+            assert_eq!(advance(&mut time, START - MINUTE + uptime, uptime), START + uptime / 2);
+        }
+        assert_eq!(advance(&mut time, START + 2 * MINUTE, 3 * MINUTE), START + 2 * MINUTE);
+    }
+
+    #[test]
+    fn a_large_step_in_either_direction_leaves_elapsed_time_unchanged() {
+        for stepped in [START + YEAR, START + 6 * MINUTE, START - 6 * MINUTE, 0] {
+            let mut time = started();
+            for uptime in [40, MINUTE, 100 * MINUTE] {
+                assert_eq!(advance(&mut time, stepped + uptime, uptime), START + uptime);
+            }
+            assert_eq!(
+                advance(&mut time, START + 101 * MINUTE, 101 * MINUTE),
+                START + 101 * MINUTE
+            );
         }
     }
 
     #[test]
-    fn after_a_step_back_it_goes_on_slowly_until_the_clock_has_caught_up() {
-        let mut time = Time::default();
-        time.advance(Timestamp(HOUR_MILLIS), Timestamp(0));
-        let mut last = time.advance(Timestamp(1000), Timestamp(0));
-        assert_eq!(last, Timestamp(HOUR_MILLIS));
-        assert_eq!(time.clock_time_at(Timestamp(HOUR_MILLIS + 10)), Timestamp(1020));
-        for clock in (1001..=2 * HOUR_MILLIS).step_by(37) {
-            let now = time.advance(Timestamp(clock), last);
-            assert!(now >= last && now >= Timestamp(clock));
-            last = now;
-        }
-        assert_eq!(time.advance(Timestamp(2 * HOUR_MILLIS), last), Timestamp(2 * HOUR_MILLIS));
+    fn after_a_long_power_off_time_is_that_of_the_clock() {
+        assert_eq!(advance(&mut Time::default(), START + YEAR, 5), START + YEAR);
     }
 
     #[test]
-    fn a_leader_goes_on_from_the_time_of_the_one_before() {
+    fn a_clock_that_was_unset_at_the_start_is_followed_once() {
         let mut time = Time::default();
-        time.advance(Timestamp(1000), Timestamp(0));
-        assert_eq!(
-            time.advance(Timestamp(1040), Timestamp(HOUR_MILLIS)),
-            Timestamp(HOUR_MILLIS + 20)
-        );
+        assert_eq!(advance(&mut time, 0, 0), START);
+        assert_eq!(advance(&mut time, MINUTE, MINUTE), START + MINUTE);
+        assert_eq!(advance(&mut time, START + YEAR, MINUTE), START + YEAR);
+        assert_eq!(advance(&mut time, START + 2 * YEAR, MINUTE + 1), START + YEAR + 1);
+    }
+
+    #[test]
+    fn time_continues_from_that_of_a_previous_leader() {
+        let mut time = started();
+        let reading = ClockReading { wall: Timestamp(START + 40), uptime: Millis(40) };
+        time.advance(reading, Timestamp(START + YEAR));
+        assert_eq!(advance(&mut time, START + 100, 100), START + YEAR + 60);
     }
 }

@@ -7,11 +7,17 @@ use muster_consensus::{
     Boot, Config, Index, MemberId, Membership, Message, Node, Position, Snapshot, SnapshotMeta,
     Write,
 };
-use muster_coordinator_core::{Host, Member, NoRoom, Outcome, Parts, Refused, RoleView};
-use muster_model::Timestamp;
+use muster_coordinator_core::{
+    ClockReading, Host, Member, NoRoom, Outcome, Parts, Refused, RoleView,
+};
+use muster_model::{Millis, Timestamp};
 use muster_state::{
     Accepted, AddMember, AnnounceMember, Body, Changes, Effect, Policy, RemoveMember, State,
 };
+
+fn clock(millis: u64) -> ClockReading {
+    ClockReading { wall: Timestamp(millis), uptime: Millis(millis) }
+}
 
 /// Identifies a read in these tests.
 type ReadTag = u32;
@@ -90,7 +96,7 @@ fn single_member() -> (Member<u32, ReadTag>, Memory) {
     let node = Node::new(Config::new(MemberId(1)), boot).expect("a sound boot");
     let mut host = Memory { state: state.clone(), ..Memory::default() };
     let mut member = Member::new(Parts { node, state, applied, policy: Policy::default() });
-    member.work(Timestamp(1), &mut host).expect("it works");
+    member.work(clock(1), &mut host).expect("it works");
     (member, host)
 }
 
@@ -109,11 +115,11 @@ fn a_lone_member_leads_at_once_and_answers_what_is_committed() {
     assert!(host.role.leads);
     member.command(None, announce(), 7);
     member.read(1);
-    member.work(Timestamp(2), &mut host).expect("it works");
+    member.work(clock(2), &mut host).expect("it works");
     let id = muster_model::MemberId(1);
     assert_eq!(host.answers, [(7, Ok(Accepted::Member(id)))]);
     member.read(2);
-    member.work(Timestamp(3), &mut host).expect("it works");
+    member.work(clock(3), &mut host).expect("it works");
     assert_eq!(host.reads.last(), Some(&(2, Some(1))));
     assert!(host.reads.iter().all(|(_, found)| found.is_some()), "{:?}", host.reads);
     assert!(member.is_idle());
@@ -123,16 +129,16 @@ fn a_lone_member_leads_at_once_and_answers_what_is_committed() {
 fn members_that_join_at_the_same_time_hold_up_nobody() {
     let (mut member, mut host) = single_member();
     member.command(None, announce(), 1);
-    member.work(Timestamp(2), &mut host).expect("it works");
+    member.work(clock(2), &mut host).expect("it works");
     member.command(None, add("b:1"), 2);
-    member.work(Timestamp(3), &mut host).expect("it works");
+    member.work(clock(3), &mut host).expect("it works");
     member.command(None, add("c:1"), 3);
     member.command(None, add("d:1"), 4);
     member.read(9);
-    member.work(Timestamp(4), &mut host).expect("it works");
+    member.work(clock(4), &mut host).expect("it works");
     for _ in 0..20 {
         member.tick();
-        member.work(Timestamp(5), &mut host).expect("it works");
+        member.work(clock(5), &mut host).expect("it works");
     }
 
     let ids: Vec<u32> = host.answers.iter().map(|(reply, _)| *reply).collect();
@@ -153,7 +159,7 @@ fn members_that_join_at_the_same_time_hold_up_nobody() {
 
     for _ in 0..20 {
         member.tick();
-        member.work(Timestamp(6), &mut host).expect("it works");
+        member.work(clock(6), &mut host).expect("it works");
     }
 
     assert!(member.status().membership.learners.is_empty());

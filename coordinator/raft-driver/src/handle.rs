@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use muster_consensus::{ElectionError, MemberId, SnapshotOutcome, Status};
-use muster_coordinator_core::{NoRoom, Outcome as CoreOutcome, Refused, RoleView};
-use muster_model::{Reason, RequestId};
+use muster_coordinator_core::{NoRoom, Outcome as CoreOutcome, Refused, RoleView, are_far_apart};
+use muster_model::{Reason, RequestId, Timestamp};
 use muster_state::{Accepted, Body, State};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{Instrument as _, debug_span};
+
+use crate::clock::Clock;
 
 /// Capacity of the input queue. Callers wait when it is full, which applies backpressure to the
 /// streams of clients and agents.
@@ -42,6 +44,8 @@ pub(crate) enum Input {
 pub(crate) enum PeerInput {
     /// Messages of one peer.
     Messages(Vec<Bytes>),
+    /// The cluster time of a peer, which is very different from that of this member.
+    Time(MemberId, Timestamp),
     /// A peer cannot be reached.
     Unreachable(MemberId),
     /// The process of a peer has died.
@@ -326,6 +330,15 @@ impl PeerInbox {
         self.send(PeerInput::Messages(messages)).await
     }
 
+    /// Reports the cluster time that came with a peer's messages. Call this before delivering them,
+    /// so that a member with a wrong clock is corrected before it can win an election.
+    pub async fn report_time(&self, member: u64, time: Timestamp) {
+        if are_far_apart(time, Clock.now()) {
+            // The delivery of the messages reports that the coordinator is stopping.
+            let _ = self.send(PeerInput::Time(MemberId(member), time)).await;
+        }
+    }
+
     /// Reports that a peer cannot be reached. This hint is dropped if the queue is full.
     pub fn report_unreachable(&self, member: u64) {
         let _ = self.inputs.try_send(PeerInput::Unreachable(MemberId(member)));
@@ -354,6 +367,7 @@ impl fmt::Debug for PeerInput {
             Self::Messages(_) => "Messages",
             Self::Unreachable(_) => "Unreachable",
             Self::Died(_) => "Died",
+            Self::Time(..) => "Time",
             Self::SnapshotSent(..) => "SnapshotSent",
         })
     }

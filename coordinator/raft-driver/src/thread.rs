@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_consensus::{Config, MemberId, Node, SnapshotOutcome, StepError};
-use muster_coordinator_core::{MAX_ENTRY_BYTES, Member, Parts as MemberParts, RoleView};
+use muster_coordinator_core::{
+    ClockReading, MAX_ENTRY_BYTES, Member, Parts as MemberParts, RoleView, are_far_apart,
+};
 use muster_service::Latch;
 use muster_state::Policy;
 use muster_store::Snapshots;
@@ -15,7 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::clock::Clock;
+use crate::clock::{Clock, Published};
 use crate::disk::DiskError;
 use crate::disk_latency::DiskLatency;
 use crate::handle::{
@@ -146,7 +148,8 @@ pub fn open(config: &DriverConfig, parts: Parts) -> Result<Opened, OpenError> {
     machine.publish_members(&state);
 
     let core: Core = Member::new(MemberParts { node, state, applied, policy: Policy::default() });
-    let event_loop = EventLoop { core, machine, ready: Some(ready), leaderless: 0 };
+    let event_loop =
+        EventLoop { core, machine, ready: Some(ready), leaderless: 0, is_clock_ignored: false };
     let (done, ended) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -183,6 +186,8 @@ struct EventLoop {
     ready: Option<Latch>,
     /// The number of consecutive ticks without a known leader.
     leaderless: u32,
+    /// Whether the wall clock is far from cluster time.
+    is_clock_ignored: bool,
 }
 
 impl EventLoop {
@@ -255,7 +260,10 @@ impl EventLoop {
     }
 
     fn work(&mut self) -> Result<(), Fatal> {
-        self.core.work(Clock.now(), &mut self.machine)?;
+        let clock = Clock.read();
+        self.core.work(clock, &mut self.machine)?;
+        self.publish_time(clock);
+
         // The snapshot is retried when the peer answers the next heartbeat.
         for member in self.machine.outbox.lost_snapshots() {
             self.core.snapshot_sent(MemberId(member), SnapshotOutcome::Failed);
@@ -275,6 +283,28 @@ impl EventLoop {
             self.ready.take();
         }
         Ok(())
+    }
+
+    /// Publishes cluster time, and logs when the wall clock leaves it or returns to it.
+    fn publish_time(&mut self, clock: ClockReading) {
+        let time = self.core.now();
+        let is_established = self.core.established_time().is_some();
+        Clock.publish(Published { time, uptime: clock.uptime, is_established });
+
+        let is_ignored = are_far_apart(clock.wall, time);
+        if is_ignored == self.is_clock_ignored {
+            return;
+        }
+        self.is_clock_ignored = is_ignored;
+        if is_ignored {
+            warn!(
+                seconds_ahead = clock.wall.0.wrapping_sub(time.0).cast_signed() / 1000,
+                "this machine's clock is far from cluster time, and is ignored. Correct the clock, \
+                 or run `muster members reset-time` if it is right"
+            );
+        } else {
+            info!("this machine's clock agrees with cluster time again");
+        }
     }
 
     /// Logs a warning when there has been no leader for a long time.
@@ -322,6 +352,11 @@ impl EventLoop {
                         Err(error) => debug!(%error, "a peer's message was not taken"),
                     }
                 }
+            }
+            PeerInput::Time(member, time) => {
+                let clock = Clock.read();
+                self.core.hear_time(member, time, clock);
+                self.publish_time(clock);
             }
             PeerInput::Unreachable(member) => self.core.report_unreachable(member),
             PeerInput::Died(member) => self.core.report_dead(member),

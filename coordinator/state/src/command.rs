@@ -114,6 +114,8 @@ pub enum Body {
     Expire(Expire),
     /// Prepares the state of a backup that was taken at this time for a new cluster.
     Restore(Timestamp),
+    /// Sets cluster time, forwards or backwards. Records keep their times.
+    SetTime(Timestamp),
     /// Fires the timers that are due.
     Tick,
 }
@@ -538,6 +540,8 @@ pub struct UseToken {
 pub struct Revoke {
     /// The subject as written in its certificates, such as `agent/<node>/<agent>`.
     pub subject: String,
+    /// The leader's wall clock, which dates certificates and may be ahead of cluster time.
+    pub clock: Timestamp,
 }
 
 /// See [`Body::PutObject`].

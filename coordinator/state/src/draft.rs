@@ -88,6 +88,8 @@ pub(crate) struct Draft<'a> {
     /// The time of the decision.
     pub(crate) now: Timestamp,
     meta: Meta,
+    /// Whether the time must be stored even if nothing else changes.
+    is_time_set: bool,
     nodes: Overlay<'a, NodeId, Node>,
     jobs: Overlay<'a, JobId, Job>,
     archive: Overlay<'a, JobId, ArchivedJob>,
@@ -123,6 +125,7 @@ impl<'a> Draft<'a> {
             policy,
             now: meta.now,
             meta,
+            is_time_set: false,
             nodes: Overlay::new(&tables.nodes),
             jobs: Overlay::new(&tables.jobs),
             archive: Overlay::new(&tables.archive),
@@ -191,11 +194,19 @@ impl<'a> Draft<'a> {
         puts.append(&mut deletes);
         puts.append(&mut archived);
         let old = self.base.meta();
-        if !puts.is_empty() && self.meta != old || self.meta.restored != old.restored {
+        if (!puts.is_empty() || self.is_time_set) && self.meta != old
+            || self.meta.restored != old.restored
+        {
             puts.insert(0, Change::Meta((), Some(Arc::new(self.meta))));
         }
 
         Changes::new(puts)
+    }
+
+    pub(crate) fn set_time(&mut self, time: Timestamp) {
+        self.now = time;
+        self.meta.now = time;
+        self.is_time_set = true;
     }
 
     pub(crate) fn new_job_id(&mut self) -> JobId {

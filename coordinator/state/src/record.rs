@@ -43,7 +43,7 @@ pub struct Meta {
     /// version that wrote this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<RestorePoint>,
-    /// The latest timestamp of any command. Time in the state never decreases.
+    /// The latest timestamp of any command. It decreases only when an admin resets it.
     pub now: Timestamp,
 }
 

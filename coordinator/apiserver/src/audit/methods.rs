@@ -8,6 +8,7 @@ const RECORDED: &[&str] = &[
     "Folders/SendFolder",
     "Members/Backup",
     "Members/RemoveMember",
+    "Members/ResetTime",
     "Members/TransferLeader",
     "Muster/Apply",
     "Muster/CheckNodes",

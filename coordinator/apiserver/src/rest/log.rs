@@ -205,7 +205,7 @@ async fn send(
 
 impl LogOptions {
     fn from_query(query: &Query) -> Result<Self, ApiStatus> {
-        let now_ns = Clock.now().0.saturating_mul(1_000_000);
+        let now_ns = Clock.wall().0.saturating_mul(1_000_000);
         let seconds = query.number("sinceSeconds").map_err(bad_request)?;
         let from_seconds =
             seconds.map(|seconds| now_ns.saturating_sub(seconds.saturating_mul(1_000_000_000)));

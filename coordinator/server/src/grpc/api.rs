@@ -257,6 +257,7 @@ impl wire::muster_server::Muster for Api {
             (state.applied().0, state.digest(), tables.nodes.len(), state.job_count())
         });
         Ok(Response::new(wire::StatusReply {
+            clock_offset_ms: muster_driver::Clock.large_offset(),
             unoptimized: cfg!(debug_assertions),
             version: env!("CARGO_PKG_VERSION").into(),
             member: role.member,

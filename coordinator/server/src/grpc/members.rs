@@ -168,6 +168,13 @@ impl wire::members_server::Members for MembersApi {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
+    async fn reset_time(
+        &self,
+        request: Request<wire::ResetTimeRequest>,
+    ) -> Result<Response<wire::ResetTimeReply>, Status> {
+        super::cluster_time::reset(&self.driver, request.into_inner()).await.map(Response::new)
+    }
+
     async fn transfer_leader(
         &self,
         request: Request<wire::TransferLeaderRequest>,

@@ -4,6 +4,7 @@ mod api;
 mod apply;
 mod changes;
 mod check_nodes;
+mod cluster_time;
 mod delete;
 mod explain;
 mod files;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_consensus::SnapshotOutcome;
-use muster_driver::{AddressBook, Driver, DriverError, Outbox, OutgoingMessage, PeerInbox};
+use muster_driver::{AddressBook, Clock, Driver, DriverError, Outbox, OutgoingMessage, PeerInbox};
 use muster_proto::v1 as wire;
 use muster_service::Backoff;
 use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
@@ -158,6 +158,7 @@ impl Sender {
             from: self.context.member,
             messages: Vec::new(),
             disk_full: self.context.disk_status.is_own_full(),
+            cluster_time_ms: None,
         };
         if outbound.try_send(hello).is_err() {
             return StreamEnd::Closed;
@@ -176,9 +177,14 @@ impl Sender {
             }
 
             let disk_full = self.context.disk_status.is_own_full();
+            let cluster_time_ms = Clock.established_time().map(|time| time.0);
             for messages in self.pack(client, &mut batch) {
-                let message =
-                    wire::PeerMessages { messages, disk_full, ..wire::PeerMessages::default() };
+                let message = wire::PeerMessages {
+                    messages,
+                    disk_full,
+                    cluster_time_ms,
+                    ..wire::PeerMessages::default()
+                };
                 tokio::select! {
                     ended = &mut call => return StreamEnd::Broken(ended.err().unwrap_or_else(closed)),
                     sent = outbound.send(message) => {

@@ -92,6 +92,9 @@ impl wire::peers_server::Peers for PeerService {
             };
             let Some(batch) = batch else { return Ok(Response::new(wire::DeliverReply {})) };
             self.context.disk_status.record(hello.from, batch.disk_full);
+            if let Some(time) = batch.cluster_time_ms {
+                self.context.inbox.report_time(hello.from, muster_model::Timestamp(time)).await;
+            }
             self.context.inbox.messages(batch.messages).await.map_err(|error| status_of(&error))?;
         }
     }

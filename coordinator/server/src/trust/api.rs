@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_apiserver::{Caller, OPERATOR_USER, audit, caller, status_of, with_code};
-use muster_driver::{Driver, DriverError};
+use muster_driver::{Clock, Driver, DriverError};
 use muster_model::{
     AccessRole, ErrorCode, Grant, JoinRole, MemberId, Millis, Namespace, NodeName, Reason,
     Timestamp, TokenId,
@@ -345,7 +345,7 @@ impl wire::trust_server::Trust for TrustApi {
             );
         }
 
-        self.submit(Body::Revoke(Revoke { subject: subject.clone() })).await?;
+        self.submit(Body::Revoke(Revoke { subject: subject.clone(), clock: Clock.wall() })).await?;
         Ok(Response::new(wire::RevokeReply { known, subject }))
     }
 

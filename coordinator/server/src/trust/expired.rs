@@ -1,5 +1,6 @@
 //! Decides whether an expired certificate may be renewed.
 
+use muster_driver::Clock;
 use muster_model::Timestamp;
 use muster_state::State;
 use muster_trust::{ProvenCertificate, Subject};
@@ -25,7 +26,9 @@ pub(super) fn check(state: &State, certificate: &ProvenCertificate) -> Result<()
     };
 
     let revocation = state.tables().revocations.get(&subject.to_string());
-    if revocation.is_some_and(|revocation| timestamp(certificate.issued) < revocation.before) {
+    // A certificate that was issued while the clock was ahead may be older than the revocation.
+    let issued = timestamp(certificate.issued);
+    if revocation.is_some_and(|revocation| issued < revocation.before || issued > Clock.wall()) {
         return Err(Refusal::Revoked(subject.clone()));
     }
 

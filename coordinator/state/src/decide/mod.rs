@@ -112,6 +112,10 @@ fn dispatch(draft: &mut Draft<'_>, body: &Body) -> Result<Accepted, Reason> {
         Body::ArchiveJobs(jobs) => retention::archive(draft, jobs),
         Body::Expire(expire) => Ok(retention::expire(draft, expire)),
         Body::Restore(taken) => Ok(restore::decide(draft, *taken)),
+        Body::SetTime(time) => {
+            draft.set_time(*time);
+            Ok(Accepted::Done)
+        }
         Body::Tick => Ok(tick::decide(draft)),
     }
 }
