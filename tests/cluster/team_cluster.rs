@@ -1,5 +1,6 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
+mod clocks;
 mod launchers;
 mod restarts;
 mod resuming;

@@ -25,7 +25,7 @@ use crate::subject::{Error as SubjectError, Subject};
 
 /// The longest wait between two looks at the clock. Timers do not count the time for which a
 /// machine is suspended, nor a step of its clock.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why an identity cannot be used.
 #[derive(Debug, Error)]
@@ -219,9 +219,19 @@ impl Identity {
         self.read().expires
     }
 
+    /// Returns whether the certificate is valid at `now`. One that was issued while the clock was
+    /// ahead is not valid yet.
+    pub fn is_valid_at(&self, now: SystemTime) -> bool {
+        let current = self.read();
+        (current.valid_from..current.expires).contains(&now)
+    }
+
     /// Returns the time from `now` until renewal is due: after two thirds of the certificate's
-    /// lifetime, as for kubelets.
+    /// lifetime, as for kubelets, or at once if it is not valid.
     pub fn renews_in(&self, now: SystemTime) -> Duration {
+        if !self.is_valid_at(now) {
+            return Duration::ZERO;
+        }
         let current = self.read();
         let lifetime = current.expires.duration_since(current.valid_from).unwrap_or_default();
         (current.valid_from + lifetime * 2 / 3).duration_since(now).unwrap_or_default()

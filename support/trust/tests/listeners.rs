@@ -194,6 +194,14 @@ async fn a_certificate_for_another_cluster_is_refused_even_with_the_same_authori
     assert_eq!(incoming.counts().failed(), 1);
 }
 
+#[test]
+fn a_certificate_that_is_not_valid_yet_is_due_for_renewal() {
+    let now = SystemTime::now();
+    let early = identity_at(&authority("c"), &member(), now + HOUR * 2);
+    assert_eq!(early.renews_in(now), Duration::ZERO);
+    assert!(early.renews_in(now + HOUR * 2) > Duration::ZERO);
+}
+
 #[tokio::test]
 async fn a_renewed_certificate_is_used_for_new_connections_and_open_ones_continue() {
     let authority = authority("c");

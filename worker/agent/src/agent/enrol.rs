@@ -122,8 +122,9 @@ fn address_of(url: &str) -> String {
     url.trim().trim_start_matches("https://").trim_end_matches('/').to_owned()
 }
 
-fn has_expired(identity: &Identity) -> bool {
-    identity.expires() <= SystemTime::now()
+/// Returns whether a certificate has expired, or was issued by a clock that was ahead.
+fn is_out_of_date(identity: &Identity) -> bool {
+    !identity.is_valid_at(SystemTime::now())
 }
 
 /// Prefers the stored certificate, even an expired one, because a token that is left in a unit file
@@ -142,7 +143,7 @@ async fn load_or_join(
         Some(stored) if stored.subject() != subject => {
             Error::NoToken(MissingCertificate::OtherName)
         }
-        Some(stored) if !has_expired(&stored) => return Ok(stored),
+        Some(stored) if !is_out_of_date(&stored) => return Ok(stored),
         Some(stored) => match renew_expired(&stored, members, timeout).await {
             Ok(renewed) => {
                 install(&stored, &renewed, path)?;
@@ -305,7 +306,7 @@ pub(super) async fn renew(identity: Identity, link: Link, data: PathBuf) -> Infa
     let path = data.join(IDENTITY_FILE);
     loop {
         identity.renewal_due().await;
-        let renewed = if has_expired(&identity) {
+        let renewed = if is_out_of_date(&identity) {
             let members = Vec::from_iter(link.addresses());
             renew_expired(&identity, &members, EXPIRED_RENEWAL_TIMEOUT).await
         } else {
