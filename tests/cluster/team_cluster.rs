@@ -1,6 +1,7 @@
 //! Each part of the product, as a member of a team uses it. See [`TeamCluster`].
 
 mod clocks;
+mod closed_network;
 mod launchers;
 mod restarts;
 mod resuming;

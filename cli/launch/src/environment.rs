@@ -49,6 +49,10 @@ pub(crate) fn find(
     is_shared: bool,
     problems: &mut Vec<String>,
 ) -> ResolvedEnvironment {
+    if flags.no_install {
+        return as_installed(python);
+    }
+
     let is_explicit = flags.image.is_some()
         || flags.python.is_some()
         || !flags.packages.is_empty()
@@ -59,9 +63,10 @@ pub(crate) fn find(
 
     // An interpreter that is given by its path is always used.
     if let Some(python) = python.filter(|python| python.contains('/')) {
-        let prefix =
-            prefix_of(&directory.join(python)).unwrap_or_else(|| SYSTEM_PREFIXES[0].into());
-        return host(&prefix, "the Python of the command");
+        return match prefix_of(&directory.join(python)) {
+            Some(prefix) => host(&prefix, "the Python of the command"),
+            None => as_installed(Some(python)),
+        };
     }
 
     let active = virtual_environment();
@@ -83,11 +88,18 @@ pub(crate) fn find(
 
     match python {
         Some(python) => from_requirements(python, directory, is_shared, problems),
-        None => ResolvedEnvironment {
-            description: "the machine's own programs".to_owned(),
-            ..host(Path::new(SYSTEM_PREFIXES[0]), "")
-        },
+        None => as_installed(None),
     }
+}
+
+/// Returns the environment of the nodes as it is. `python` is the interpreter that the program may
+/// use.
+fn as_installed(python: Option<&str>) -> ResolvedEnvironment {
+    let mut description = "the machine's own programs".to_owned();
+    if let Some(python) = python.filter(|python| python.contains('/')) {
+        description = format!("{description}, with {python}");
+    }
+    ResolvedEnvironment { description, ..host(Path::new(SYSTEM_PREFIXES[0]), "") }
 }
 
 fn from_flags(

@@ -94,6 +94,9 @@ pub struct Program {
     /// A file with packages to install, as for pip.
     #[arg(long, value_name = "FILE")]
     pub requirements: Vec<PathBuf>,
+    /// Install nothing: run the command with the programs that the nodes have.
+    #[arg(long, conflicts_with_all = ["image", "python", "packages", "requirements"])]
+    pub no_install: bool,
     /// End the training after it has run for this time: minutes, HOURS:MINUTES:SECONDS or
     /// DAYS-HOURS, as for Slurm, or 90s, 30m, 2h.
     #[arg(long, short, value_name = "TIME")]

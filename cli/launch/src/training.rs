@@ -89,11 +89,10 @@ pub fn build(
     let rules = Rules { export: flags.export, directory: &directory, is_local };
     let env = all_variables(given, &attachments, rules, notify);
 
+    let is_rebuilt = resolved.prefix.is_some();
     let resolved = prepare_environment(resolved, flags, &directory, is_shared, notify)?;
-    if !is_shared && program.python().is_some_and(|python| python.contains('/')) {
-        // The local path does not exist on the nodes; use the interpreter of the environment that
-        // they build.
-        "python3".clone_into(&mut program.command[0]);
+    if !is_shared {
+        adapt_interpreter(&mut program, flags, &directory, is_rebuilt, notify);
     }
 
     let name = flags.name.clone().unwrap_or_else(|| match scheduling.array {
@@ -182,6 +181,31 @@ fn check_processes(
              says how many GPUs it has, and torchrun starts processes there"
         ));
     }
+}
+
+/// Replaces an interpreter that is named by its path, if the nodes build an environment in its
+/// place. `is_rebuilt` is whether they build a copy of one of this machine.
+fn adapt_interpreter(
+    program: &mut Program,
+    flags: &options::Program,
+    directory: &Path,
+    is_rebuilt: bool,
+    notify: &dyn Fn(&str),
+) {
+    let Some(python) = program.python().filter(|python| python.contains('/')) else { return };
+    // Virtual environments in the folder are not sent, and only a built one has further packages.
+    let is_in_folder = directory.join(python).starts_with(directory);
+    let asks_for_packages =
+        flags.python.is_some() || !flags.packages.is_empty() || !flags.requirements.is_empty();
+    if flags.no_install || !(is_rebuilt || is_in_folder || asks_for_packages) {
+        return;
+    }
+
+    notify(&format!(
+        "the nodes run the Python of that environment instead of {python}; if they have this \
+         path, use --no-install"
+    ));
+    "python3".clone_into(&mut program.command[0]);
 }
 
 /// Installs a uv project, and freezes an environment of this machine that the nodes do not share.

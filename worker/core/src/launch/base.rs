@@ -15,6 +15,9 @@
 //!   MODULE*`), accelerator and collective libraries (`CUDA_HOME CUDA_PATH ROCM_*
 //!   GLOO_*`), thread counts (`OMP_* MKL_* KMP_*`) and settings of Hugging Face's hub (`HF_HUB_*`).
 //!
+//! Every container also gets the addresses of package indexes (`PIP_INDEX_URL` and the like),
+//! without the credentials in them.
+//!
 //! `PATH` is treated by [`path_of`].
 
 const PORTABLE_VARIABLES: &[&str] = &[
@@ -101,12 +104,24 @@ const NETWORK_VARIABLES: &[&str] = &[
     "I_MPI_HYDRA_IFACE",
 ];
 
+/// The variables that name package indexes. Each holds a list that is separated by spaces.
+const INDEX_VARIABLES: &[&str] = &[
+    "PIP_INDEX_URL",
+    "PIP_EXTRA_INDEX_URL",
+    "PIP_TRUSTED_HOST",
+    "UV_DEFAULT_INDEX",
+    "UV_INDEX",
+    "UV_INDEX_URL",
+    "UV_EXTRA_INDEX_URL",
+    "UV_INSECURE_HOST",
+];
+
 /// The search path if the agent has no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Selects the agent's variables that every container may see.
 pub fn portable_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
-    pick(agent, PORTABLE_VARIABLES)
+    [pick(agent, PORTABLE_VARIABLES), index_variables(agent)].concat()
 }
 
 /// Selects the agent's variables that only containers in the host environment may see.
@@ -114,9 +129,28 @@ pub fn host_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
     pick(agent, HOST_VARIABLES)
 }
 
-/// Selects the agent's variables for proxies, network interfaces and collective libraries.
+/// Selects the agent's variables for proxies, indexes, network interfaces and collective libraries.
 pub fn network_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
-    pick(agent, NETWORK_VARIABLES)
+    [pick(agent, NETWORK_VARIABLES), index_variables(agent)].concat()
+}
+
+/// Selects the agent's package indexes. Jobs of every team can read them, so credentials are
+/// removed.
+fn index_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
+    let mut variables = pick(agent, INDEX_VARIABLES);
+    for (_, value) in &mut variables {
+        *value = value.split_whitespace().map(without_credentials).collect::<Vec<_>>().join(" ");
+    }
+    variables
+}
+
+/// Removes the user, the password and the query from a URL.
+fn without_credentials(url: &str) -> String {
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + "://".len()));
+    // A password may contain unescaped delimiters, so everything up to the last `@` is dropped.
+    let location = rest.rsplit_once('@').map_or(rest, |(_, location)| location);
+    let location = location.split(['?', '#']).next().unwrap_or_default();
+    format!("{scheme}{location}")
 }
 
 fn pick(agent: &[(String, String)], allowed: &[&str]) -> Vec<(String, String)> {
@@ -169,6 +203,23 @@ mod tests {
         );
         assert_eq!(names(network_variables(&agent)), ["NCCL_DEBUG", "https_proxy"]);
         assert_eq!(names(host_variables(&agent)), ["LD_LIBRARY_PATH"]);
+    }
+
+    #[test]
+    fn package_indexes_pass_without_their_credentials() {
+        for (given, passed) in [
+            ("https://mirror:8443/simple", "https://mirror:8443/simple"),
+            ("https://token@mirror/simple", "https://mirror/simple"),
+            ("https://ada:p@s/s?@mirror/simple", "https://mirror/simple"),
+            ("https://mirror/simple?key=secret", "https://mirror/simple"),
+            ("lab=https://a:b@one/x  https://c:d@two/y", "lab=https://one/x https://two/y"),
+        ] {
+            let agent = [("UV_INDEX", given), ("UV_INDEX_LAB_PASSWORD", "secret")]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let expected = [("UV_INDEX".to_owned(), passed.to_owned())];
+            assert_eq!(portable_variables(&agent), expected);
+            assert_eq!(network_variables(&agent), expected);
+        }
     }
 
     #[test]

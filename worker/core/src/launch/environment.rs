@@ -13,6 +13,8 @@
 //! 7. `MUSTER_*`, which tell a program where it runs;
 //! 8. the visible GPUs: their indices, or nothing on a node that has GPUs for other replicas.
 //!
+//! If the result names a proxy, Muster's own addresses are added to `no_proxy`.
+//!
 //! Before the generation is open (init containers, checks) the variables of layer 6 that need an
 //! address or a port are left out.
 
@@ -137,6 +139,7 @@ pub fn compose(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, Error> {
     set_injected_variables(inputs, &manifest, &mut layers)?;
     set_muster_variables(inputs, &mut layers);
     set_gpu_variables(inputs, &mut layers);
+    bypass_proxy(inputs, &mut layers);
     let has_nul = |value: &str| value.contains('\0');
     match layers.pairs.iter().find(|(_, value)| has_nul(value)) {
         Some((name, _)) => Err(Error::Nul {
@@ -357,6 +360,38 @@ fn set_gpu_variables(inputs: &Inputs<'_>, layers: &mut Layers) {
     layers.set("CUDA_VISIBLE_DEVICES", &names.join(","));
     // The indices are NVML's, which orders by bus id. CUDA's default order is fastest first.
     layers.set("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
+}
+
+/// Keeps calls to this node, where the gateway of a notebook and the endpoint for reports listen,
+/// and to the gang's leader away from a proxy.
+fn bypass_proxy(inputs: &Inputs<'_>, layers: &mut Layers) {
+    let is_proxy = |(name, value): &(String, String)| {
+        let proxies = ["http_proxy", "https_proxy", "all_proxy"];
+        !value.is_empty() && proxies.iter().any(|proxy| name.eq_ignore_ascii_case(proxy))
+    };
+    if !layers.pairs.iter().any(is_proxy) {
+        return;
+    }
+
+    let leader = inputs.opened.map_or("", |opened| &opened.leader_address);
+    let own = ["localhost", "127.0.0.1", &inputs.node.address, leader];
+    // Programs differ in which spelling they prefer, so one that is missing starts as the other.
+    let lower = layers.get("no_proxy").map(str::to_owned);
+    let upper = layers.get("NO_PROXY").map(str::to_owned);
+    let lists = [("no_proxy", lower.clone().or(upper.clone())), ("NO_PROXY", upper.or(lower))];
+    for (name, list) in lists {
+        let list = list.unwrap_or_default();
+        let mut hosts: Vec<&str> = list.split(',').filter(|host| !host.is_empty()).collect();
+        // `*` matches every host only if it stands alone.
+        if hosts != ["*"] {
+            for host in own {
+                if !host.is_empty() && !hosts.contains(&host) {
+                    hosts.push(host);
+                }
+            }
+        }
+        layers.set(name, &hosts.join(","));
+    }
 }
 
 /// Variables in the order in which they were first set.
