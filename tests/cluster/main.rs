@@ -42,6 +42,7 @@ mod pipeline_commands;
 mod pipelines;
 mod placement;
 mod pods;
+mod power_cut;
 mod programs;
 mod queues;
 mod readme;

@@ -36,7 +36,9 @@ impl Store {
             fs::create_dir_all(parent).map_err(Error::io(parent))?;
         }
         let written = match self.take_spare_copy(folder, &new) {
-            Some(before) => self.apply_diff(before, &list, &new),
+            Some(before) => {
+                self.list(before).and_then(|before| self.apply_diff(before.as_ref(), &list, &new))
+            }
             None => fs::create_dir(&new)
                 .map_err(Error::io(&new))
                 .and_then(|()| self.write(list.entries(), &new)),
@@ -51,12 +53,18 @@ impl Store {
     pub fn update(&self, before: Digest, folder: Digest, to: &Path) -> Result<(), Error> {
         let _lease = self.lease()?;
         let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;
-        self.apply_diff(before, &list, to)
+        self.apply_diff(self.list(before)?.as_ref(), &list, to)
     }
 
-    fn apply_diff(&self, before: Digest, list: &List, to: &Path) -> Result<(), Error> {
-        let before = self.list(before)?;
-        let before = before.as_ref().map_or(&[][..], List::entries);
+    /// Like [`Store::update`] for a copy of an unknown folder: writes every file of `folder` again.
+    pub fn rewrite(&self, folder: Digest, to: &Path) -> Result<(), Error> {
+        let _lease = self.lease()?;
+        let list = self.list(folder)?.ok_or(Error::Protocol("the folder is not in the store"))?;
+        self.apply_diff(None, &list, to)
+    }
+
+    fn apply_diff(&self, before: Option<&List>, list: &List, to: &Path) -> Result<(), Error> {
+        let before = before.map_or(&[][..], List::entries);
         let old: HashSet<&Entry> = before.iter().collect();
         let new: HashSet<&Path> = list.entries().iter().map(|entry| &*entry.path).collect();
 

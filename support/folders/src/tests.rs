@@ -160,6 +160,20 @@ fn a_copy_follows_its_folder_and_keeps_what_was_written() {
 }
 
 #[test]
+fn rewriting_a_copy_repairs_its_files_and_keeps_those_of_the_program() {
+    let fixture = Fixture::new();
+    fixture.write("train.py", "1");
+    let scan = fixture.scan().unwrap();
+    fixture.send(&scan).unwrap();
+    let copy = fixture.unpack(&scan, "copy");
+    fs::write(copy.join("train.py"), "").unwrap();
+    fs::write(copy.join("result"), "2").unwrap();
+
+    fixture.store.rewrite(scan.digest, &copy).unwrap();
+    assert_eq!([text(&copy.join("train.py")), text(&copy.join("result"))], ["1", "2"]);
+}
+
+#[test]
 fn a_file_of_a_copy_counts_as_written_only_if_its_content_differs() {
     let fixture = Fixture::new();
     for path in ["untouched", "rewritten", "same", "swapped"] {

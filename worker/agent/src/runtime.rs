@@ -15,5 +15,5 @@ pub use contract::{
 pub use images::{ExecutionEnvironment, Gang, ImageError, ImageRequest, Images, Logins, Source};
 pub use logs::{Entry, LogChunk, LogError, LogQuery, LogStream, Stamp, Stream};
 pub use muster_agent_core::{Observation, Update};
-pub(crate) use process::{ACCOUNTS_DIR, MODELS_DIR};
+pub(crate) use process::{ACCOUNTS_DIR, MODELS_DIR, ORPHANS_DIR};
 pub use process::{Config, Error, ProcessRuntime, ShimCommand};

@@ -122,7 +122,14 @@ impl NodeCaches {
             limit: Some(self.limit(&kinds)).filter(|limit| *limit < u64::MAX),
             caches: kinds.iter().map(measure).collect(),
         });
-        pools.collect()
+        let mut budgets: Vec<BudgetUsage> = pools.collect();
+
+        let path = self.data.join(crate::runtime::ORPHANS_DIR);
+        if path.exists() {
+            let orphans = CacheUsage { name: "orphaned", size: muster_disk::usage(&path), path };
+            budgets.push(BudgetUsage { limit: None, caches: vec![orphans] });
+        }
+        budgets
     }
 
     pub(super) fn path(&self, kind: CacheKind) -> PathBuf {

@@ -92,8 +92,10 @@ impl SentFolders {
         let lease = store.lease()?;
         let fetching = async { fetch(&store, &self.arrivals, folder, &self.sources(spec)).await };
         muster_service::block_on(fetching).map_err(Error::Runtime)??;
-        match previous.and_then(|previous| previous.parse().ok()) {
-            Some(previous) => store.update(previous, folder, target)?,
+        match previous.map(str::parse) {
+            Some(Ok(previous)) => store.update(previous, folder, target)?,
+            // A power cut has torn the name, and perhaps the files that were written with it.
+            Some(Err(_)) => store.rewrite(folder, target)?,
             None => store.unpack(folder, target)?,
         }
 

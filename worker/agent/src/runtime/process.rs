@@ -12,6 +12,7 @@ mod directory;
 mod folder;
 mod isolation;
 mod models;
+mod orphans;
 mod prepare;
 mod replica;
 mod set_aside;
@@ -20,6 +21,7 @@ mod shim_link;
 mod stacks;
 mod standby;
 mod sweep;
+mod torn;
 mod trial_folder;
 mod usage;
 mod warm;
@@ -46,6 +48,7 @@ pub use adopt::Error;
 pub use config::{Config, ShimCommand};
 pub(crate) use directory::ACCOUNTS_DIR;
 pub(crate) use models::MODELS_DIR;
+pub(crate) use orphans::ORPHANS_DIR;
 use replica::Origin;
 use shared::Shared;
 
@@ -71,6 +74,7 @@ impl ProcessRuntime {
         let (shared, events) = Shared::open(config, images, tasks).await?;
         let adopted = adopt::adopt(&shared).await?;
         shared.remove_groups_on_shutdown();
+        orphans::start_expiry(&shared);
         Ok(OpenedRuntime { runtime: Self { shared }, adopted, events })
     }
 }

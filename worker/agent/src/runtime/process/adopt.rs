@@ -3,6 +3,7 @@
 //! | Directory state | Meaning | Action |
 //! |---|---|---|
 //! | no launch file | preparation was interrupted before any process started | remove the directory |
+//! | a torn launch file, and no process | the machine lost power | set the directory aside |
 //! | the launch file of a standby | it ends with the agent that started it | kill the remaining processes and remove the directory |
 //! | an exit record | the replica has exited | report the exit |
 //! | the socket accepts connections | the shim is alive | query the shim and follow it |
@@ -18,9 +19,7 @@ use std::time::Duration;
 
 use muster_agent_core::{Observation, Update};
 use muster_shim::protocol::{Report, Stage};
-use muster_shim::record::{
-    self, EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess,
-};
+use muster_shim::record::{EXIT_FILE, ExitRecord, LAUNCH_FILE, Launch, SHIM_FILE, ShimProcess};
 use thiserror::Error;
 use tokio::time::{Instant, timeout_at};
 use tracing::{info, warn};
@@ -30,6 +29,7 @@ use super::replica::{self, Origin};
 use super::shared::Shared;
 use super::shim_link::ShimLink;
 use super::sweep;
+use super::torn::{self, Record};
 use crate::runtime::contract::AdoptedReplica;
 
 /// The time that all shims together have to reply. A shim that does not reply is considered dead.
@@ -72,6 +72,7 @@ pub enum Error {
 /// The state of a replica's directory, before its shim is queried.
 enum DirectoryState {
     Incomplete,
+    Torn,
     Standby(Box<Launch>),
     Ended(Box<Launch>, ExitRecord),
     Listening(Box<Launch>, std::os::unix::net::UnixStream),
@@ -96,6 +97,12 @@ pub(super) async fn adopt(shared: &Arc<Shared>) -> Result<Vec<AdoptedReplica>, E
             DirectoryState::Incomplete => {
                 info!(directory = %path.display(), "an unfinished preparation is removed");
                 remove_incomplete(&path);
+                continue;
+            }
+            DirectoryState::Torn => {
+                // The coordinator's next order for the replica is answered with its loss.
+                torn::set_aside(shared, &path)
+                    .map_err(|source| Error::Directory { path, source })?;
                 continue;
             }
             DirectoryState::Standby(launch) => {
@@ -157,27 +164,30 @@ fn scan(shared: &Shared) -> Result<Vec<(PathBuf, DirectoryState)>, Error> {
         let path = entry.map_err(unusable(&folder))?.path();
         // An unreadable directory may belong to a running replica, perhaps of another version. If
         // the agent did not report that replica, the coordinator would start a duplicate.
-        let found =
-            examine(&path).map_err(|source| Error::Replica { path: path.clone(), source })?;
+        let found = examine(shared, &path)
+            .map_err(|source| Error::Replica { path: path.clone(), source })?;
         directories.push((path, found));
     }
     directories.sort_by(|(left, _), (right, _)| left.cmp(right));
     Ok(directories)
 }
 
-fn examine(path: &Path) -> io::Result<DirectoryState> {
-    let Some(launch) = record::read::<Launch>(path, LAUNCH_FILE)? else {
-        return Ok(DirectoryState::Incomplete);
+fn examine(shared: &Shared, path: &Path) -> io::Result<DirectoryState> {
+    let launch = match torn::read::<Launch>(path, LAUNCH_FILE)? {
+        Record::Whole(launch) => Box::new(launch),
+        Record::Missing => return Ok(DirectoryState::Incomplete),
+        Record::Torn => return examine_torn(shared, path),
     };
-    let launch = Box::new(launch);
     if launch.is_standby {
         return Ok(DirectoryState::Standby(launch));
     }
     // A confined job can write anything under that name, and must not keep the agent from starting.
     let is_confined = launch.isolation.is_some();
-    let read_exit = || match record::read::<ExitRecord>(path, EXIT_FILE) {
+    let read_exit = || match torn::read::<ExitRecord>(path, EXIT_FILE) {
+        Ok(Record::Whole(record)) => Ok(Some(record)),
+        Ok(Record::Missing | Record::Torn) => Ok(None),
         Err(_) if is_confined => Ok(None),
-        record => record,
+        Err(error) => Err(error),
     };
     if let Some(record) = read_exit()? {
         return Ok(DirectoryState::Ended(launch, record));
@@ -192,10 +202,24 @@ fn examine(path: &Path) -> io::Result<DirectoryState> {
     if let Some(record) = read_exit()? {
         return Ok(DirectoryState::Ended(launch, record));
     }
-    match record::read::<ShimProcess>(path, SHIM_FILE)? {
-        Some(_) => Ok(DirectoryState::Lost(launch)),
-        None => Ok(DirectoryState::Incomplete),
+    match torn::read::<ShimProcess>(path, SHIM_FILE)? {
+        Record::Whole(_) | Record::Torn => Ok(DirectoryState::Lost(launch)),
+        Record::Missing => Ok(DirectoryState::Incomplete),
     }
+}
+
+/// Examines a directory whose launch file is torn. Fails unless the replica is certainly gone.
+fn examine_torn(shared: &Shared, path: &Path) -> io::Result<DirectoryState> {
+    let is_listening = match directory::connect(path) {
+        Ok(_) => true,
+        Err(error) if is_not_listening(&error) => false,
+        Err(error) => return Err(error),
+    };
+    if is_listening || torn::has_processes(shared, path)? {
+        let problem = format!("{LAUNCH_FILE} is damaged, and processes of its job exist");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+    }
+    Ok(DirectoryState::Torn)
 }
 
 /// Whether a connection error means that no process is listening.
