@@ -4376,6 +4376,9 @@ pub struct Hello {
     /// Where the agent watches replicas of other nodes. If absent, it neither watches nor is watched.
     #[prost(message, optional, tag = "15")]
     pub watch_address: ::core::option::Option<WatchAddress>,
+    /// The epoch of the latest Welcome. If absent, the agent does not understand keep_files either.
+    #[prost(uint64, optional, tag = "16")]
+    pub epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchAddress {
@@ -4654,6 +4657,9 @@ pub struct Welcome {
     /// The coordinator understands StepOutputs. Otherwise it gets them as ProgramMetrics.
     #[prost(bool, tag = "6")]
     pub accepts_outputs: bool,
+    /// Grows with every restore of the cluster; 0 before the first.
+    #[prost(uint64, tag = "7")]
+    pub epoch: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Heard {
@@ -5010,6 +5016,9 @@ pub struct LogClose {
 pub struct ForgetJobs {
     #[prost(string, repeated, tag = "1")]
     pub uids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The jobs may have been lost in a restore rather than deleted, so their files are set aside.
+    #[prost(bool, tag = "2")]
+    pub keep_files: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogUpload {
@@ -6481,9 +6490,16 @@ pub struct PeerMessages {
     /// The sender's cluster time, once it has known a leader. Unset before version 0.4.
     #[prost(uint64, optional, tag = "6")]
     pub cluster_time_ms: ::core::option::Option<u64>,
+    /// In the first message: the sender's epoch, as in Welcome. Absent while it has no state.
+    #[prost(uint64, optional, tag = "5")]
+    pub epoch: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeliverReply {}
+pub struct DeliverReply {
+    /// The cluster has been restored without the sender, which must stop.
+    #[prost(bool, tag = "1")]
+    pub superseded: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPiece {
     #[prost(message, optional, tag = "1")]

@@ -46,6 +46,7 @@ mod power_cut;
 mod programs;
 mod queues;
 mod readme;
+mod recovery;
 mod released;
 mod resources;
 mod running;

@@ -3,6 +3,7 @@
 mod clocks;
 mod closed_network;
 mod launchers;
+mod recovery;
 mod restarts;
 mod resuming;
 mod warm_restarts;

@@ -1,4 +1,4 @@
-//! `muster backup` and `muster restore`
+//! `muster backup`, `muster restore` and `muster recover`
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use muster_coordinator::Restored;
+use muster_coordinator::{RecoverError, Restored};
 use muster_model::ErrorCode;
 use serde_json::json;
 
 use crate::args::{Format, Global, Output};
 use crate::connect::{connect, data_dir};
+use crate::daemon::{self, Endpoint, Locked};
 use crate::exit::Failure;
 use crate::output::{Spinner, line, print_message, print_value};
 
@@ -29,6 +30,13 @@ pub(crate) struct Restore {
     /// The backup file.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+/// `muster recover`
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) output: Output,
 }
@@ -92,6 +100,32 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
     let data = data_dir(global)?;
     let restored = muster_coordinator::restore(&args.file, &data)
         .map_err(|error| Failure::refused(ErrorCode::BACKUP_FAILED, error.to_string()))?;
+    print_restored(restored, &data, args.output.output)
+}
+
+/// Makes a stopped member the only member of its cluster.
+pub(super) async fn recover(global: &Global, args: &Recover) -> Result<ExitCode, Failure> {
+    let data = data_dir(global)?;
+    let refused = |reason: String| {
+        Failure::refused(ErrorCode::BACKUP_FAILED, format!("cannot recover: {reason}"))
+    };
+    if !data.join("coordinator").exists() {
+        return Err(refused(RecoverError::NoState(data).to_string()));
+    }
+    let _lock = match daemon::lock(&data)? {
+        Locked::Ours(lock) => lock,
+        Locked::Other(Endpoint { pid, .. }) => {
+            let data = data.display();
+            return Err(refused(format!("{data} is in use by process {pid}; stop it first")));
+        }
+    };
+
+    let restored = muster_coordinator::recover(&data).await;
+    let restored = restored.map_err(|error| refused(error.to_string()))?;
+    print_restored(restored, &data, args.output.output)
+}
+
+fn print_restored(restored: Restored, data: &Path, format: Format) -> Result<ExitCode, Failure> {
     let Restored {
         cluster,
         index,
@@ -100,17 +134,19 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
         unfinished,
         unfinished_experiments,
         unfinished_runs,
+        member,
+        tokens,
     } = restored;
 
-    if matches!(args.output.output, Format::Json | Format::Yaml) {
+    if matches!(format, Format::Json | Format::Yaml) {
         let value = json!({
             "cluster": cluster, "appliedIndex": index, "takenMs": taken_ms, "jobs": jobs,
-            "nodes": nodes,
+            "nodes": nodes, "member": member, "validTokens": tokens,
             "unfinishedJobs": unfinished,
             "unfinishedExperiments": unfinished_experiments,
             "unfinishedRuns": unfinished_runs, "dataDir": data.display().to_string(),
         });
-        print_value(&value, args.output.output)?;
+        print_value(&value, format)?;
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -118,12 +154,19 @@ pub(super) fn restore(global: &Global, args: &Restore) -> Result<ExitCode, Failu
     print_unfinished("jobs", &unfinished, "those that have ended since then run again");
     print_unfinished("experiments", &unfinished_experiments, "later trials run again");
     print_unfinished("pipeline runs", &unfinished_runs, "later steps run again");
+    if !tokens.is_empty() {
+        print_message(format!(
+            "tokens that are valid, even if they were removed later: {}; check them with `muster \
+             token list`, and repeat later revocations",
+            tokens.join(", ")
+        ));
+    }
     print_message(
         "start it with `muster coordinator` or `muster up`; other members join it as new members",
     );
     print_message(
-        "make sure that no member of the old cluster is running: agents cannot tell the clusters \
-         apart",
+        "make sure that no member of the old cluster is running: an agent refuses those only after \
+         it has reached this one",
     );
     Ok(ExitCode::SUCCESS)
 }
@@ -138,7 +181,7 @@ fn print_unfinished(plural: &str, names: &[String], consequence: &str) {
         count => format!(" and {count} more"),
     };
     print_message(format!(
-        "{plural} that had not ended when the backup was taken: {}{more}; {consequence}",
+        "{plural} that had not ended in the restored state: {}{more}; {consequence}",
         shown.join(", ")
     ));
 }

@@ -53,7 +53,7 @@ use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, S
 use self::account::Account;
 use self::agent::args::Agent;
 use self::apply::Apply;
-use self::backup::{Backup, Restore};
+use self::backup::{Backup, Recover, Restore};
 use self::checkpoints::args::CheckpointsCommand;
 use self::coordinator::args::Coordinator;
 use self::cp::Copy;
@@ -243,6 +243,8 @@ pub(crate) enum Command {
     Backup(Backup),
     /// Create the data directory of a new coordinator from a backup.
     Restore(Restore),
+    /// Rebuild a cluster that has lost its majority from the data directory of one stopped member.
+    Recover(Recover),
     /// List, build and prune the cached environments that images map to.
     Env(Env),
     /// Show the caches on this machine, their sizes and their budgets.
@@ -327,6 +329,7 @@ pub(crate) fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Retention(args) => client(retention::run(&global, &args)),
         Command::Backup(args) => client(backup::backup(&global, &args)),
         Command::Restore(args) => backup::restore(&global, &args),
+        Command::Recover(args) => client(backup::recover(&global, &args)),
         Command::Notebook(args) => client(notebook::run(&global, &args)),
         Command::Team(args) => client(team::run(&global, &args)),
         Command::Account(args) => client(account::run(&global, &args)),

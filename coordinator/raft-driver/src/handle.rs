@@ -94,7 +94,8 @@ fn not_leader_message(leader: Option<u64>, undecided: bool) -> String {
             .into(),
         Some(member) => format!("this member does not lead (member {member} does); try again"),
         None => "no member leads now; a majority of them must run and reach each other. Try \
-            again"
+                 again; if the majority is lost for good, stop a remaining member and run `muster \
+                 recover` on its data directory"
             .into(),
     }
 }

@@ -29,6 +29,7 @@ mod recorder;
 mod recovery;
 mod request_batches;
 mod snapshot;
+mod stopped;
 mod thread;
 
 pub use clock::Clock;
@@ -39,4 +40,5 @@ pub use metrics::Metrics;
 pub use outbox::{Outbox, OutgoingMessage};
 pub use recovery::{Origin, create_from_state, is_member};
 pub use snapshot::{SnapshotError, from_snapshot, snapshot_chunks};
+pub use stopped::StoppedMember;
 pub use thread::{DriverConfig, Fatal, OpenError, Opened, Parts, open};

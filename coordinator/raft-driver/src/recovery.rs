@@ -111,13 +111,13 @@ pub(crate) fn open(dir: &Path, origin: &Origin) -> Result<Recovery, DiskError> {
 }
 
 /// The cluster and member that a data directory belongs to.
-struct Identity {
-    uuid: Uuid,
-    member: u64,
+pub(crate) struct Identity {
+    pub(crate) uuid: Uuid,
+    pub(crate) member: u64,
 }
 
 /// Reads the directory's identity, or creates it from `origin` if the directory is empty.
-fn load_or_create_identity(dir: &Path, origin: &Origin) -> Result<Identity, DiskError> {
+pub(crate) fn load_or_create_identity(dir: &Path, origin: &Origin) -> Result<Identity, DiskError> {
     let path = dir.join("cluster");
     let invalid = |problem: String| DiskError::Cluster { path: path.clone(), problem };
     let uuid_of = |text: &str| -> Result<Uuid, DiskError> {
@@ -152,17 +152,18 @@ fn load_or_create_identity(dir: &Path, origin: &Origin) -> Result<Identity, Disk
     }
 }
 
-/// Creates the data directory of a cluster's first member from an existing state, such as a backup.
+/// Creates the data directory of a cluster's only member from an existing state, such as a backup.
 ///
 /// # Errors
 /// The directory already belongs to a member, or cannot be written.
 pub fn create_from_state(
     dir: &Path,
     cluster: &str,
+    member: u64,
     at: raft::Position,
     state: &State,
 ) -> Result<(), DiskError> {
-    let origin = Origin::Joined { cluster: cluster.to_owned(), member: 1 };
+    let origin = Origin::Joined { cluster: cluster.to_owned(), member };
     let Identity { uuid, .. } = load_or_create_identity(dir, &origin)?;
     let (mut log, found) =
         LogStore::open(&dir.join("log"), &Options::new(ClusterId(uuid.into_bytes())))?;
@@ -172,7 +173,7 @@ pub fn create_from_state(
             problem: "holds the log of a member already".into(),
         });
     }
-    let membership = raft::Membership::of_voters([raft::MemberId(1)]);
+    let membership = raft::Membership::of_voters([raft::MemberId(member)]);
     let meta = SnapshotMeta { at: to_position(at), meta: membership.to_bytes().into() };
     let bytes: Vec<u8> = snapshot::snapshot_chunks(state).flatten().collect();
     let hard_state = raft::HardState { term: at.term, vote: None, commit: at.index };

@@ -316,7 +316,8 @@ impl EventLoop {
                 member = role.member,
                 "no leader is known for 10 s: more than half of the members must run, reach each \
                  other and agree on the time. `muster members` at another one shows whether this \
-                 one still belongs to the cluster"
+                 one still belongs to the cluster. If the majority is lost for good, stop this \
+                 member and run `muster recover` on its data directory"
             );
         }
     }

@@ -8,6 +8,8 @@
 //! The state carries its digest, so that a file that was truncated or modified is detected. Numbers
 //! are big-endian.
 
+mod recover;
+
 use std::path::{Path, PathBuf};
 
 use muster_consensus::{Index as LogIndex, Position, Term};
@@ -15,16 +17,20 @@ use muster_controllers::ended_at;
 use muster_kinds::experiments::EXPERIMENTS;
 use muster_kinds::pipelines::RUNS;
 use muster_model::Timestamp;
-use muster_state::{Body, Command, Index, Policy, State, decide};
+use muster_state::{Body, Command, Index, Policy, State, Token, TokenPurpose, decide};
 use serde::{Deserialize, Serialize};
 use thiserror::Error as ThisError;
 
-use muster_driver::Clock;
+use muster_driver::{Clock, DiskError};
+
+pub use recover::{Error as RecoverError, recover};
 
 const MAGIC: &[u8; 8] = b"MUSTERBK";
 const FORMAT_VERSION: u32 = 1;
 /// The approximate size of the chunks in which a backup is streamed.
 const CHUNK_BYTES: usize = 256 << 10;
+/// More than the number of members that are expected to have joined since a backup.
+const MEMBER_GAP: u64 = 100;
 
 /// Why a backup cannot be restored.
 #[derive(Debug, ThisError)]
@@ -45,6 +51,12 @@ pub enum Error {
         /// The kind of corruption.
         what: Damage,
     },
+    /// The path is a directory.
+    #[error(
+        "{0} is a directory; name a backup file, or rebuild the cluster from a member's data \
+         directory with `muster recover --data-dir {0}`"
+    )]
+    Directory(PathBuf),
     /// The directory is in use.
     #[error("{0} already belongs to a member; restore into an empty --data-dir")]
     InUse(PathBuf),
@@ -78,6 +90,18 @@ struct Header {
     version: String,
 }
 
+impl Header {
+    fn new(state: &State, cluster: &str, term: u64) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            index: state.applied().0,
+            term,
+            taken_ms: Clock.now().0,
+            version: env!("CARGO_PKG_VERSION").into(),
+        }
+    }
+}
+
 /// A summary of a restored backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
@@ -97,6 +121,10 @@ pub struct Restored {
     pub unfinished_experiments: Vec<String>,
     /// The same for pipeline runs and their steps.
     pub unfinished_runs: Vec<String>,
+    /// The id of the cluster's only member.
+    pub member: u64,
+    /// The tokens that are valid, even if they have been removed or used up since the backup.
+    pub tokens: Vec<String>,
 }
 
 /// Encodes a backup of `state` as a sequence of chunks.
@@ -105,13 +133,7 @@ pub(crate) fn encode_chunks(
     cluster: &str,
     term: u64,
 ) -> impl Iterator<Item = Vec<u8>> {
-    let header = Header {
-        cluster: cluster.to_owned(),
-        index: state.applied().0,
-        term,
-        taken_ms: Clock.now().0,
-        version: env!("CARGO_PKG_VERSION").into(),
-    };
+    let header = Header::new(state, cluster, term);
     let header = serde_json::to_vec(&header).expect("a header is plain data");
     let mut first = MAGIC.to_vec();
     first.extend(FORMAT_VERSION.to_be_bytes());
@@ -134,12 +156,26 @@ pub(crate) fn encode_chunks(
 /// # Errors
 /// See [`Error`]. After an error the directory is either unchanged or not a valid member directory.
 pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
+    if file.is_dir() {
+        return Err(Error::Directory(file.to_path_buf()));
+    }
     let damaged = |what| Error::Damaged { path: file.to_path_buf(), what };
     let bytes =
         std::fs::read(file).map_err(|source| Error::File { path: file.to_path_buf(), source })?;
     let (header, rows) = split_header(&bytes).map_err(damaged)?;
-    let mut state = muster_driver::from_snapshot(Index(header.index), rows)
+    let state = muster_driver::from_snapshot(Index(header.index), rows)
         .map_err(|error| damaged(Damage::State(error)))?;
+
+    let dir = data.join("coordinator");
+    if muster_driver::is_member(&dir) {
+        return Err(Error::InUse(dir));
+    }
+    create_private_dir(data).map_err(|source| Error::File { path: data.to_path_buf(), source })?;
+    create_member(&dir, header, state).map_err(|error| Error::Store(error.to_string()))
+}
+
+/// Creates the files of a member that continues from `state` alone.
+fn create_member(dir: &Path, header: Header, mut state: State) -> Result<Restored, DiskError> {
     let counts = (state.job_count(), state.tables().nodes.len());
     let statuses = state.tables().statuses.iter();
     let unfinished = statuses.filter(|(_, status)| !status.phase.is_final());
@@ -154,14 +190,12 @@ pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
     let at = Position::new(LogIndex(header.index + 1), Term(header.term));
     state.apply(Index(at.index.0), &changes);
 
-    let dir = data.join("coordinator");
-    if muster_driver::is_member(&dir) {
-        return Err(Error::InUse(dir));
-    }
+    let tokens = state.tables().tokens.iter().filter(|(_, token)| is_valid(token, Clock.now()));
+    let tokens = tokens.map(|(id, _)| id.to_string()).collect();
 
-    create_private_dir(data).map_err(|source| Error::File { path: data.to_path_buf(), source })?;
-    muster_driver::create_from_state(&dir, &header.cluster, at, &state)
-        .map_err(|error| Error::Store(error.to_string()))?;
+    // With an id that no old member had, it takes none of their Raft messages for its own.
+    let member = (state.meta().last_member.0 / MEMBER_GAP + 1) * MEMBER_GAP + 1;
+    muster_driver::create_from_state(dir, &header.cluster, member, at, &state)?;
     Ok(Restored {
         cluster: header.cluster,
         index: header.index,
@@ -170,7 +204,17 @@ pub fn restore(file: &Path, data: &Path) -> Result<Restored, Error> {
         unfinished,
         unfinished_experiments,
         unfinished_runs,
+        member,
+        tokens,
     })
+}
+
+fn is_valid(token: &Token, now: Timestamp) -> bool {
+    let is_used_up = match &token.purpose {
+        TokenPurpose::Join { uses, used_by, .. } => used_by.len() >= *uses as usize,
+        TokenPurpose::User { .. } => false,
+    };
+    !is_used_up && token.expires.is_none_or(|expires| expires > now)
 }
 
 fn unfinished_objects(state: &State, resource: &str) -> Vec<String> {

@@ -24,7 +24,7 @@ use muster_service::{OnEnd, OnStop, TaskKind, Tasks};
 use muster_sessions::{
     AgentCalls, ExecOutputs, Hub, Inbox, PreparationProgress, SessionChanges, convert,
 };
-use muster_state::{Accepted, Body, NodeMembers, NodeTopology, ReportReplicas, TaintNode};
+use muster_state::{Accepted, Body, NodeMembers, NodeTopology, ReportReplicas, State, TaintNode};
 use muster_trust::{Peer, Subject};
 use parking_lot::Mutex;
 use prost::Message;
@@ -100,6 +100,7 @@ impl AgentService {
                 hello.cluster, self.context.cluster
             )));
         }
+        self.reject_later_epoch(hello).await?;
         let name = NodeName::new(hello.node_name.clone())
             .map_err(|error| Status::invalid_argument(format!("node name: {error}")))?;
         self.reject_duplicate_name(hello, &name).await?;
@@ -109,6 +110,20 @@ impl AgentService {
             Ok(_) => Err(Status::internal("unexpected result of registering a node")),
             Err(error) => Err(status_of(&error)),
         }
+    }
+
+    /// Rejects an agent that has worked for a restored cluster, if this is the one it replaced.
+    async fn reject_later_epoch(&self, hello: &wire::Hello) -> Result<(), Status> {
+        let Some(known @ 1..) = hello.epoch else { return Ok(()) };
+        let own = self.context.driver.read_linearizable(State::epoch).await;
+        if known <= own.map_err(|error| status_of(&error))? {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(
+            "this coordinator has been replaced by a restored one, which the agent has joined; \
+             stop its members. To return to it instead, stop all members of both and run `muster \
+             recover` on one of its own",
+        ))
     }
 
     /// Rejects an agent if a different agent process has a live session under the same node name.
@@ -421,19 +436,25 @@ async fn run_writer(
 
     // The read above has confirmed this member's leadership with a majority, which the agent
     // relies on.
+    let epoch = context.driver.read_applied(State::epoch);
     let welcome = wire::Welcome {
         lease_ms: Millis::from(context.leader.lease()).0,
         cluster: context.cluster.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         answers: true,
         accepts_outputs: true,
+        epoch,
         members: context.driver.members().borrow().values().cloned().collect(),
     };
     send(outbound, ToAgent::Welcome(welcome)).await?;
     send_orders(outbound, true, orders).await?;
 
-    if !forgotten.is_empty() {
-        send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids: forgotten })).await?;
+    // After a restore, an unknown job may be newer than the backup. An agent that cannot set its
+    // files aside is not told about it.
+    let keep_files = epoch > 0;
+    if !forgotten.is_empty() && (!keep_files || hello.epoch.is_some()) {
+        let forget = wire::ForgetJobs { uids: forgotten, keep_files };
+        send(outbound, ToAgent::ForgetJobs(forget)).await?;
     }
 
     let mut address_book = context.driver.members();
@@ -480,7 +501,7 @@ async fn send_changes(
 
     if !changes.gone.is_empty() {
         let uids = changes.gone.into_iter().map(|uid| uid.0).collect();
-        send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids })).await?;
+        send(outbound, ToAgent::ForgetJobs(wire::ForgetJobs { uids, keep_files: false })).await?;
     }
 
     for order in changes.calls {

@@ -224,6 +224,10 @@ impl<'a> Draft<'a> {
         self.meta.restored = Some(point);
     }
 
+    pub(crate) fn skip_namespace_accounts(&mut self, count: u32) {
+        self.meta.namespace_accounts += count;
+    }
+
     pub(crate) fn new_node_id(&mut self) -> NodeId {
         let id = self.meta.next_node;
         self.meta.next_node = id.next();

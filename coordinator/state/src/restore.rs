@@ -3,10 +3,11 @@
 //! A replica that runs in the backup may have ended, or been replaced. Its agent then reports it as
 //! lost, which is not the job's fault: the gang is evicted and runs again. Agents may also still
 //! run replicas under job ids and attempts that the backup has not handed out yet, so both skip
-//! ahead.
+//! ahead. So do the accounts of namespaces, which own files on the nodes.
 
 use muster_model::{
-    Attempt, ExitStatus, GangPhase, JobId, MemberId, ReplicaId, ReplicaPhase, Timestamp,
+    Attempt, ExitStatus, GangPhase, JobId, MemberId, NAMESPACE_IDS, ReplicaId, ReplicaPhase,
+    Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +15,16 @@ use crate::command::Accepted;
 use crate::draft::Draft;
 use crate::lifecycle;
 use crate::record::Survivor;
+use crate::state::State;
 
 /// More than the number of attempts that any job is expected to have begun since the backup.
 const ATTEMPT_GAP: u32 = 1000;
+
+/// The least number of account ids that a restore skips.
+const ACCOUNT_GAP: u64 = 10_000;
+/// One more is skipped for each such period since the backup, so that two restores of one backup
+/// continue with different ids.
+const MILLIS_PER_ACCOUNT: u64 = 10_000;
 
 /// The ids and attempts with which the latest restore continued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +33,14 @@ pub struct RestorePoint {
     pub first_job: JobId,
     /// The next attempt of those jobs.
     pub first_attempt: Attempt,
+}
+
+impl State {
+    /// A number that grows with every restore, and is 0 before the first. It tells a restored
+    /// cluster from what is left of the one that it replaces.
+    pub fn epoch(&self) -> u64 {
+        self.meta().restored.map_or(0, |point| point.first_job.0)
+    }
 }
 
 pub(crate) fn decide(draft: &mut Draft<'_>, taken: Timestamp) -> Accepted {
@@ -39,9 +55,10 @@ pub(crate) fn decide(draft: &mut Draft<'_>, taken: Timestamp) -> Accepted {
     draft.set_restore_point(RestorePoint {
         // Ids grow far more slowly than the clock, so this also holds if one backup is restored
         // twice.
-        first_job: base.meta().next_job.max(JobId(draft.now.0)),
+        first_job: base.meta().next_job.next().max(JobId(draft.now.0)),
         first_attempt: Attempt((last_attempt / ATTEMPT_GAP + 1) * ATTEMPT_GAP),
     });
+    draft.skip_namespace_accounts(account_gap(draft, taken));
     for (job, _) in gangs.iter().filter(|(_, gang)| gang.phase.is_placed()) {
         lifecycle::run_time::skip_since(draft, *job, taken);
         if lifecycle::array::is_array(draft, *job) {
@@ -49,6 +66,15 @@ pub(crate) fn decide(draft: &mut Draft<'_>, taken: Timestamp) -> Accepted {
         }
     }
     Accepted::Done
+}
+
+/// Returns how many account ids may have been handed out since the backup.
+fn account_gap(draft: &Draft<'_>, taken: Timestamp) -> u32 {
+    let gap = ACCOUNT_GAP + draft.now.since(taken).0 / MILLIS_PER_ACCOUNT;
+    let total = NAMESPACE_IDS.end - NAMESPACE_IDS.start;
+    let unused = total.saturating_sub(draft.base.meta().namespace_accounts);
+    // A wrong clock must not use up the range.
+    u32::try_from(gap).unwrap_or(u32::MAX).min(unused / 2)
 }
 
 /// Returns `attempt`, or a later one if the job may have used it between a backup and its restore.

@@ -27,7 +27,9 @@ use crate::grpc::ApiContext;
 use crate::http::HttpContext;
 use crate::leader::Leader;
 use crate::metrics::Metrics;
-use crate::peers::{self, DiskStatus, InboundStreams, Joined, PeerContext, PeerService};
+use crate::peers::{
+    self, DiskStatus, InboundStreams, Joined, PeerContext, PeerService, Superseded,
+};
 use crate::routes::HttpApis;
 use crate::sessions::SessionContext;
 use crate::trust::{Error as TrustError, Trust};
@@ -85,6 +87,17 @@ struct Shared {
     feed: Arc<Feed>,
     folders: FolderStore,
     arrivals: Arrivals,
+}
+
+/// Returns a token whose cancellation stops the daemon with [`Superseded`].
+fn stop_when_superseded(tasks: &Tasks) -> CancellationToken {
+    let token = CancellationToken::new();
+    let superseded = token.clone();
+    tasks.spawn(PEERS_TASK, async move {
+        superseded.cancelled().await;
+        Err::<(), _>(Superseded)
+    });
+    token
 }
 
 impl Coordinator {
@@ -242,6 +255,7 @@ impl Coordinator {
             disk_status: DiskStatus::new(member, self.config.data.join("coordinator")),
             snapshots,
             tasks: tasks.clone(),
+            superseded: stop_when_superseded(tasks),
             driver_stopped: driver_stopped.clone(),
         };
         tasks.spawn(PEERS_TASK, run_with_driver(peers::run(peers.clone(), driver.clone())));

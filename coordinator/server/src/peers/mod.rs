@@ -23,5 +23,5 @@ mod snapshot;
 pub(crate) use disk_status::DiskStatus;
 pub(crate) use inbound::InboundStreams;
 pub(crate) use join::{Joined, announce, enrol, join};
-pub(crate) use sender::{Context as PeerContext, run};
+pub(crate) use sender::{Context as PeerContext, Superseded, run};
 pub(crate) use service::PeerService;

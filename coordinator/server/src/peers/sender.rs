@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Response, Status};
 use tracing::{info, warn};
 
 use super::disk_status::DiskStatus;
@@ -53,9 +53,19 @@ pub(crate) struct Context {
     pub(crate) disk_status: DiskStatus,
     pub(crate) snapshots: Snapshots,
     pub(crate) tasks: Tasks,
+    /// Cancelled when another member reports that this one is [`Superseded`].
+    pub(crate) superseded: CancellationToken,
     /// Cancelled when the driver has ended.
     pub(crate) driver_stopped: CancellationToken,
 }
+
+/// The reason for which a member of a replaced cluster stops.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster was restored or recovered without this member, whose state is out of date; start \
+     it with an empty --data-dir and --join"
+)]
+pub(crate) struct Superseded;
 
 /// Keeps one task for each peer of the address book, until the driver stops.
 pub(crate) async fn run(context: Context, driver: Driver) -> Result<Infallible, DriverError> {
@@ -79,7 +89,7 @@ pub(crate) async fn run(context: Context, driver: Driver) -> Result<Infallible, 
             let stop = context.driver_stopped.child_token();
             let queue = context.outbox.open(peer);
             running.insert(peer, (address.clone(), stop.clone()));
-            let sender = Sender { context: context.clone(), peer, address };
+            let sender = Sender { context: context.clone(), driver: driver.clone(), peer, address };
             context.tasks.spawn(PEER, async move {
                 tokio::select! {
                     () = sender.run(queue) => {}
@@ -95,6 +105,7 @@ pub(crate) async fn run(context: Context, driver: Driver) -> Result<Infallible, 
 
 struct Sender {
     context: Context,
+    driver: Driver,
     peer: u64,
     address: String,
 }
@@ -153,11 +164,16 @@ impl Sender {
         queue: &mut mpsc::Receiver<OutgoingMessage>,
     ) -> StreamEnd {
         let (outbound, stream) = mpsc::channel(CHANNEL_CAPACITY);
+        let epoch = self.driver.read_applied(|state| {
+            let has_state = state.tables().members.iter().next().is_some();
+            has_state.then(|| state.epoch())
+        });
         let hello = wire::PeerMessages {
             cluster: self.context.cluster.clone(),
             from: self.context.member,
             messages: Vec::new(),
             disk_full: self.context.disk_status.is_own_full(),
+            epoch,
             cluster_time_ms: None,
         };
         if outbound.try_send(hello).is_err() {
@@ -169,7 +185,7 @@ impl Sender {
         let mut batch = Vec::with_capacity(MAX_BATCH_MESSAGES);
         loop {
             let received = tokio::select! {
-                ended = &mut call => return StreamEnd::Broken(ended.err().unwrap_or_else(closed)),
+                ended = &mut call => return self.stream_ended(ended),
                 received = queue.recv_many(&mut batch, MAX_BATCH_MESSAGES) => received,
             };
             if received == 0 {
@@ -186,7 +202,7 @@ impl Sender {
                     ..wire::PeerMessages::default()
                 };
                 tokio::select! {
-                    ended = &mut call => return StreamEnd::Broken(ended.err().unwrap_or_else(closed)),
+                    ended = &mut call => return self.stream_ended(ended),
                     sent = outbound.send(message) => {
                         if sent.is_err() {
                             return StreamEnd::Broken(closed());
@@ -194,6 +210,17 @@ impl Sender {
                     }
                 }
             }
+        }
+    }
+
+    fn stream_ended(&self, reply: Result<Response<wire::DeliverReply>, Status>) -> StreamEnd {
+        match reply {
+            Ok(reply) if reply.get_ref().superseded => {
+                self.context.superseded.cancel();
+                StreamEnd::Closed
+            }
+            Ok(_) => StreamEnd::Broken(closed()),
+            Err(status) => StreamEnd::Broken(status),
         }
     }
 
@@ -253,7 +280,7 @@ impl Sender {
 
 /// How a stream to a peer ended.
 enum StreamEnd {
-    /// The peer's queue was closed.
+    /// The peer's queue was closed, or this member must stop.
     Closed,
     /// The connection failed.
     Broken(Status),

@@ -8,7 +8,7 @@ use muster_driver::{Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
 use muster_sessions::ExecOutputs;
-use muster_state::{Accepted, AddMember, AnnounceMember, Body};
+use muster_state::{Accepted, AddMember, AnnounceMember, Body, State};
 use tokio::sync::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -78,9 +78,13 @@ impl wire::peers_server::Peers for PeerService {
     ) -> Result<Response<wire::DeliverReply>, Status> {
         let mut inbound = request.into_inner();
         let Some(hello) = inbound.message().await? else {
-            return Ok(Response::new(wire::DeliverReply {}));
+            return Ok(Response::new(wire::DeliverReply::default()));
         };
         self.check_cluster(&hello.cluster)?;
+        if hello.epoch.is_some_and(|epoch| epoch < self.driver.read_applied(State::epoch)) {
+            return Ok(Response::new(wire::DeliverReply { superseded: true }));
+        }
+
         let _stream_guard = self.context.inbound.open(hello.from);
         self.context.disk_status.record(hello.from, hello.disk_full);
         loop {
@@ -90,7 +94,9 @@ impl wire::peers_server::Peers for PeerService {
                     return Err(status_of(&DriverError::Stopping));
                 }
             };
-            let Some(batch) = batch else { return Ok(Response::new(wire::DeliverReply {})) };
+            let Some(batch) = batch else {
+                return Ok(Response::new(wire::DeliverReply::default()));
+            };
             self.context.disk_status.record(hello.from, batch.disk_full);
             if let Some(time) = batch.cluster_time_ms {
                 self.context.inbox.report_time(hello.from, muster_model::Timestamp(time)).await;

@@ -73,6 +73,24 @@ fn no_two_namespaces_ever_have_the_same_id() {
 }
 
 #[test]
+fn a_restore_reuses_no_id_of_the_old_cluster_or_of_an_earlier_restore() {
+    let mut ids = Vec::new();
+    for minutes_until_restore in [None, Some(0), Some(10)] {
+        let mut world = World::with_scheduler(&[64], "0.3.0");
+        if let Some(minutes) = minutes_until_restore {
+            let taken = world.now;
+            world.now = taken.plus(muster_model::Millis::from_secs(minutes * 60));
+            world.command(Body::Restore(taken)).into_result().unwrap();
+        }
+        for name in ["a", "b", "c"] {
+            let job = submit(&mut world, name, name);
+            ids.push(account(&world, job).unwrap().namespace_id);
+        }
+    }
+    assert!(ids.is_sorted_by(|earlier, later| earlier < later), "{ids:?}");
+}
+
+#[test]
 fn a_job_never_changes_to_another_kind_of_account() {
     let mut world = World::with_scheduler(&[64], "0.3.0");
     let earlier = submit(&mut world, "a", "earlier");

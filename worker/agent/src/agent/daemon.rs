@@ -215,6 +215,7 @@ impl Agent {
                 lease_tracker.announce_promise(promise, since_boot());
                 wire::Hello {
                     cluster: Identity::cluster_in(&data),
+                    epoch: Some(Identity::epoch_in(&data)),
                     log_jobs: runtime.jobs_with_logs().into_iter().map(|uid| uid.0).collect(),
                     members: lease_tracker.members().to_vec(),
                     ..hello.lock().clone()
@@ -281,7 +282,11 @@ impl Agent {
                 }
                 Some(FromCoordinator::ForgetJobs(forget)) => {
                     for uid in forget.uids {
-                        self.runtime.forget_logs(&Uid(uid));
+                        if forget.keep_files {
+                            self.runtime.orphan_files(&Uid(uid));
+                        } else {
+                            self.runtime.forget_logs(&Uid(uid));
+                        }
                     }
                 }
                 None => warn!("the coordinator sent a message that this version does not know"),
@@ -432,6 +437,9 @@ impl Agent {
         self.link.set_members(welcome.members);
         if let Err(error) = self.identity.set_cluster(&welcome.cluster) {
             warn!(%error, "the cluster's name could not be stored");
+        }
+        if let Err(error) = self.identity.raise_epoch(welcome.epoch) {
+            warn!(%error, "the cluster's epoch could not be stored");
         }
         let actions = self.replicas.reports();
         let reports = self.perform(actions);

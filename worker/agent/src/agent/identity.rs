@@ -19,6 +19,9 @@ const ID_BYTES: usize = 16;
 struct IdentityFile {
     #[serde(default)]
     cluster: String,
+    /// The epoch of the cluster in the latest session. Members of earlier epochs refuse the agent.
+    #[serde(default)]
+    epoch: u64,
     #[serde(default)]
     agent: String,
     #[serde(default)]
@@ -96,10 +99,17 @@ impl Identity {
 
     /// Reads the cluster's uid from the identity file. Returns an empty string if it is unknown.
     pub(super) fn cluster_in(data: &Path) -> String {
+        Self::stored_in(data).cluster
+    }
+
+    /// Reads the cluster's epoch from the identity file. Returns 0 if it is unknown.
+    pub(super) fn epoch_in(data: &Path) -> u64 {
+        Self::stored_in(data).epoch
+    }
+
+    fn stored_in(data: &Path) -> IdentityFile {
         let read = fs::read(data.join("identity.json")).ok();
-        let stored: Option<IdentityFile> =
-            read.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        stored.unwrap_or_default().cluster
+        read.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
     /// The agent's id.
@@ -113,6 +123,15 @@ impl Identity {
             return Ok(());
         }
         cluster.clone_into(&mut self.stored.cluster);
+        self.store()
+    }
+
+    /// Stores the cluster's epoch, unless a later one is known.
+    pub(super) fn raise_epoch(&mut self, epoch: u64) -> io::Result<()> {
+        if epoch <= self.stored.epoch {
+            return Ok(());
+        }
+        self.stored.epoch = epoch;
         self.store()
     }
 

@@ -69,6 +69,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// Deletes the logs of a job.
     fn forget_logs(&self, job: &Uid);
 
+    /// Like [`Runtime::forget_logs`], but keeps the job's logs and files for an admin.
+    fn orphan_files(&self, job: &Uid);
+
     /// The jobs whose logs are kept here.
     fn jobs_with_logs(&self) -> Vec<Uid>;
 

@@ -130,6 +130,10 @@ impl Runtime for ProcessRuntime {
         self.shared.forget_logs(job);
     }
 
+    fn orphan_files(&self, job: &Uid) {
+        self.shared.orphan_files(job);
+    }
+
     fn jobs_with_logs(&self) -> Vec<Uid> {
         self.shared.jobs_with_logs()
     }

@@ -108,6 +108,10 @@ impl Runtime for InContainers {
         self.runtime.forget_logs(job);
     }
 
+    fn orphan_files(&self, job: &Uid) {
+        self.runtime.orphan_files(job);
+    }
+
     fn jobs_with_logs(&self) -> Vec<Uid> {
         self.runtime.jobs_with_logs()
     }

@@ -397,6 +397,7 @@ fn hello(config: &Config, address: String, machine: &Machine) -> wire::Hello {
         watch_address: None,
         members: Vec::new(),
         serves_calls: true,
+        epoch: None,
     }
 }
 

@@ -24,6 +24,7 @@ use super::adopt::Error;
 use super::config::Config;
 use super::devices::Devices;
 use super::directory::{self, DataDirectory};
+use super::orphans;
 use super::standby::Standbys;
 use super::sweep;
 use super::warm::ForkServers;
@@ -286,6 +287,30 @@ impl Shared {
             });
             removed.await.unwrap_or_else(|panic| Err(panic.to_string()))
         });
+    }
+
+    pub(super) fn orphan_files(&self, job: &Uid) {
+        if !directory::is_safe_component(&job.0) {
+            return;
+        }
+        let moved = orphans::create_folder(&self.data, &job.0).and_then(|folder| {
+            let files = self.data.folder_of(job);
+            if files.exists() {
+                fs::rename(files, folder.join("files"))?;
+            }
+            // Move the logs last, so that the next session repeats an interrupted move.
+            fs::rename(self.data.logs_of(job), folder.join("logs"))?;
+            Ok(folder)
+        });
+
+        match moved {
+            Ok(folder) => {
+                warn!(path = %folder.display(), "the restored coordinator does not know a job; its \
+                    files were set aside");
+                self.forget_logs(job);
+            }
+            Err(error) => warn!(%job, %error, "cannot set the files of an unknown job aside"),
+        }
     }
 
     pub(super) fn logs(&self, query: &LogQuery) -> Result<LogStream, LogError> {

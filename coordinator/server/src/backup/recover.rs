@@ -1,0 +1,152 @@
+//! Rebuilds a cluster that has lost its majority from the data directory of one member.
+//!
+//! This is a restore of that member's own state. Only `coordinator/` is replaced, so the member
+//! keeps its certificate authority, folders, artifacts and audit log.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_disk::Trash;
+use muster_driver::{DiskError, StoppedMember};
+use muster_proto::v1 as wire;
+use muster_sessions::PeerDialer;
+use muster_trust::Credentials;
+use thiserror::Error as ThisError;
+
+use super::{Header, Restored, create_member};
+use crate::token;
+use crate::trust::{Error as TrustError, Trust, operator_path};
+
+/// How long another member has to respond.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a cluster cannot be rebuilt.
+#[derive(Debug, ThisError)]
+pub enum Error {
+    /// The directory has no state.
+    #[error(
+        "{0} holds no state of a cluster; name the --data-dir of a member, or use `muster restore` \
+         with a backup"
+    )]
+    NoState(PathBuf),
+    /// The member could not open the files that this user would create.
+    #[error("{0} belongs to the user with uid {1}; run this command as that user")]
+    OtherOwner(PathBuf, u32),
+    /// The cluster needs no recovery.
+    #[error(
+        "the cluster has a majority with this member and {0}; start this member again, and \
+         replace lost ones with `muster members remove`"
+    )]
+    MajorityAlive(String),
+    /// Other members are running, although too few for a majority.
+    #[error("the cluster still has {0}; stop all members first")]
+    OthersRunning(String),
+    /// The member is running, or its files cannot be read or written.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The member's certificate authority cannot be used.
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+    /// A file cannot be read, written or moved.
+    #[error("{path}: {source}")]
+    File {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+}
+
+fn file_error(path: &Path) -> impl FnOnce(io::Error) -> Error {
+    let path = path.to_owned();
+    move |source| Error::File { path, source }
+}
+
+/// Makes the stopped member in `data` the only member of its cluster. Its previous files are kept
+/// in `coordinator.old`. The caller must keep the member from starting meanwhile.
+///
+/// # Errors
+/// See [`Error`].
+pub async fn recover(data: &Path) -> Result<Restored, Error> {
+    let dir = data.join("coordinator");
+    if let Ok(metadata) = fs::metadata(&dir)
+        && metadata.uid() != rustix::process::geteuid().as_raw()
+    {
+        return Err(Error::OtherOwner(dir, metadata.uid()));
+    }
+    let member = match StoppedMember::open(&dir)? {
+        Some(member) if member.state.tables().members.iter().next().is_some() => member,
+        _ => return Err(Error::NoState(data.to_owned())),
+    };
+    check_others_are_down(data, &member).await?;
+
+    let new = data.join("coordinator.new");
+    let old = data.join("coordinator.old");
+    let trash = Trash::new(dir.join("trash"));
+    trash.discard(&new).map_err(file_error(&new))?;
+    let header = Header::new(&member.state, &member.cluster, member.last.term.0);
+    let restored = create_member(&new, header, member.state.clone())?;
+
+    // An open log creates segments by their paths, which are about to be those of the new log.
+    drop(member);
+    trash.discard(&old).map_err(file_error(&old))?;
+    fs::rename(&dir, &old).map_err(file_error(&dir))?;
+    fs::rename(&new, &dir).map_err(file_error(&new))?;
+    File::open(data).and_then(|data| data.sync_all()).map_err(file_error(data))?;
+    Ok(restored)
+}
+
+async fn check_others_are_down(data: &Path, member: &StoppedMember) -> Result<(), Error> {
+    let dialers = dialers(data, member)?;
+    let members = &member.state.tables().members;
+    let others = members.iter().filter(|(id, _)| id.0 != member.id);
+    let probes = others.map(async |(id, other)| {
+        for dialer in &dialers {
+            if responds(dialer, &other.address, member).await {
+                return Some(format!("member {} at {}", id.0, other.address));
+            }
+        }
+        None
+    });
+    let running: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
+
+    if running.is_empty() {
+        Ok(())
+    } else if running.len() >= members.iter().count() / 2 {
+        Err(Error::MajorityAlive(running.join(" and ")))
+    } else {
+        Err(Error::OthersRunning(running.join(" and ")))
+    }
+}
+
+/// Returns a dialer for each kind of credentials that the member has, because its directory does
+/// not say whether it last ran with TLS.
+fn dialers(data: &Path, member: &StoppedMember) -> Result<Vec<PeerDialer>, Error> {
+    let mut credentials = Vec::new();
+    if operator_path(data).exists() {
+        let trust = Trust::open(data, &member.cluster, member.id, &[], false)?;
+        credentials.push(Credentials::identity(trust.identity()));
+    }
+    let token_path = token::token_path(data);
+    if token_path.exists() {
+        let token = token::load_or_create(data).map_err(file_error(&token_path))?;
+        credentials.extend(Credentials::plain(&token));
+    }
+    Ok(credentials.into_iter().map(PeerDialer::new).collect())
+}
+
+/// Whether a member of the same cluster accepts an empty stream at `address`.
+async fn responds(dialer: &PeerDialer, address: &str, member: &StoppedMember) -> bool {
+    let Ok(mut client) = dialer.client(address) else { return false };
+    let hello = wire::PeerMessages {
+        cluster: member.cluster.clone(),
+        from: member.id,
+        ..wire::PeerMessages::default()
+    };
+    let call = client.deliver(tokio_stream::once(hello));
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)))
+}
