@@ -61,6 +61,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends in less than four hours and should have been renewed."
           description: The member's log says why; a restart makes a new one.
+      - alert: MusterBackupIsOld
+        expr: time() - muster_backup_timestamp_seconds > 2 * (muster_backup_interval_seconds > 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has missed a scheduled backup."
+          description: The member's log says why. It needs a leader, and room in its --backup-dir.
       - alert: MusterDoorIsFull
         expr: rate(muster_door_refused_total{reason="full"}[5m]) > 0
         for: 5m

@@ -1,5 +1,6 @@
 //! The whole system with real processes: what a user does, and what goes wrong around it.
 
+mod backups;
 mod bad_input;
 mod beside_kubernetes;
 mod chaos;

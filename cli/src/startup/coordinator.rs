@@ -1,11 +1,12 @@
 //! The configuration of a coordinator, for `muster up` and `muster coordinator`.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_coordinator::{Addresses, Config};
+use muster_coordinator::{Addresses, BackupSchedule, Config};
 use muster_model::ErrorCode;
 
 use super::gateway;
@@ -44,6 +45,16 @@ pub(crate) struct Listeners {
     /// first, and never those of unfinished runs. [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub(crate) artifact_limit: Option<u64>,
+    /// Write backups of the coordinator's state to this directory, which should be on another disk.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) backup_dir: Option<PathBuf>,
+    /// The time between two backups: seconds, or with units, such as 15m.
+    #[arg(long, value_name = "TIME", value_parser = seconds, default_value = "1h")]
+    #[arg(requires = "backup_dir")]
+    pub(crate) backup_interval: Duration,
+    /// How many backups to keep. The oldest are deleted first.
+    #[arg(long, value_name = "COUNT", default_value = "48", requires = "backup_dir")]
+    pub(crate) backup_keep: NonZeroUsize,
 }
 
 /// Builds a coordinator's configuration from the flags.
@@ -57,6 +68,11 @@ pub(crate) fn config(data: std::path::PathBuf, listeners: &Listeners) -> Config 
         advertise: listeners.advertise.clone(),
         pipeline_root: listeners.pipeline_root.clone(),
         artifact_limit: listeners.artifact_limit,
+        backups: listeners.backup_dir.clone().map(|folder| BackupSchedule {
+            folder,
+            interval: listeners.backup_interval,
+            keep: listeners.backup_keep,
+        }),
         on_idle: crate::allocator::release_unused_memory,
         ..Config::new(data)
     }

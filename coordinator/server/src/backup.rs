@@ -9,6 +9,7 @@
 //! are big-endian.
 
 mod recover;
+mod schedule;
 
 use std::path::{Path, PathBuf};
 
@@ -24,6 +25,8 @@ use thiserror::Error as ThisError;
 use muster_driver::{Clock, DiskError};
 
 pub use recover::{Error as RecoverError, recover};
+pub(crate) use schedule::BackupMetrics;
+pub use schedule::BackupSchedule;
 
 const MAGIC: &[u8; 8] = b"MUSTERBK";
 const FORMAT_VERSION: u32 = 1;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_trust::JoinToken;
 use thiserror::Error;
 
+use crate::backup::BackupSchedule;
 use crate::gateway::GatewayConfig;
 
 /// The default port of the gRPC API.
@@ -36,6 +37,12 @@ pub enum Error {
         "a lease of {0:?} is too short: agents send four heartbeats per lease; use at least 1s"
     )]
     Lease(Duration),
+    /// Backups would be written without a pause.
+    #[error("a --backup-interval of {0:?} is too short; use at least 1s")]
+    BackupInterval(Duration),
+    /// The folder of the backups is a URL.
+    #[error("--backup-dir {0} is not a directory; mount the storage, or copy the backups to it")]
+    BackupUrl(PathBuf),
 }
 
 /// The configuration of a coordinator member.
@@ -63,6 +70,8 @@ pub struct Config {
     pub pipeline_root: Option<PathBuf>,
     /// The maximum total size of artifacts in bytes, or `None` for no limit.
     pub artifact_limit: Option<u64>,
+    /// The schedule of backups, or `None` for no backups.
+    pub backups: Option<BackupSchedule>,
     /// Called on the Raft thread before it waits. That thread allocates the state, and an allocator
     /// may return memory to the system only from the thread that allocated it.
     pub on_idle: fn(),
@@ -100,6 +109,7 @@ impl Config {
             tls: false,
             pipeline_root: None,
             artifact_limit: None,
+            backups: None,
             on_idle: || (),
         }
     }
@@ -132,6 +142,14 @@ impl Config {
         }
         if self.lease < Duration::from_secs(1) {
             return Err(Error::Lease(self.lease));
+        }
+        if let Some(backups) = &self.backups {
+            if backups.interval < Duration::from_secs(1) {
+                return Err(Error::BackupInterval(backups.interval));
+            }
+            if backups.folder.to_string_lossy().contains("://") {
+                return Err(Error::BackupUrl(backups.folder.clone()));
+            }
         }
         Ok(())
     }

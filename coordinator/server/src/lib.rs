@@ -28,7 +28,9 @@ mod token;
 mod trust;
 mod tunnels;
 
-pub use backup::{Damage, Error as RestoreError, RecoverError, Restored, recover, restore};
+pub use backup::{
+    BackupSchedule, Damage, Error as RestoreError, RecoverError, Restored, recover, restore,
+};
 pub use caches::disk_usage;
 pub use config::{Config, Error as ConfigError, GRPC_PORT, HTTP_PORT, Join, JoinCredential};
 pub use coordinator::{Addresses, Certifier, Coordinator, Error, Started};

@@ -24,6 +24,8 @@ use prometheus_client::registry::{Registry, Unit};
 
 pub(crate) use queues::QueueMetrics;
 
+use crate::backup::BackupMetrics;
+
 /// The taint of nodes whose disk is full, as in Kubernetes. Such nodes accept no new gangs.
 pub(crate) const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
 
@@ -61,6 +63,7 @@ pub(crate) struct Metrics {
     pub(crate) driver: muster_driver::Metrics,
     pub(crate) queues: QueueMetrics,
     pub(crate) gateway: Meters,
+    pub(crate) backups: BackupMetrics,
     /// Agents with a session.
     pub(crate) sessions: Gauge,
     /// Open watches.
@@ -90,6 +93,7 @@ impl Metrics {
             driver,
             queues: QueueMetrics::register(&mut registry),
             gateway: Meters::register(&mut registry),
+            backups: BackupMetrics::register(&mut registry),
             sessions: Gauge::default(),
             watchers: Gauge::default(),
             log_readers: Gauge::default(),

@@ -51,6 +51,8 @@ const NOTEBOOKS_TASK: TaskKind =
     TaskKind { name: "notebooks", on_stop: OnStop::Abort, on_end: OnEnd::Log };
 const FOLDERS_TASK: TaskKind =
     TaskKind { name: "folders", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
+const BACKUPS_TASK: TaskKind =
+    TaskKind { name: "backups", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const LEADER_TASK: TaskKind =
     TaskKind { name: "leader", on_stop: OnStop::Abort, on_end: OnEnd::StopDaemon };
 const PEERS_TASK: TaskKind =
@@ -332,6 +334,12 @@ impl Coordinator {
 
         let expire = retention::expire_jobs_without_outputs(driver.clone(), Arc::clone(&calls));
         tasks.spawn(RETENTION_TASK, run_with_driver(expire));
+
+        if let Some(schedule) = self.config.backups.clone() {
+            let backups =
+                schedule.run(driver.clone(), cluster.clone(), member.metrics.backups.clone());
+            tasks.spawn(BACKUPS_TASK, run_with_driver(backups));
+        }
 
         caches::save_settings(&self.config);
         let folders = FolderStore::open(&self.config.data.join(caches::FOLDERS_DIRECTORY));

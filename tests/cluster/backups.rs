@@ -1,0 +1,66 @@
+//! Scheduled backups.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use muster_tests::{Instance, Job, Role, until};
+
+/// Returns the scheduled backups in a folder, the oldest first.
+fn backups(folder: &Path) -> Vec<PathBuf> {
+    let mut files: Vec<_> =
+        fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+    files.retain(|file| {
+        let name = file.file_name().unwrap().to_string_lossy();
+        name.contains("-member1-") && name.ends_with(".backup")
+    });
+    files.sort();
+    files
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn scheduled_backups_are_limited_in_number_and_the_newest_restores() {
+    let folder = tempfile::tempdir().unwrap();
+    let manual = folder.path().join("manual.backup");
+    fs::write(&manual, "").unwrap();
+    let mut instance = Instance::new();
+    let path = folder.path().to_string_lossy();
+    let flags = ["--backup-dir", &path, "--backup-interval", "1s", "--backup-keep", "2"];
+    instance.coordinator_flags = flags.map(String::from).into();
+    instance.start(Role::Coordinator);
+    instance.wait_until_ready();
+
+    for name in ["first", "second", "third"] {
+        let file = Job::shell(name, 0, "true").write(instance.data());
+        instance.muster(&["apply", "-f", &file.to_string_lossy()]).ok();
+        let (applied, _) = instance.applied().unwrap();
+        until("a backup has the job", || {
+            let newest = backups(folder.path()).pop()?;
+            let index: u64 = newest.file_stem()?.to_str()?.rsplit('-').next()?.parse().ok()?;
+            (index >= applied).then_some(())
+        });
+    }
+    let metrics = instance.get_http("/metrics").unwrap();
+    let value = |name: &str| -> u64 {
+        metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap()
+    };
+    assert_eq!(value("muster_backup_interval_seconds "), 1);
+    let age = UNIX_EPOCH.elapsed().unwrap().as_secs() - value("muster_backup_timestamp_seconds ");
+    assert!(age < 600, "{age}");
+
+    instance.stop(Role::Coordinator);
+    let kept = backups(folder.path());
+    assert_eq!(kept.len(), 2, "{kept:?}");
+    assert!(manual.exists());
+    assert_eq!(fs::metadata(&kept[1]).unwrap().permissions().mode() & 0o777, 0o600);
+
+    let restored = Instance::new();
+    let bytes = fs::read(&kept[1]).unwrap();
+    fs::write(&manual, &bytes[..bytes.len() / 2]).unwrap();
+    assert_eq!(restored.muster(&["restore", &manual.to_string_lossy()]).code, 3);
+    assert_eq!(fs::read_dir(restored.data()).unwrap().count(), 0);
+    let summary = restored.muster(&["restore", &kept[1].to_string_lossy(), "-o", "json"]).ok();
+    assert_eq!(summary.json()["jobs"], 3);
+}
