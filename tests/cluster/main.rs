@@ -33,6 +33,7 @@ mod many;
 mod many_pods;
 mod members;
 mod models;
+mod new_addresses;
 mod node_checks;
 mod nodes;
 mod notebooks;

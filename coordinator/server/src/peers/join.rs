@@ -3,7 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use muster_apiserver::leader_of;
+use muster_coordinator_core::RoleView;
 use muster_driver::{AddressBook, Driver, DriverError};
 use muster_model::MemberId;
 use muster_proto::v1 as wire;
@@ -13,7 +15,7 @@ use muster_trust::{
     AddressError, Authority, Credentials, JoinToken, KeyAndRequest, is_certificate_rejected,
     is_transport_error,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::{Code, Response, Status};
 use tracing::{info, warn};
 use uuid::Uuid;
@@ -21,6 +23,8 @@ use uuid::Uuid;
 /// How long a joining member searches for the leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// How long a member that starts waits for the leader before it announces itself to all others.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cluster's response to a new member.
 #[derive(Debug, Clone)]
@@ -152,8 +156,10 @@ pub(crate) async fn announce(
     address: String,
 ) -> Result<Infallible, DriverError> {
     let version = env!("CARGO_PKG_VERSION");
+    let request =
+        wire::AnnounceRequest { member, address: address.clone(), version: version.into() };
     loop {
-        let role = driver.leader_known().await?;
+        let role = find_leader(&driver, &dialer, &request).await?;
         let is_announced = driver.read_applied(|state| {
             let known = state.member(MemberId(member));
             known.is_some_and(|record| record.address == address && record.version == version)
@@ -174,12 +180,8 @@ pub(crate) async fn announce(
                 role.leader.and_then(|leader| driver.members().borrow().get(&leader).cloned());
             match leader.and_then(|leader| dialer.client(&leader).ok()) {
                 Some(mut client) => {
-                    let request = wire::AnnounceRequest {
-                        member,
-                        address: address.clone(),
-                        version: version.into(),
-                    };
-                    client.announce(request).await.err().map(|status| status.message().to_owned())
+                    let reply = client.announce(request.clone()).await;
+                    reply.err().map(|status| status.message().to_owned())
                 }
                 None => Some("the leader's address is not known yet".into()),
             }
@@ -189,5 +191,39 @@ pub(crate) async fn announce(
         }
 
         tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Waits until a leader is known. A leader cannot reach a member that has moved, so meanwhile the
+/// announcement goes to all other members.
+async fn find_leader(
+    driver: &Driver,
+    dialer: &PeerDialer,
+    request: &wire::AnnounceRequest,
+) -> Result<RoleView, DriverError> {
+    let mut has_warned = false;
+    loop {
+        if let Ok(role) = timeout(LEADER_TIMEOUT, driver.leader_known()).await {
+            return role;
+        }
+
+        let mut others = driver.members().borrow().clone();
+        let Some(recorded) = others.remove(&request.member) else { continue };
+        let clients = others.values().filter_map(|address| dialer.client(address).ok());
+        let calls = clients.map(|mut client| async move {
+            matches!(timeout(LEADER_TIMEOUT, client.announce(request.clone())).await, Ok(Ok(_)))
+        });
+        let is_accepted = join_all(calls).await.contains(&true);
+
+        if !is_accepted && recorded != request.address && !has_warned {
+            has_warned = true;
+            warn!(
+                old = recorded,
+                new = request.address,
+                "this member has moved, and no leader accepts its new address. Move one member at \
+                 a time; if the old addresses are gone, stop all members, run `muster recover` on \
+                 one, and let the others join it with empty data directories"
+            );
+        }
     }
 }
