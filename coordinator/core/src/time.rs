@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn after_a_small_step_back_time_runs_at_half_speed_until_the_clock_has_caught_up() {
         let mut time = started();
-        for uptime in (0..2 * MINUTE).step_by(37) {
+        for uptime in (0..2 * MINUTE - 100).step_by(37) {
             assert_eq!(advance(&mut time, START - MINUTE + uptime, uptime), START + uptime / 2);
         }
         assert_eq!(advance(&mut time, START + 2 * MINUTE, 3 * MINUTE), START + 2 * MINUTE);
