@@ -60,4 +60,14 @@ fn one_member_rebuilds_the_cluster_and_the_old_ones_get_no_agents() {
     members.wait_for_voters(2);
     apply(&members.instances[0], "afterwards", "true");
     members.instances[0].wait_for_phase("afterwards", "Succeeded");
+
+    // The way back to the old cluster is a recovery of one of its members.
+    for new in [0, 3] {
+        members.instances[new].kill(Role::Coordinator);
+    }
+    let old = &mut members.instances[1];
+    old.muster(&["recover"]).ok();
+    old.start(Role::Coordinator);
+    old.wait_for_node();
+    assert!(old.job("running").is_some() && old.job("afterwards").is_none());
 }
