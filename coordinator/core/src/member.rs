@@ -158,8 +158,11 @@ impl<R, W> Member<R, W> {
     }
 
     fn advance_time(&mut self, clock: ClockReading) {
-        let state_time = self.state.tables().meta.get(&()).map_or(Timestamp(0), |meta| meta.now);
-        self.time.advance(clock, state_time);
+        self.time.advance(clock, self.state_time());
+    }
+
+    fn state_time(&self) -> Timestamp {
+        self.state.tables().meta.get(&()).map_or(Timestamp(0), |meta| meta.now)
     }
 
     /// Reports that the transport could not reach a member.
@@ -421,7 +424,12 @@ impl<R, W> Member<R, W> {
                 Payload::Nothing | Payload::Membership { .. } => Changes::default(),
             };
             let entry_effects = effects(&self.state, &changes);
+            let time_before = self.state_time();
             self.state.apply(index, &changes);
+            if self.state_time() < time_before {
+                self.time.rewind(self.state_time());
+            }
+
             host.applied(position, &changes, &self.state);
             host.publish(&entry_effects);
         }

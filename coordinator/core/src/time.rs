@@ -71,6 +71,13 @@ impl Time {
         self.now = self.now.max(state_time);
     }
 
+    /// Follows a log entry that has reset the state's time backwards. The entry may be an old one
+    /// that is replayed after a start, so the clock tells how much time has passed since.
+    pub(crate) fn rewind(&mut self, state_time: Timestamp) {
+        self.now = state_time;
+        self.awaits_clock = true;
+    }
+
     /// Continues from another time, which may be earlier.
     pub(crate) fn set(&mut self, time: Timestamp) {
         self.now = time;
@@ -143,6 +150,18 @@ mod tests {
         assert_eq!(advance(&mut time, MINUTE, MINUTE), START + MINUTE);
         assert_eq!(advance(&mut time, START + YEAR, MINUTE), START + YEAR);
         assert_eq!(advance(&mut time, START + 2 * YEAR, MINUTE + 1), START + YEAR + 1);
+    }
+
+    #[test]
+    fn a_replayed_reset_leads_to_the_time_of_the_clock() {
+        let wall = START + 60 * MINUTE;
+        for snapshot_time in [START + YEAR, START + 30 * MINUTE] {
+            let mut time = Time::default();
+            let reading = ClockReading { wall: Timestamp(wall), uptime: Millis(0) };
+            time.advance(reading, Timestamp(snapshot_time));
+            time.rewind(Timestamp(START));
+            assert_eq!(advance(&mut time, wall + 40, 40), wall + 40);
+        }
     }
 
     #[test]
