@@ -29,26 +29,26 @@ pub(crate) fn offset_from(file: &Path) -> Option<Vec<(String, String)>> {
 }
 
 /// Creates an instance whose clock [`set_clock`] sets.
-fn with_clock(offset: &str) -> Option<Instance> {
+pub(crate) fn with_clock(offset: &str) -> Option<Instance> {
     let mut instance = Instance::new();
     instance.environment = offset_from(&instance.data().join("clock"))?;
     set_clock(&instance, offset);
     Some(instance)
 }
 
-fn set_clock(instance: &Instance, offset: &str) {
+pub(crate) fn set_clock(instance: &Instance, offset: &str) {
     let new = instance.data().join("clock.new");
     fs::write(&new, offset).expect("the directory is writable");
     fs::rename(new, instance.data().join("clock")).expect("the directory is writable");
 }
 
-/// Waits until `muster status` reports that the clock is this many years ahead.
-fn wait_for_offset(instance: &Instance, years: i64) {
-    until(&format!("the clock is {years} years ahead"), || {
+/// Waits until `muster status` reports that the clock is this many seconds ahead.
+pub(crate) fn wait_for_offset(instance: &Instance, seconds: i64) {
+    until(&format!("the clock is {seconds} s ahead"), || {
         let status = run(instance, "status -o json");
         let status = (status.code == 0).then(|| status.json())?;
         let offset = status["clockOffsetSeconds"].as_i64().unwrap_or(0);
-        ((offset - years * YEAR_SECONDS).abs() < 60).then_some(())
+        ((offset - seconds).abs() < 60).then_some(())
     });
 }
 
@@ -87,7 +87,7 @@ fn a_large_step_is_reported_and_ends_no_job_and_deletes_no_result() {
 
     for (offset, years) in [("+365d", 1), ("-365d", -1)] {
         set_clock(&instance, offset);
-        wait_for_offset(&instance, years);
+        wait_for_offset(&instance, years * YEAR_SECONDS);
         assert!(run(&instance, "status").ok().stdout.contains("cluster time, and ignored"));
         assert_eq!(years_ahead(&instance, &format!("during{years}")), 0);
 
@@ -117,12 +117,12 @@ fn a_start_takes_the_clocks_time_and_an_admin_resets_it_in_both_directions() {
     assert_eq!(years_ahead(&instance, "after-power-off"), 1);
 
     set_clock(&instance, "+730d");
-    wait_for_offset(&instance, 1);
+    wait_for_offset(&instance, YEAR_SECONDS);
     assert!(run(&instance, "members reset-time").ok().stdout.contains("moved forwards"));
     assert_eq!(years_ahead(&instance, "forwards"), 2);
 
     set_clock(&instance, "+0");
-    wait_for_offset(&instance, -2);
+    wait_for_offset(&instance, -2 * YEAR_SECONDS);
     assert!(run(&instance, "members reset-time").ok().stdout.contains("moved back"));
     assert_eq!(years_ahead(&instance, "back"), 0);
 
@@ -149,6 +149,6 @@ fn a_member_that_starts_with_a_wrong_clock_leads_with_the_clusters_time() {
         let status = run(&first, "status -o json");
         (status.code == 0 && status.json()["leader"] == 2).then_some(())
     });
-    wait_for_offset(&second, 1);
+    wait_for_offset(&second, YEAR_SECONDS);
     assert_eq!(years_ahead(&second, "new-leader"), 0);
 }

@@ -1,10 +1,11 @@
-//! Machines that were off until their certificates had expired.
+//! Certificates of machines that were off until they had expired, or whose clocks have stepped.
 
 use std::fs;
 
-use muster_tests::{Instance, Job, Members, Outcome, Role, own_account_flags, skip, until};
+use muster_tests::{Instance, Job, Members, Outcome, Role, muster, own_account_flags, skip, until};
 
 use super::write_private;
+use crate::clocks::{set_clock, wait_for_offset, with_clock};
 use crate::troubles::faketime;
 
 /// A cluster of two members, whose machines and clients live four weeks ago.
@@ -171,4 +172,39 @@ fn the_last_member_is_revoked_although_it_cannot_be_removed() {
     let revoked = member.muster(&["token", "revoke", "member/1"]).ok();
     assert!(revoked.stdout.contains("member/1 are revoked"), "{revoked:#?}");
     wait_for_log(&member, "muster members remove 1", 1);
+}
+
+#[test]
+#[ignore = "verify: needs faketime"]
+fn a_revocation_covers_a_certificate_that_was_issued_while_the_clock_was_ahead() {
+    let Some(mut member) = with_clock("+0") else { return };
+    member.use_tls();
+    member.coordinator_flags = vec!["--tls".into()];
+    member.start(Role::Coordinator);
+    member.wait_until_ready();
+    let token = member.muster(&["token", "create", "--user", "ada", "--grant", "viewer"]).ok();
+    let token = write_private(&member.data().join("ada"), &token.stdout);
+
+    let home = tempfile::tempdir().expect("a directory");
+    let as_ada = |arguments: &[&str]| {
+        let mut command = muster();
+        command.env("HOME", home.path()).env_remove("XDG_CONFIG_HOME").args(arguments);
+        Outcome::of(command.output().expect("muster runs"))
+    };
+    let set_hours_ahead = |hours: i64| {
+        set_clock(&member, &format!("+{hours}h"));
+        wait_for_offset(&member, hours * 3600);
+    };
+
+    set_hours_ahead(2);
+    let token = token.to_string_lossy();
+    as_ada(&["login", &member.server(), "--token-file", &token, "--certificate"]).ok();
+    as_ada(&["get"]).ok();
+
+    set_hours_ahead(0);
+    member.muster(&["token", "revoke", "user/ada"]).ok();
+
+    set_hours_ahead(3);
+    let refused = as_ada(&["get"]);
+    assert!(refused.code == 3 && refused.stderr.contains("was revoked"), "{refused:#?}");
 }

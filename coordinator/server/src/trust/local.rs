@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use muster_apiserver::OPERATOR_USER;
+use muster_driver::Clock;
 use muster_trust::{
     Authority, AuthorityError, CsrError, FileError, Identity, IdentityError, KeyAndRequest, Subject,
 };
@@ -150,7 +151,12 @@ impl Trust {
         request: &[u8],
         subject: &Subject,
     ) -> Result<Vec<u8>, AuthorityError> {
-        self.authority.issue(request, subject, SystemTime::now(), CERTIFICATE_LIFETIME)
+        // A certificate that is dated after cluster time would escape a later revocation. It still
+        // expires by the clock, which may be the one that is right.
+        let ahead_ms = Clock.large_offset().and_then(|offset| u64::try_from(offset).ok());
+        let ahead = Duration::from_millis(ahead_ms.unwrap_or(0));
+        let issued = SystemTime::now() - ahead;
+        self.authority.issue(request, subject, issued, ahead + CERTIFICATE_LIFETIME)
     }
 
     fn write_operator(&self) -> Result<(), Error> {
