@@ -16,6 +16,9 @@ use super::narrow_watch::NarrowWatch;
 use super::objects::{ObjectType, to_wire};
 use super::watch::Events;
 
+/// How much JSON a watcher keeps before it remembers only the digests of further pods.
+const MAX_KEPT_BYTES: usize = 16 << 20;
+
 /// The namespace and name of an object.
 type ObjectKey = (String, String);
 
@@ -30,7 +33,7 @@ pub(super) async fn run(
     if !resource.info().namespaced {
         request.namespace.clear();
     }
-    let mut watcher = Watcher { request, events: events.clone(), sent: BTreeMap::new() };
+    let mut watcher = Watcher { request, events: events.clone(), sent: SentObjects::default() };
 
     let follow = async {
         match narrow {
@@ -48,13 +51,21 @@ pub(super) async fn run(
 struct Watcher {
     request: wire::WatchRequest,
     events: Events,
-    sent: BTreeMap<ObjectKey, SentObject>,
+    sent: SentObjects,
+}
+
+/// The objects that a watcher has. A deletion that the feed has missed is sent from them.
+#[derive(Default)]
+struct SentObjects {
+    objects: BTreeMap<ObjectKey, SentObject>,
+    /// The size of the objects that are kept whole.
+    kept_bytes: usize,
 }
 
 /// What is remembered of an object that a watcher has.
 enum SentObject {
-    Whole(wire::Object),
-    /// A job may have gigabytes of pods, so they are not kept.
+    Whole(Box<wire::Object>),
+    /// A job may have gigabytes of pods, so those beyond [`MAX_KEPT_BYTES`] are not kept.
     Pod {
         reference: wire::Ref,
         digest: u64,
@@ -117,11 +128,11 @@ impl Watcher {
         &mut self,
         current: impl Iterator<Item = wire::Object>,
     ) -> Result<(), Status> {
-        let mut gone: BTreeSet<ObjectKey> = self.sent.keys().cloned().collect();
+        let mut gone: BTreeSet<ObjectKey> = self.sent.objects.keys().cloned().collect();
         for object in current {
             let key = object_key(&object);
             gone.remove(&key);
-            if !self.sent.get(&key).is_some_and(|sent| sent.is_same(&object)) {
+            if !self.sent.objects.get(&key).is_some_and(|sent| sent.is_same(&object)) {
                 self.send_current(object).await?;
             }
             tokio::task::consume_budget().await;
@@ -138,7 +149,7 @@ impl Watcher {
         if !self.is_wanted(&object) {
             return Ok(());
         }
-        let previous = self.sent.insert(object_key(&object), SentObject::of(&object));
+        let previous = self.sent.insert(&object);
         let kind = if previous.is_some() { Type::Modified } else { Type::Added };
         self.send(kind, Some(object)).await
     }
@@ -164,16 +175,35 @@ impl Watcher {
     }
 }
 
-impl SentObject {
-    fn of(object: &wire::Object) -> Self {
-        match &object.r#ref {
-            Some(reference) if reference.kind == "Pod" => {
-                Self::Pod { reference: reference.clone(), digest: digest(&object.json) }
+impl SentObjects {
+    /// Returns the previous version of the object.
+    fn insert(&mut self, object: &wire::Object) -> Option<SentObject> {
+        let key = object_key(object);
+        let previous = self.remove(&key);
+
+        let sent = match &object.r#ref {
+            Some(reference) if reference.kind == "Pod" && self.kept_bytes >= MAX_KEPT_BYTES => {
+                SentObject::Pod { reference: reference.clone(), digest: digest(&object.json) }
             }
-            _ => Self::Whole(object.clone()),
-        }
+            _ => {
+                self.kept_bytes += object.json.len();
+                SentObject::Whole(Box::new(object.clone()))
+            }
+        };
+        self.objects.insert(key, sent);
+        previous
     }
 
+    fn remove(&mut self, key: &ObjectKey) -> Option<SentObject> {
+        let sent = self.objects.remove(key)?;
+        if let SentObject::Whole(object) = &sent {
+            self.kept_bytes -= object.json.len();
+        }
+        Some(sent)
+    }
+}
+
+impl SentObject {
     /// Returns whether an object equals this one apart from its resource version.
     fn is_same(&self, object: &wire::Object) -> bool {
         match self {
@@ -187,7 +217,7 @@ impl SentObject {
 
     fn into_object(self) -> wire::Object {
         match self {
-            Self::Whole(object) => object,
+            Self::Whole(object) => *object,
             Self::Pod { reference: wire::Ref { namespace, name, uid, .. }, .. } => {
                 let metadata = json!({"name": name, "namespace": namespace, "uid": uid});
                 to_wire(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata}))
