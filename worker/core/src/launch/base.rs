@@ -135,22 +135,30 @@ pub fn network_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
 }
 
 /// Selects the agent's package indexes. Jobs of every team can read them, so credentials are
-/// removed.
+/// removed. A variable is left out if it is not clear where they are.
 fn index_variables(agent: &[(String, String)]) -> Vec<(String, String)> {
-    let mut variables = pick(agent, INDEX_VARIABLES);
-    for (_, value) in &mut variables {
-        *value = value.split_whitespace().map(without_credentials).collect::<Vec<_>>().join(" ");
+    let mut variables = Vec::new();
+    for (name, value) in pick(agent, INDEX_VARIABLES) {
+        let urls: Option<Vec<String>> = value.split_whitespace().map(without_credentials).collect();
+        if let Some(urls) = urls {
+            variables.push((name, urls.join(" ")));
+        }
     }
     variables
 }
 
-/// Removes the user, the password and the query from a URL.
-fn without_credentials(url: &str) -> String {
+/// Removes the user, the password and the query from a URL. Returns `None` if an `@` may belong to
+/// the query, or may end a password that contains a space.
+fn without_credentials(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + "://".len()));
     // A password may contain unescaped delimiters, so everything up to the last `@` is dropped.
-    let location = rest.rsplit_once('@').map_or(rest, |(_, location)| location);
+    let (user, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+    if user.contains(['?', '#']) || (scheme.is_empty() && rest.contains('@')) {
+        return None;
+    }
+
     let location = location.split(['?', '#']).next().unwrap_or_default();
-    format!("{scheme}{location}")
+    Some(format!("{scheme}{location}"))
 }
 
 fn pick(agent: &[(String, String)], allowed: &[&str]) -> Vec<(String, String)> {
@@ -210,7 +218,7 @@ mod tests {
         for (given, passed) in [
             ("https://mirror:8443/simple", "https://mirror:8443/simple"),
             ("https://token@mirror/simple", "https://mirror/simple"),
-            ("https://ada:p@s/s?@mirror/simple", "https://mirror/simple"),
+            ("https://ada:p@s/s@mirror/simple", "https://mirror/simple"),
             ("https://mirror/simple?key=secret", "https://mirror/simple"),
             ("lab=https://a:b@one/x  https://c:d@two/y", "lab=https://one/x https://two/y"),
         ] {
@@ -219,6 +227,14 @@ mod tests {
             let expected = [("UV_INDEX".to_owned(), passed.to_owned())];
             assert_eq!(portable_variables(&agent), expected);
             assert_eq!(network_variables(&agent), expected);
+        }
+    }
+
+    #[test]
+    fn an_index_whose_credentials_cannot_be_told_apart_is_left_out() {
+        for given in ["https://mirror/simple?user=a@b&key=secret", "https://a:open sesame@mirror"] {
+            let agent = [("PIP_INDEX_URL".to_owned(), given.to_owned())];
+            assert_eq!(portable_variables(&agent), []);
         }
     }
 
