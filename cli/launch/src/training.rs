@@ -195,9 +195,10 @@ fn adapt_interpreter(
     let Some(python) = program.python().filter(|python| python.contains('/')) else { return };
     // Virtual environments in the folder are not sent, and only a built one has further packages.
     let is_in_folder = directory.join(python).starts_with(directory);
+    let is_private = is_in_folder || is_in_home(Path::new(python));
     let asks_for_packages =
         flags.python.is_some() || !flags.packages.is_empty() || !flags.requirements.is_empty();
-    if flags.no_install || !(is_rebuilt || is_in_folder || asks_for_packages) {
+    if flags.no_install || !(is_rebuilt || is_private || asks_for_packages) {
         return;
     }
 
@@ -206,6 +207,11 @@ fn adapt_interpreter(
          path, use --no-install"
     ));
     "python3".clone_into(&mut program.command[0]);
+}
+
+/// Returns whether a file is in the user's home directory on this machine.
+fn is_in_home(file: &Path) -> bool {
+    std::env::home_dir().is_some_and(|home| file.starts_with(home)) && file.exists()
 }
 
 /// Installs a uv project, and freezes an environment of this machine that the nodes do not share.

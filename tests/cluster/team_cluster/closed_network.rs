@@ -24,6 +24,11 @@ fn an_interpreter_on_the_nodes_is_used_as_named_and_nothing_is_installed() {
     run(&["--image", "python"]);
     run(&["--no-install"]);
 
+    // Only the workstation has the home directory, so the Python of the image is used.
+    let own = cluster.shell("cp -r /etc/lab ~/lab; echo ~/lab/bin/python").ok().stdout;
+    let replaced = cluster.muster(&["run", "--image", "python", "--", own.trim(), "train.py"]).ok();
+    assert!(replaced.stderr.contains("instead of"), "{replaced:?}");
+
     let shell = cluster.muster(&["run", "--no-install", "--", "sh", "-c", "hostname"]).ok();
     assert!(shell.stdout.contains("node-"), "{shell:?}");
 }
