@@ -67,6 +67,7 @@ def ask_shim(shim: _socket.socket, pid: int, refusal: str | None) -> bytes:
 def take_offer() -> tuple[int, Any] | None:
     """Returns the pid and the plan of the standby that was started like this process."""
     identity = process.identity()
+    has_other_arguments = False
     for name in os.listdir(FOLDER):
         if not name.endswith(".offer"):
             continue
@@ -78,6 +79,14 @@ def take_offer() -> tuple[int, Any] | None:
                 return int(name.removesuffix(".offer")), plan
         except FileNotFoundError:
             continue
+        is_same_script = plan["script"] == os.path.join(os.getcwd(), sys.argv[0])
+        has_other_arguments |= is_same_script and offered_identity[1:] == identity[1:]
+
+    if has_other_arguments:
+        # The standby stays, because a script may make its call later.
+        shim = open_socket(SHIM_SOCKET)
+        tell_shim(shim, "missed")
+        shim.close()
     return None
 
 

@@ -31,9 +31,14 @@ STRING_OPERATORS = ["add", "contains", "eq", "format", "getitem", "iter", "len",
 
 
 def late_names(variables: Mapping[str, str]) -> list[str]:
-    if TORCHRUN_VARIABLE not in variables:
-        return CHECKPOINT_VARIABLES
-    return CHECKPOINT_VARIABLES + [name for name in TORCHRUN_VARIABLES if name in variables]
+    if TORCHRUN_VARIABLE in variables:
+        return CHECKPOINT_VARIABLES + [name for name in TORCHRUN_VARIABLES if name in variables]
+
+    # Muster sets both to the same port. Another one comes from a launcher, such as Lightning's.
+    port = variables.get("MASTER_PORT")
+    if port is not None and port != variables.get("PET_MASTER_PORT"):
+        return [*CHECKPOINT_VARIABLES, "MASTER_PORT"]
+    return CHECKPOINT_VARIABLES
 
 
 def with_placeholders(variables: dict[str, str]) -> dict[str, str]:

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from muster_standby.late_variables import late_names
 from muster_standby.program import Program, UnsupportedCall
 
 FILES = {
@@ -50,6 +51,11 @@ def test_only_imports_that_precede_all_effects_are_run_ahead(tmp_path, monkeypat
 def test_calls_that_would_skip_the_standbys_code_are_refused(arguments):
     with pytest.raises(UnsupportedCall):
         Program(arguments)
+
+
+def test_a_port_is_set_late_only_if_a_launcher_has_chosen_it():
+    assert "MASTER_PORT" in late_names({"MASTER_PORT": "2", "PET_MASTER_PORT": "1"})
+    assert "MASTER_PORT" not in late_names({"MASTER_PORT": "1", "PET_MASTER_PORT": "1"})
 
 
 def test_a_program_whose_work_is_an_import_is_refused():

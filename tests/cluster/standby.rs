@@ -204,6 +204,18 @@ fn a_restart_is_cold_if_anything_that_the_imports_read_has_changed() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn a_restart_with_other_arguments_is_cold_and_says_so() {
+    let project = Project::create();
+    project.write("run.sh", "python probe.py $(ls killed-*)");
+    project.submit("-- sh run.sh");
+    project.wait_until_warm();
+
+    assert_eq!(project.restart(1)["warm"], false);
+    project.wait_for_description("Python was not called as in the previous start");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn a_standby_that_dies_or_hangs_in_an_import_leaves_a_reason_and_a_cold_restart() {
     let project = Project::create();
     let in_standby = "if KILLS_BEFORE_IMPORT + 1 < int(os.environ['MUSTER_GENERATION'])";

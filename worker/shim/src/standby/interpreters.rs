@@ -24,6 +24,7 @@ use crate::training::{self, Connection};
 /// does not find the standby's code, it runs an empty program.
 pub(crate) const PLANNER_ARGUMENTS: [&str; 3] = ["-c", "", "muster-standby"];
 
+const OTHER_CALL: &str = "Python was not called as in the previous start";
 const FOLDER: &str = "standbys";
 const SOCKET: &str = "shim.sock";
 const MAX_CONNECTIONS: usize = 256;
@@ -54,6 +55,8 @@ enum Message {
         pid: i32,
         reason: String,
     },
+    /// A new process runs the script of an interpreter with other arguments.
+    Missed,
     /// A proxy has received a signal.
     Signal {
         number: i32,
@@ -268,7 +271,7 @@ impl Interpreters {
         }
         if self.use_deadline.is_some_and(|deadline| now >= deadline) {
             if self.by_pid.values().any(|interpreter| interpreter.state == State::Ready) {
-                self.refusals.push("Python was not called as in the previous start".into());
+                self.refusals.push(OTHER_CALL.into());
             }
             self.dismiss();
         }
@@ -280,6 +283,7 @@ impl Interpreters {
             Message::Ready => self.set_state(sender, State::Ready),
             Message::Unneeded { reason } => self.set_state(sender, State::Unneeded(reason)),
             Message::Unusable { reason } => self.set_state(sender, State::Unusable(reason)),
+            Message::Missed => self.refusals.push(OTHER_CALL.into()),
             Message::Use { pid } => self.hand_over(sender, pid, children),
             Message::Refuse { pid, reason } => {
                 self.connections.remove(&pid);

@@ -120,7 +120,7 @@ const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 impl Replica {
     async fn run(mut self, origin: Origin) {
         let exit = match origin {
-            Origin::New(spec) => Some(self.prepare(*spec).await),
+            Origin::New(spec) => Some(Box::pin(self.prepare(*spec)).await),
             Origin::Live { launch, link, last_state } => {
                 let shim =
                     SupervisedShim { launch: *launch, child: None, last_state, start_permit: None };

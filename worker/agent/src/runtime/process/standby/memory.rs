@@ -24,7 +24,7 @@ pub(super) fn check_node(interpreters: usize) -> Result<(), &'static str> {
 }
 
 /// Checks that a replica and its standby, which descend from `shims`, fit into the replica's limit.
-pub(super) fn check_limit(spec: &LaunchSpec, shims: &[i32]) -> Result<(), &'static str> {
+pub(super) async fn check_limit(spec: &LaunchSpec, shims: &[i32]) -> Result<(), &'static str> {
     let containers = spec.role.pod.containers.iter();
     let limits: Vec<u64> =
         containers.map(|container| container.limits.get(&ResourceName::memory())).collect();
@@ -32,7 +32,9 @@ pub(super) fn check_limit(spec: &LaunchSpec, shims: &[i32]) -> Result<(), &'stat
         return Ok(());
     }
 
-    let used: u64 = processes::usage(shims).iter().map(|usage| usage.memory).sum();
+    let shims = shims.to_vec();
+    let measured = tokio::task::spawn_blocking(move || processes::usage(&shims)).await;
+    let used: u64 = measured.iter().flatten().map(|usage| usage.memory).sum();
     if used <= limits.iter().sum() { Ok(()) } else { Err(LIMIT_IS_SHORT) }
 }
 

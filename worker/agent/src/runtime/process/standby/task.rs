@@ -187,8 +187,8 @@ async fn hold(
                 } else if last_needed.elapsed() > RESTART_TIMEOUT {
                     return End::Unwanted;
                 }
-                let room = memory::check_node(0);
-                if let Err(reason) = room.and_then(|()| memory::check_limit(&plan.spec, &shims)) {
+                let fits_limit = memory::check_limit(&plan.spec, &shims).await;
+                if let Err(reason) = fits_limit.and(memory::check_node(0)) {
                     return End::Cold(reason.into());
                 }
             }
