@@ -214,6 +214,9 @@ async fn submit_and_follow(
             if !args.rm && matches!(ended, Ended::Failed(_) | Ended::Interrupted) {
                 resume::advise(client, job, source).await;
             }
+            if args.resume.is_some() && matches!(ended, Ended::Succeeded(_)) {
+                resume::warn_if_ignored(client, job).await;
+            }
         }
     };
 

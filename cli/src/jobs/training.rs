@@ -34,6 +34,20 @@ pub(crate) struct TrainingStatus {
     generations: Vec<Generation>,
 }
 
+impl TrainingStatus {
+    /// Whether the last generation is known not to have asked for a checkpoint to resume from.
+    pub(crate) fn has_ignored_checkpoints(&self) -> bool {
+        // Generations are recorded from the first call of `muster.init`.
+        let Some(last) = self.generations.last() else { return true };
+        let steps = [last.resumed_step, last.saved_step, last.last_step];
+
+        // The steps describe only the last of several trainings.
+        self.latest.is_some()
+            && self.other_trainings.is_empty()
+            && steps.iter().all(Option::is_none)
+    }
+}
+
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Checkpoint {

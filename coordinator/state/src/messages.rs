@@ -333,7 +333,8 @@ pub(crate) fn restarting(
         "{}; {who} starts again as generation {next} {when}.",
         describe_failure(draft, job, failure)
     );
-    if draft.base.may_start_over(draft.expect_job(job)) {
+    let record = draft.expect_job(job);
+    if draft.base.may_start_over(record) && !record.inherits_checkpoints() {
         let setting = origin(draft, job).choose(RESTART_ARGS, "--restart-args");
         message += &format!(
             " Muster knows no checkpoint, so the program may start from the beginning; if it needs \

@@ -9,7 +9,16 @@ use crate::record::{EarlierStarts, Job, Replica};
 use crate::state::State;
 use crate::training::Training;
 
+/// Lists the checkpoints of another job from which a job starts.
+const RESUME_FROM_VARIABLE: &str = "MUSTER_RESUME_FROM";
+
 impl Job {
+    /// Whether it resumes from the checkpoints of another job until it has its own.
+    pub(crate) fn inherits_checkpoints(&self) -> bool {
+        let mut variables = self.gang.roles.iter().flat_map(|role| &role.pod.main_container().env);
+        variables.any(|variable| variable.name == RESUME_FROM_VARIABLE)
+    }
+
     /// Whether any role has arguments for restarts. Even an empty list says that the program
     /// resumes by itself.
     pub(crate) fn has_restart_arguments(&self) -> bool {

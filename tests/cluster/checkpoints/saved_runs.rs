@@ -42,6 +42,75 @@ fn a_deleted_run_is_resumed_by_arguments_name_path_or_pin_and_its_files_stay() {
 
 #[test]
 #[ignore = "verify: starts daemons"]
+fn a_replaced_run_makes_resume_with_new_arguments_ambiguous() {
+    let project = Project::new();
+    project.train("", "small 2").ok();
+    let small = project.folder_of("train");
+    project.train("", "big 2").ok();
+
+    let refused = project.train("--resume", "small 4");
+    assert_eq!(refused.code, 2, "{refused:#?}");
+    contains(&refused.stderr, "train (Succeeded, checkpoint of step 2): python3 train.py big 2");
+    let listed = format!("{} (checkpoint of step 2): python3 train.py small 2", small.display());
+    contains(&refused.stderr, &listed);
+
+    project.delete("train");
+    let refused = project.train("--resume train", "small 4");
+    contains(&refused.stderr, "continue with --resume PATH, or");
+
+    // The kill comes before the new job's first checkpoint.
+    project.write("kill-small", "3");
+    let name = small.file_name().unwrap().to_string_lossy();
+    let resumed = project.train(&format!("--resume {name}"), "small 4").ok();
+    let start = "small starts after 2 from [small]";
+    assert_eq!(progress(&resumed), [start, start, "small ends with 4 of 4 steps"]);
+    contains(&resumed.stderr, "starts again as generation 2");
+    assert!(!resumed.stderr.contains("knows no checkpoint"), "{resumed:#?}");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_resumed_program_that_never_asks_for_its_checkpoint_gets_a_warning() {
+    const WARNING: &str = "has not called muster.init()";
+    let project = Project::new();
+    project.write("own.py", "print('from the beginning')");
+    project.write("read.py", "import muster; assert muster.init().step == 2");
+    project.train("", "a 2").ok();
+
+    let by_path = format!("--resume {}", project.folder_of("train").display());
+    for options in [&by_path, "--resume train"] {
+        let reader = project.run(options, "python3 read.py").ok();
+        assert!(!reader.stderr.contains(WARNING), "{reader:#?}");
+        contains(&project.run(options, "python3 own.py").ok().stderr, WARNING);
+    }
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_renamed_checkpoint_a_file_and_an_empty_name_are_refused_with_advice() {
+    let project = Project::new();
+    project.train("", "a 2").ok();
+    let best = project.folder.join("best");
+    fs::rename(project.folder_of("train").join("step-00000002-g1"), &best).unwrap();
+    project.write("my_model.pt", "");
+
+    for (option, advice) in [
+        ("--resume ./best", "give it the name of the original"),
+        ("--resume my_model.pt", "--restart-args"),
+        ("--resume=", "the name of the run is empty"),
+    ] {
+        let refused = project.train(option, "a 4");
+        assert_eq!(refused.code, 2, "{refused:#?}");
+        contains(&refused.stderr, advice);
+    }
+
+    fs::rename(best, project.folder.join("step-00000002-g1")).unwrap();
+    let resumed = project.train("--resume ./step-00000002-g1", "a 4").ok();
+    assert_eq!(progress(&resumed)[0], "a starts after 2 from [a]");
+}
+
+#[test]
+#[ignore = "verify: starts daemons"]
 fn a_pinned_checkpoint_starts_a_new_job_beside_its_own() {
     let project = Project::new();
     project.train("", "a 6").ok();
@@ -103,7 +172,7 @@ fn unusable_paths_are_refused_and_nothing_is_deleted() {
     let files = contents(&folder);
     fs::create_dir(project.folder.join("empty")).unwrap();
     contains(&refusal("./missing"), "cannot read ./missing");
-    contains(&refusal("./train.py"), "train.py: Not a directory");
+    contains(&refusal("./train.py"), "train.py is a file");
     contains(&refusal("./empty"), "holds no committed checkpoint");
     contains(&refusal("s3://bucket/runs"), "download the folder");
     contains(&refusal(&format!("{path}:7")), "has no pin or step 7");

@@ -92,6 +92,11 @@ impl SavedCheckpoint {
         Ok(Some(Self { path: path.to_owned(), id, description, written, owner: metadata.uid() }))
     }
 
+    /// Whether a folder has the manifest of a first shard, whatever its name.
+    pub(crate) fn has_manifest(path: &Path) -> bool {
+        path.join(".muster/0.json").is_file()
+    }
+
     /// Returns the checkpoints in the folder of a training, the newest first.
     pub(crate) fn all_in(folder: &Path) -> Result<Vec<Self>, Unusable> {
         let mut checkpoints = Vec::new();

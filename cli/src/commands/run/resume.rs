@@ -177,3 +177,16 @@ pub(super) async fn advise(client: &Client, job: &api::Ref, source: Source) {
          `muster run {option}`"
     ));
 }
+
+/// Warns if a resumed job has succeeded without asking for its checkpoint.
+pub(super) async fn warn_if_ignored(client: &Client, job: &api::Ref) {
+    let Ok(Some(status)) = training::status(client, job).await else { return };
+    if status.has_ignored_checkpoints() {
+        print_message(format!(
+            "warning: {} has not called muster.init(), which returns the checkpoint of --resume, \
+             so it may have started from the beginning; a program with its own checkpoints resumes \
+             through its own option, after `--`",
+            job.name
+        ));
+    }
+}

@@ -5,11 +5,11 @@ use std::path::Path;
 use muster_client::{Client, api};
 use muster_launch::manifest::TrainingSpec;
 use muster_launch::shell::shell_line;
-use muster_model::ErrorCode;
+use muster_model::{ErrorCode, JobName};
 
 use super::configuration::{Choice, Configuration, choose};
 use super::earlier_run::{EarlierRun, is_name_of, program_job};
-use super::saved_run::SavedRun;
+use super::saved_run::{DEFAULT_FOLDER, SavedRun};
 use super::{node_files, notes};
 use crate::args::Global;
 use crate::commands::checkpoints::saved::SavedCheckpoint;
@@ -73,8 +73,18 @@ impl<'a> Search<'a> {
             _ => (word, None),
         };
 
-        let is_path = place.contains('/') || place.starts_with('.');
-        let target = if is_path { self.at_path(place)? } else { self.named(place).await? };
+        if place.is_empty() {
+            return Err(Failure::usage(
+                "--resume: the name of the run is empty; give a run or a checkpoint folder, or no \
+                 value to continue the run with the same arguments",
+            ));
+        }
+
+        let is_path = place.contains('/')
+            || place.starts_with('.')
+            || (JobName::new(place).is_err() && Path::new(place).exists());
+        let target =
+            if is_path { self.at_path(Path::new(place))? } else { self.named(place).await? };
         let Some(checkpoint) = checkpoint else { return Ok(target) };
         match target {
             ResumeTarget::Job(run) => self.checkpoint_of_job(run.job, checkpoint).await,
@@ -88,13 +98,13 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn at_path(&self, path: &str) -> Result<ResumeTarget, Failure> {
-        if path.contains("://") {
+    fn at_path(&self, path: &Path) -> Result<ResumeTarget, Failure> {
+        if path.to_string_lossy().contains("://") {
             let message = "--resume takes a run or a path on this machine; download the folder of \
                            the checkpoint first";
             return Err(Failure::usage(message));
         }
-        let runs = SavedRun::at(Path::new(path), &self.wanted)?;
+        let runs = SavedRun::at(path, &self.wanted)?;
         self.choose(runs.into_iter().map(ResumeTarget::Saved).collect())
     }
 
@@ -108,8 +118,11 @@ impl<'a> Search<'a> {
         if !saved.is_empty() {
             return self.choose(saved.into_iter().map(ResumeTarget::Saved).collect());
         }
-        if Path::new(name).exists() {
-            return self.at_path(name);
+        let in_default_folder = Path::new(&self.training.directory).join(DEFAULT_FOLDER).join(name);
+        for path in [Path::new(name), &in_default_folder] {
+            if path.exists() {
+                return self.at_path(path);
+            }
         }
 
         let message = format!(
@@ -126,13 +139,8 @@ impl<'a> Search<'a> {
         let mut saved = SavedRun::discover(self.global, directory, |job| is_name_of(program, job))?;
         saved.retain(|run| !jobs.iter().any(|job| run.is_of_job(notes::uid_of(&job.manifest))));
 
-        // A run that was replaced or deleted is meant only if it has the same arguments, or if no
-        // other one is left.
         let (usable, empty): (Vec<_>, Vec<_>) =
             jobs.into_iter().partition(|job| job.has_checkpoint() || job.is_active());
-        if !usable.is_empty() || !empty.is_empty() {
-            saved.retain(|run| run.configuration(&self.wanted).has_same_arguments(&self.wanted));
-        }
 
         let of_job = |run| ResumeTarget::Job(Box::new(run));
         let mut candidates: Vec<ResumeTarget> = usable.into_iter().map(of_job).collect();
@@ -232,7 +240,11 @@ impl<'a> Search<'a> {
         candidates: impl IntoIterator<Item = &'c ResumeTarget>,
     ) -> Failure {
         let mut message = format!("--resume: {reason}:\n");
+        let mut options = "--resume PATH";
         for candidate in candidates {
+            if matches!(candidate, ResumeTarget::Job(_)) {
+                options = "--resume RUN or --resume PATH";
+            }
             let configuration = candidate.configuration(&self.wanted);
             message += &format!("  {}: {}", candidate.describe(), configuration.command_line());
             if configuration.is_known()
@@ -243,8 +255,10 @@ impl<'a> Search<'a> {
             message.push('\n');
         }
 
-        message += "name the one to continue with --resume RUN or --resume PATH, or leave out \
-                    --resume to start from the beginning";
+        message += &format!(
+            "name the one to continue with {options}, or leave out --resume to start from the \
+             beginning"
+        );
         Failure::usage(message)
     }
 }

@@ -23,7 +23,7 @@ use crate::json::decode;
 use crate::output::print_message;
 
 /// The default of `folder` in `muster.init`.
-const DEFAULT_FOLDER: &str = "checkpoints";
+pub(super) const DEFAULT_FOLDER: &str = "checkpoints";
 /// Where the checkpoints are in the nodes' copy of the working directory, if they are sent.
 const SENT_FOLDER: &str = ".muster-resume";
 
@@ -95,6 +95,14 @@ impl SavedRun {
     pub(super) fn at(path: &Path, wanted: &Configuration) -> Result<Vec<Self>, Failure> {
         let path = fs::canonicalize(path)
             .map_err(|source| Unusable::Unreadable { path: path.to_owned(), source })?;
+        if !path.is_dir() {
+            return Err(Failure::usage(format!(
+                "--resume: {} is a file, and --resume takes a run or a folder that \
+                 muster.checkpoint() has written; a program with its own checkpoints gets the file \
+                 through its own option, after `--`, and through --restart-args for restarts",
+                path.display()
+            )));
+        }
         if let Some(checkpoint) = SavedCheckpoint::open(&path)? {
             return Ok(vec![Self { trainings: vec![vec![checkpoint]] }]);
         }
@@ -103,12 +111,7 @@ impl SavedRun {
         if checkpoints.is_empty() {
             let runs = Self::in_folders(&subfolders(&path)?);
             if runs.is_empty() {
-                return Err(Failure::usage(format!(
-                    "--resume: {} holds no committed checkpoint; name a folder that \
-                     muster.checkpoint() has written, such as checkpoints/train-38a635ae, or one \
-                     of its step-* folders",
-                    path.display()
-                )));
+                return Err(no_checkpoint(&path));
             }
             return Ok(runs);
         }
@@ -240,6 +243,22 @@ impl SavedRun {
         }
         Ok(job)
     }
+}
+
+/// Returns the refusal of a folder in which no committed checkpoint was found.
+fn no_checkpoint(folder: &Path) -> Failure {
+    let path = folder.display();
+    if SavedCheckpoint::has_manifest(folder) {
+        return Failure::usage(format!(
+            "--resume: {path} has the files of a checkpoint, but not the name of a committed one, \
+             which records the step; if it is a copy, give it the name of the original, such as \
+             step-00000100-g1, in any folder"
+        ));
+    }
+    Failure::usage(format!(
+        "--resume: {path} holds no committed checkpoint; name a folder that muster.checkpoint() \
+         has written, such as checkpoints/train-38a635ae, or one of its step-* folders"
+    ))
 }
 
 /// An older agent's module would ignore the checkpoint, and start from the beginning.

@@ -10,9 +10,6 @@ use super::{Training, edit};
 use crate::draft::Draft;
 use crate::level::{Feature, Level};
 
-/// Lists the checkpoints of another job from which a job starts.
-const RESUME_FROM_VARIABLE: &str = "MUSTER_RESUME_FROM";
-
 /// Makes `muster.init` fail in this generation if one of the gang's agents is too old.
 pub(super) fn check(draft: &mut Draft<'_>, job: JobId) {
     let refusal = refusal(draft, job);
@@ -43,10 +40,8 @@ fn refusal(draft: &Draft<'_>, job: JobId) -> Option<String> {
 
 fn needs_new_agents(draft: &Draft<'_>, job: JobId) -> bool {
     let training = draft.training(job);
-    let roles = draft.expect_job(job).gang.roles.iter();
-    let mut variables = roles.flat_map(|role| &role.pod.main_container().env);
     let starts_from_other_job = training.is_none_or(|training| training.kept.is_empty())
-        && variables.any(|variable| variable.name == RESUME_FROM_VARIABLE);
+        && draft.expect_job(job).inherits_checkpoints();
 
     starts_from_other_job || training.is_some_and(Training::has_several)
 }
