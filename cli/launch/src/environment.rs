@@ -72,7 +72,7 @@ pub(crate) fn find(
     let active = virtual_environment();
     if !active.is_empty() {
         let mut resolved = host(Path::new(&active), "the active virtual environment");
-        if !may_have_torch(Path::new(&active)) {
+        if !may_have_torch(Path::new(&active), directory) {
             resolved.description.push_str(
                 " (it has no torch: if the program needs it, install it there, or use --image \
                  pytorch/pytorch)",
@@ -183,15 +183,25 @@ fn from_interpreter(
 }
 
 /// Whether torch is installed in a virtual environment, or may be visible through the system's site
-/// packages.
-fn may_have_torch(environment: &Path) -> bool {
+/// packages or a `.pth` file.
+fn may_have_torch(environment: &Path, directory: &Path) -> bool {
     let settings = std::fs::read_to_string(environment.join("pyvenv.cfg")).unwrap_or_default();
     let uses_system_packages = settings.lines().any(|line| {
         line.starts_with("include-system-site-packages") && line.trim_end().ends_with("true")
     });
-    let mut versions = std::fs::read_dir(environment.join("lib")).into_iter().flatten().flatten();
-    uses_system_packages
-        || versions.any(|version| version.path().join("site-packages/torch").exists())
+    let entries = |folder: PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let installed: Vec<PathBuf> = entries(environment.join("lib"))
+        .flat_map(|version| entries(version.path().join("site-packages")))
+        .map(|entry| entry.path())
+        .collect();
+    if uses_system_packages || installed.iter().any(|path| path.ends_with("torch")) {
+        return true;
+    }
+
+    // A `.pth` file may run any code, so only the interpreter knows what it adds.
+    let python = environment.join("bin/python");
+    installed.iter().any(|path| path.extension().is_some_and(|extension| extension == "pth"))
+        && probe(&python.to_string_lossy(), directory, ["torch"].into_iter()).is_some()
 }
 
 /// Returns the prefix of the environment that an interpreter belongs to.
@@ -289,4 +299,31 @@ pub(crate) fn from_image(image: &str, packages: &str) -> ResolvedEnvironment {
 pub fn virtual_environment() -> String {
     let named = |name| std::env::var(name).ok().filter(|path| !path.is_empty());
     named("VIRTUAL_ENV").or_else(|| named("CONDA_PREFIX")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn torch_is_found_through_a_pth_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let environment = folder.path().join("environment");
+        let mut create = Command::new("python3");
+        create.args(["-m", "venv", "--without-pip"]).arg(&environment);
+        assert!(create.status().unwrap().success());
+
+        let shared = folder.path().join("shared");
+        let version = fs::read_dir(environment.join("lib")).unwrap().next().unwrap().unwrap();
+        let line = format!("import site; site.addsitedir('{}')", shared.display());
+        fs::write(version.path().join("site-packages/shared.pth"), line).unwrap();
+        assert!(!may_have_torch(&environment, folder.path()));
+
+        let package = shared.join("torch-2.0.dist-info");
+        fs::create_dir_all(&package).unwrap();
+        fs::write(package.join("METADATA"), "Name: torch").unwrap();
+        assert!(may_have_torch(&environment, folder.path()));
+    }
 }
