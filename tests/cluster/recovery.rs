@@ -37,6 +37,9 @@ fn one_member_rebuilds_the_cluster_and_the_old_ones_get_no_agents() {
     let survivor = &mut members.instances[0];
     assert_refused(survivor, &["restore", &survivor.data().to_string_lossy()], "muster recover");
     survivor.muster(&["recover"]).ok();
+    // A crash between the command's two renames leaves this, and the start must complete it.
+    let data = survivor.data();
+    std::fs::rename(data.join("coordinator"), data.join("coordinator.new")).unwrap();
     survivor.start(Role::Coordinator);
     survivor.wait_for_node();
     std::fs::write(&gate, "").unwrap();

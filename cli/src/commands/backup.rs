@@ -109,7 +109,7 @@ pub(super) async fn recover(global: &Global, args: &Recover) -> Result<ExitCode,
     let refused = |reason: String| {
         Failure::refused(ErrorCode::BACKUP_FAILED, format!("cannot recover: {reason}"))
     };
-    if !data.join("coordinator").exists() {
+    if !data.is_dir() {
         return Err(refused(RecoverError::NoState(data).to_string()));
     }
     let _lock = match daemon::lock(&data)? {

@@ -144,9 +144,9 @@ pub(crate) fn load_or_create_identity(dir: &Path, origin: &Origin) -> Result<Ide
                 Origin::NewCluster => (Uuid::new_v4(), 1),
                 Origin::Joined { cluster, member } => (uuid_of(cluster)?, *member),
             };
-            let text = format!("{uuid}\n{member}\n");
-            write_durably(dir, &path, &text).map_err(|e| invalid(e.to_string()))?;
-            Ok(Identity { uuid, member })
+            let identity = Identity { uuid, member };
+            write_identity(dir, &identity).map_err(|error| invalid(error.to_string()))?;
+            Ok(identity)
         }
         Err(error) => Err(invalid(error.to_string())),
     }
@@ -163,21 +163,23 @@ pub fn create_from_state(
     at: raft::Position,
     state: &State,
 ) -> Result<(), DiskError> {
-    let origin = Origin::Joined { cluster: cluster.to_owned(), member };
-    let Identity { uuid, .. } = load_or_create_identity(dir, &origin)?;
+    let invalid = |problem: String| DiskError::Cluster { path: dir.to_path_buf(), problem };
+    let uuid = Uuid::parse_str(cluster)
+        .map_err(|_| invalid(format!("cannot belong to {cluster:?}, which is no cluster uid")))?;
     let (mut log, found) =
         LogStore::open(&dir.join("log"), &Options::new(ClusterId(uuid.into_bytes())))?;
     if found.is_some() {
-        return Err(DiskError::Cluster {
-            path: dir.to_path_buf(),
-            problem: "holds the log of a member already".into(),
-        });
+        return Err(invalid("holds the log of a member already".into()));
     }
+
     let membership = raft::Membership::of_voters([raft::MemberId(member)]);
     let meta = SnapshotMeta { at: to_position(at), meta: membership.to_bytes().into() };
     let bytes: Vec<u8> = snapshot::snapshot_chunks(state).flatten().collect();
     let hard_state = raft::HardState { term: at.term, vote: None, commit: at.index };
-    Ok(log.bootstrap(&meta, &bytes, to_hard_state(hard_state))?)
+    log.bootstrap(&meta, &bytes, to_hard_state(hard_state))?;
+
+    // The identity comes last, so that no member starts from an incomplete directory.
+    write_identity(dir, &Identity { uuid, member }).map_err(|error| invalid(error.to_string()))
 }
 
 /// Whether a directory belongs to a member already.
@@ -185,9 +187,11 @@ pub fn is_member(dir: &Path) -> bool {
     dir.join("cluster").exists()
 }
 
-fn write_durably(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
+fn write_identity(dir: &Path, identity: &Identity) -> std::io::Result<()> {
     fs::create_dir_all(dir)?;
-    muster_disk::write_atomic(path, text.as_bytes(), muster_disk::Durability::Synced)
+    let text = format!("{}\n{}\n", identity.uuid, identity.member);
+    let path = dir.join("cluster");
+    muster_disk::write_atomic(&path, text.as_bytes(), muster_disk::Durability::Synced)
 }
 
 /// Creates the log of a new member: as the only voter of a new cluster, or empty when joining.

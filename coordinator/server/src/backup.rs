@@ -24,6 +24,7 @@ use thiserror::Error as ThisError;
 
 use muster_driver::{Clock, DiskError};
 
+pub(crate) use recover::finish_interrupted as finish_interrupted_recovery;
 pub use recover::{Error as RecoverError, recover};
 pub(crate) use schedule::BackupMetrics;
 pub use schedule::BackupSchedule;

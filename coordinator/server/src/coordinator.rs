@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use crate::config::{Config, Error as ConfigError, JoinCredential};
 use crate::gateway::BoundGateway;
 use crate::trust::Trust;
-use crate::{idle, token};
+use crate::{backup, idle, token};
 
 /// Why a coordinator cannot start.
 #[derive(Debug, Error)]
@@ -161,6 +161,7 @@ impl Coordinator {
         let http = listen(config.http, "--http-listen").await?;
         let data_error = |source| Error::Data { path: config.data.display().to_string(), source };
         create_private_dir(&config.data).map_err(data_error)?;
+        backup::finish_interrupted_recovery(&config.data).map_err(data_error)?;
 
         let token = if config.is_tls() {
             None

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_disk::Trash;
-use muster_driver::{DiskError, StoppedMember};
+use muster_driver::{DiskError, StoppedMember, is_member};
 use muster_proto::v1 as wire;
 use muster_sessions::PeerDialer;
 use muster_trust::Credentials;
@@ -23,6 +23,13 @@ use crate::trust::{Error as TrustError, Trust, operator_path};
 
 /// How long another member has to respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The directory of the member's files.
+const CURRENT_DIR: &str = "coordinator";
+/// Their replacement, while it is being written.
+const NEW_DIR: &str = "coordinator.new";
+/// The files that were replaced.
+const OLD_DIR: &str = "coordinator.old";
 
 /// Why a cluster cannot be rebuilt.
 #[derive(Debug, ThisError)]
@@ -72,32 +79,57 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> Error {
 /// # Errors
 /// See [`Error`].
 pub async fn recover(data: &Path) -> Result<Restored, Error> {
-    let dir = data.join("coordinator");
+    finish_interrupted(data).map_err(file_error(data))?;
+    let dir = data.join(CURRENT_DIR);
     if let Ok(metadata) = fs::metadata(&dir)
         && metadata.uid() != rustix::process::geteuid().as_raw()
     {
         return Err(Error::OtherOwner(dir, metadata.uid()));
     }
     let member = match StoppedMember::open(&dir)? {
-        Some(member) if member.state.tables().members.iter().next().is_some() => member,
+        Some(member) if has_state(&member) => member,
         _ => return Err(Error::NoState(data.to_owned())),
     };
     check_others_are_down(data, &member).await?;
 
-    let new = data.join("coordinator.new");
-    let old = data.join("coordinator.old");
+    let new = data.join(NEW_DIR);
+    let old = data.join(OLD_DIR);
     let trash = Trash::new(dir.join("trash"));
     trash.discard(&new).map_err(file_error(&new))?;
-    let header = Header::new(&member.state, &member.cluster, member.last.term.0);
+    trash.discard(&old).map_err(file_error(&old))?;
+
+    // The state is as old as its last change. Its age decides how many account ids are skipped.
+    let header = Header {
+        taken_ms: member.state.meta().now.0,
+        ..Header::new(&member.state, &member.cluster, member.last.term.0)
+    };
     let restored = create_member(&new, header, member.state.clone())?;
 
     // An open log creates segments by their paths, which are about to be those of the new log.
     drop(member);
-    trash.discard(&old).map_err(file_error(&old))?;
     fs::rename(&dir, &old).map_err(file_error(&dir))?;
-    fs::rename(&new, &dir).map_err(file_error(&new))?;
-    File::open(data).and_then(|data| data.sync_all()).map_err(file_error(data))?;
+    install_new(data).map_err(file_error(&new))?;
     Ok(restored)
+}
+
+/// Whether the member has received the state. A restored state has no members until it is started.
+fn has_state(member: &StoppedMember) -> bool {
+    member.state.epoch() > 0 || member.state.tables().members.iter().next().is_some()
+}
+
+/// Completes a recovery that was interrupted between its two renames. The member would otherwise
+/// find no files, and start a new cluster.
+pub(crate) fn finish_interrupted(data: &Path) -> io::Result<()> {
+    let was_moved_away = !data.join(CURRENT_DIR).exists() && data.join(OLD_DIR).exists();
+    if was_moved_away && is_member(&data.join(NEW_DIR)) {
+        install_new(data)?;
+    }
+    Ok(())
+}
+
+fn install_new(data: &Path) -> io::Result<()> {
+    fs::rename(data.join(NEW_DIR), data.join(CURRENT_DIR))?;
+    File::open(data)?.sync_all()
 }
 
 async fn check_others_are_down(data: &Path, member: &StoppedMember) -> Result<(), Error> {
