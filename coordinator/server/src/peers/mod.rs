@@ -20,8 +20,17 @@ mod sender;
 mod service;
 mod snapshot;
 
+use muster_state::State;
+
 pub(crate) use disk_status::DiskStatus;
 pub(crate) use inbound::InboundStreams;
 pub(crate) use join::{Joined, announce, enrol, join};
 pub(crate) use sender::{Context as PeerContext, Superseded, run};
 pub(crate) use service::PeerService;
+
+/// Returns the epoch, unless the state has no members yet: this member has not received it, or is
+/// the first one and has not announced itself.
+fn known_epoch(state: &State) -> Option<u64> {
+    let has_members = state.tables().members.iter().next().is_some();
+    has_members.then(|| state.epoch())
+}

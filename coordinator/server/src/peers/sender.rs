@@ -23,7 +23,7 @@ use tracing::{info, warn};
 use super::disk_status::DiskStatus;
 use super::inbound::InboundStreams;
 use super::join::transport_cause;
-use super::snapshot;
+use super::{known_epoch, snapshot};
 
 /// A stream that has lasted this long was healthy, so the first reconnect after it is immediate.
 const HEALTHY_STREAM_DURATION: Duration = Duration::from_millis(100);
@@ -164,10 +164,7 @@ impl Sender {
         queue: &mut mpsc::Receiver<OutgoingMessage>,
     ) -> StreamEnd {
         let (outbound, stream) = mpsc::channel(CHANNEL_CAPACITY);
-        let epoch = self.driver.read_applied(|state| {
-            let has_state = state.tables().members.iter().next().is_some();
-            has_state.then(|| state.epoch())
-        });
+        let epoch = self.driver.read_applied(known_epoch);
         let hello = wire::PeerMessages {
             cluster: self.context.cluster.clone(),
             from: self.context.member,

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::disk_status::DiskStatus;
-use super::{PeerContext, snapshot};
+use super::{PeerContext, known_epoch, snapshot};
 use crate::grpc::request_id;
 use crate::routes::HttpApis;
 
@@ -83,6 +83,14 @@ impl wire::peers_server::Peers for PeerService {
         self.check_cluster(&hello.cluster)?;
         if hello.epoch.is_some_and(|epoch| epoch < self.driver.read_applied(State::epoch)) {
             return Ok(Response::new(wire::DeliverReply { superseded: true }));
+        }
+        // Member ids repeat if one backup is restored twice, and the two logs must not be mixed.
+        if let Some(own) = self.driver.read_applied(known_epoch)
+            && hello.epoch.is_some_and(|epoch| epoch > own)
+        {
+            return Err(Status::failed_precondition(
+                "the member at this address is from before a restore or a recovery; stop it",
+            ));
         }
 
         let _stream_guard = self.context.inbound.open(hello.from);
@@ -161,6 +169,11 @@ impl wire::peers_server::Peers for PeerService {
         request: Request<wire::AnnounceRequest>,
     ) -> Result<Response<wire::AnnounceReply>, Status> {
         let wire::AnnounceRequest { member, address, version } = request.into_inner();
+        // After a restore, a member of the old cluster would be accepted as the first member.
+        if self.driver.read_applied(known_epoch).is_none() {
+            return Err(Status::unavailable("this member is starting; try again"));
+        }
+
         let body = Body::AnnounceMember(AnnounceMember { id: MemberId(member), address, version });
         self.driver.submit(None, body).await.map_err(|error| status_of(&error))?;
         Ok(Response::new(wire::AnnounceReply {}))
