@@ -64,3 +64,24 @@ fn scheduled_backups_are_limited_in_number_and_the_newest_restores() {
     let summary = restored.muster(&["restore", &kept[1].to_string_lossy(), "-o", "json"]).ok();
     assert_eq!(summary.json()["jobs"], 3);
 }
+
+#[test]
+#[ignore = "verify: starts daemons"]
+fn a_second_restore_of_one_backup_keeps_scheduled_backups_of_its_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let original = Instance::up();
+    let backup = original.data().join("backup").to_string_lossy().into_owned();
+    original.muster(&["backup", &backup]).ok();
+
+    let path = folder.path().to_string_lossy();
+    for count in [1, 2] {
+        let mut restored = Instance::new();
+        restored.muster(&["restore", &backup]).ok();
+        restored.coordinator_flags =
+            ["--backup-dir", &path, "--backup-keep", "1"].map(String::from).into();
+        restored.start(Role::Coordinator);
+        until("it writes a backup", || restored.logs().contains("wrote a backup").then_some(()));
+        restored.stop(Role::Coordinator);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), count);
+    }
+}

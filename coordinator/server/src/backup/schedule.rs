@@ -1,7 +1,8 @@
 //! Writes backups to a folder at regular intervals, and deletes the oldest.
 //!
-//! A file is named after the cluster, the member and the log index. So members can share a folder,
-//! the order does not depend on the clock, and an idle cluster does not push out older backups.
+//! A file is named after the cluster, its epoch, the member and the log index. So members can share
+//! a folder, the order does not depend on the clock, and an idle cluster does not push out older
+//! backups. Two restores of one backup repeat member ids and indexes, but not the epoch.
 
 use std::convert::Infallible;
 use std::fs::{self, File};
@@ -78,7 +79,13 @@ impl BackupSchedule {
         metrics: BackupMetrics,
     ) -> Result<Infallible, DriverError> {
         metrics.interval.set(whole_seconds(self.interval));
-        let prefix = format!("{cluster}-member{}-", driver.role().member);
+
+        // A member that has just joined knows neither the state nor its epoch.
+        let member = driver.role().member;
+        let has_state = |state: &Arc<State>| state.member(MemberId(member)).is_some();
+        driver.states().wait_for(has_state).await.map_err(|_| DriverError::Stopping)?;
+        let epoch = driver.read_applied(State::epoch);
+        let prefix = format!("{cluster}-epoch{epoch}-member{member}-");
         let series = Series { schedule: self.clone(), cluster, prefix };
 
         let existing = series.clone();
@@ -90,10 +97,8 @@ impl BackupSchedule {
         }
 
         loop {
-            // A member that is cut off or has just joined would pass off an old state as new.
-            let role = driver.leader_known().await?;
-            let has_state = |state: &Arc<State>| state.member(MemberId(role.member)).is_some();
-            driver.states().wait_for(has_state).await.map_err(|_| DriverError::Stopping)?;
+            // A member that is cut off would pass off an old state as new.
+            driver.leader_known().await?;
 
             let state = driver.applied();
             let term = driver.role().term;
