@@ -36,7 +36,10 @@ fn one_member_rebuilds_the_cluster_and_the_old_ones_get_no_agents() {
 
     let survivor = &mut members.instances[0];
     assert_refused(survivor, &["restore", &survivor.data().to_string_lossy()], "muster recover");
+    let sent = survivor.data().join("coordinator/folders/sent");
+    std::fs::create_dir_all(&sent).unwrap();
     survivor.muster(&["recover"]).ok();
+    std::fs::remove_dir(&sent).expect("the folders of jobs are kept");
     // A crash between the command's two renames leaves this, and the start must complete it.
     let data = survivor.data();
     std::fs::rename(data.join("coordinator"), data.join("coordinator.new")).unwrap();

@@ -212,6 +212,7 @@ fn a_restart_with_other_arguments_is_cold_and_says_so() {
 
     assert_eq!(project.restart(1)["warm"], false);
     project.wait_for_description("Python was not called as in the previous start");
+    project.delete();
 }
 
 #[test]

@@ -30,6 +30,8 @@ const CURRENT_DIR: &str = "coordinator";
 const NEW_DIR: &str = "coordinator.new";
 /// The files that were replaced.
 const OLD_DIR: &str = "coordinator.old";
+/// The folders that were sent with jobs, which are among the member's files and stay.
+const FOLDERS_DIR: &str = "folders";
 
 /// Why a cluster cannot be rebuilt.
 #[derive(Debug, ThisError)]
@@ -128,6 +130,10 @@ pub(crate) fn finish_interrupted(data: &Path) -> io::Result<()> {
 }
 
 fn install_new(data: &Path) -> io::Result<()> {
+    let folders = data.join(OLD_DIR).join(FOLDERS_DIR);
+    if folders.exists() {
+        fs::rename(folders, data.join(NEW_DIR).join(FOLDERS_DIR))?;
+    }
     fs::rename(data.join(NEW_DIR), data.join(CURRENT_DIR))?;
     File::open(data)?.sync_all()
 }
