@@ -15,7 +15,13 @@ const RESUME_FROM_VARIABLE: &str = "MUSTER_RESUME_FROM";
 impl Job {
     /// Whether it resumes from the checkpoints of another job until it has its own.
     pub(crate) fn inherits_checkpoints(&self) -> bool {
-        let mut variables = self.gang.roles.iter().flat_map(|role| &role.pod.main_container().env);
+        // The gang of an operator's sidecar has no containers.
+        let mut variables = self
+            .gang
+            .roles
+            .iter()
+            .filter_map(|role| role.pod.containers.get(role.pod.main))
+            .flat_map(|main| &main.env);
         variables.any(|variable| variable.name == RESUME_FROM_VARIABLE)
     }
 
