@@ -63,10 +63,8 @@ impl Supervisor {
         }
         let failure = self.children.ranks().first_failure();
         if failure.is_some_and(|failure| failure.is_kill() && failure.age() < SHUTDOWN_WINDOW) {
-            let pod = &self.launch.spec.role.pod;
-            let main = pod.init_containers.len() + pod.main;
             let status = self.blame_rank(ExitStatus::Code(1));
-            self.exit_status = Some(self.classify_exit(main, status));
+            self.exit_status = Some(self.classify_exit(self.main_index(), status));
             self.phase = Phase::Stopping;
         }
     }

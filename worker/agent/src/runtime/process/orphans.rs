@@ -16,7 +16,7 @@ use super::sweep;
 /// The folder in the data directory.
 pub(crate) const ORPHANS_DIR: &str = "orphaned";
 
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+const ORPHAN_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 const EXPIRY_TASK: TaskKind =
@@ -50,7 +50,7 @@ fn expire(root: &Path, now: SystemTime) {
         let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) else {
             continue;
         };
-        if now.duration_since(modified).unwrap_or_default() < RETENTION {
+        if now.duration_since(modified).unwrap_or_default() < ORPHAN_RETENTION {
             continue;
         }
 
@@ -74,9 +74,9 @@ mod tests {
         let root = data.path().join(ORPHANS_DIR);
 
         expire(&root, UNIX_EPOCH);
-        expire(&root, SystemTime::now() + RETENTION - EXPIRY_INTERVAL);
+        expire(&root, SystemTime::now() + ORPHAN_RETENTION - EXPIRY_INTERVAL);
         assert!(folder.exists());
-        expire(&root, SystemTime::now() + RETENTION + EXPIRY_INTERVAL);
+        expire(&root, SystemTime::now() + ORPHAN_RETENTION + EXPIRY_INTERVAL);
         assert!(!folder.exists());
     }
 }
