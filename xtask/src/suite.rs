@@ -3,6 +3,7 @@
 //! Unlike `cargo test`, this leaves no core idle at the end of each binary, knows each test's time,
 //! and can tell a skipped test from one that passed.
 
+mod disk;
 mod list;
 mod process;
 mod times;
@@ -125,8 +126,8 @@ pub(crate) fn run(root: &Path, run: Run<'_>, results: &mut Results) -> Result<Fi
         }
         times.record(test, finished.time);
     };
-    run_queue(&launcher, &overlapping, parallelism()?, &mut record);
-    run_queue(&launcher, &alone, 1, &mut record);
+    run_queue(&launcher, &overlapping, parallelism()?, &mut record)?;
+    run_queue(&launcher, &alone, 1, &mut record)?;
 
     print!("{}", times.slowest(&tests));
     times.write()?;
@@ -153,13 +154,14 @@ enum Event<'a> {
     Finished(&'a Test, Finished),
 }
 
-/// Runs the tests in their order, `parallelism` at a time.
+/// Runs the tests in their order, `parallelism` at a time. Stops early if a test fails on a full
+/// disk.
 fn run_queue(
     launcher: &Launcher,
     tests: &[&Test],
     parallelism: usize,
     record: &mut impl FnMut(&Test, Finished),
-) {
+) -> Result<(), String> {
     let next = &AtomicUsize::new(0);
     let (sender, events) = mpsc::channel();
 
@@ -177,6 +179,7 @@ fn run_queue(
         drop(sender);
 
         let mut running = BTreeSet::new();
+        let mut result = Ok(());
         loop {
             match events.recv_timeout(SILENCE_LIMIT) {
                 Ok(Event::Started(test)) => {
@@ -184,6 +187,12 @@ fn run_queue(
                 }
                 Ok(Event::Finished(test, finished)) => {
                     running.remove(&test.to_string());
+                    if finished.outcome == Outcome::Failed
+                        && let Err(error) = disk::check_free_space()
+                    {
+                        next.store(tests.len(), Ordering::Relaxed);
+                        result = Err(error);
+                    }
                     record(test, finished);
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -191,8 +200,8 @@ fn run_queue(
                         println!("still running: {test}");
                     }
                 }
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Disconnected) => return result,
             }
         }
-    });
+    })
 }

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
+use std::process::{Child, ExitStatus};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,10 @@ use crate::skips::SKIPS_VARIABLE;
 
 /// libtest also exits with 0 if the name matches no test, or if the test calls `exit`.
 const PASSED: &str = "test result: ok. 1 passed;";
+/// A test below the long tier hangs if it takes longer than this, even if it has to wait for the
+/// download of an environment.
+const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -86,9 +91,18 @@ impl Launcher {
         } else {
             command.env(SKIPS_VARIABLE, &skips_path);
         }
-        let status = command.status()?;
+        let mut child = command.spawn()?;
+        let status = if test.tier == Tier::Long {
+            Some(child.wait()?)
+        } else {
+            wait_or_kill(&mut child, TIME_LIMIT)?
+        };
 
         let output = String::from_utf8_lossy(&fs::read(output_path)?).into_owned();
+        let Some(status) = status else {
+            let reason = format!("the test was killed after {} s", TIME_LIMIT.as_secs());
+            return Ok((Outcome::Failed, format!("{}\n{reason}", output.trim_end())));
+        };
         if !status.success() || !output.contains(PASSED) {
             return Ok((Outcome::Failed, format!("{}\n{status}", output.trim_end())));
         }
@@ -102,5 +116,36 @@ impl Launcher {
 impl Drop for Launcher {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.directory);
+    }
+}
+
+/// Waits for a process to exit. Returns `None` if it had to be killed because it reached the limit.
+fn wait_or_kill(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
+    let started = Instant::now();
+    while started.elapsed() < limit {
+        if let Some(status) = child.try_wait()? {
+            return Ok(Some(status));
+        }
+        std::thread::sleep(EXIT_POLL_INTERVAL);
+    }
+
+    child.kill()?;
+    child.wait()?;
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_is_killed_only_if_it_reaches_the_limit() {
+        let mut hanging = crate::command("sleep").arg("600").spawn().unwrap();
+        assert_eq!(wait_or_kill(&mut hanging, Duration::from_millis(20)).unwrap(), None);
+        assert!(hanging.try_wait().unwrap().is_some());
+
+        let mut failing = crate::command("false").spawn().unwrap();
+        let status = wait_or_kill(&mut failing, TIME_LIMIT).unwrap();
+        assert_eq!(status.unwrap().code(), Some(1));
     }
 }
